@@ -6,6 +6,8 @@ from dataclasses import replace
 from meshproof import Finding, Plan, RegionRef, Verdict, gap_findings, not_applicable, not_tested, requirement
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, has_primary
 from meshproof.analysis.formation.placement import loses_quorum
+from meshproof.analysis.service.measure import coverage_remarks
+from meshproof.analysis.service.outages import check_all_regions
 from meshproof.analysis.survival.availability import (
     MIN_ACKS,
     MIN_WRITE_ATTEMPTS,
@@ -148,6 +150,9 @@ def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Ou
                 (gaps if may_be_met else violations).append(finding)
             else:
                 gaps += sample_size_gaps(outage, availability)
+        service = check_all_regions(plan, outage)
+        violations = violations or service.violations  # they would repeat an exceeded RTO
+        gaps += service.gaps
         longest = max((availability.downtime for availability in measurements), default=0.0)
         remarks.append(f"{outage.name}: RTO {longest:.1f} s (budget {limit:g} s); {describe_impact(impact)}")
         anomalies, undecided = history_findings([outage])
@@ -163,7 +168,7 @@ def test_recovery_from_pod_loss_in_every_region(plan: Plan, outages: Sequence[Ou
         gaps=gaps,
         what="regional read and write workloads",
         summary="; ".join([*remarks, "RPO 0"]),
-        warnings=remarks,
+        warnings=[*remarks, *(coverage_remarks(plan) if all_measurements else ())],
     )
 
 

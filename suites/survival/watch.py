@@ -4,7 +4,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from meshproof.analysis.service.indicator import Kind
-from meshproof.analysis.service.measure import check_service, coverage_remarks
+from meshproof.analysis.service.measure import check_end_state, check_service, coverage_remarks
 from meshproof.analysis.survival.outages import final_read_gaps, history_findings
 from meshproof.analysis.watch.downtime import Service, Totals
 from meshproof.analysis.watch.loss import MIN_LOSS_S
@@ -61,11 +61,7 @@ def _check_service(plan: Plan, totals: Totals) -> Verdict:
     """A change may take any number of nodes down while the others serve, provided that they return."""
     redundancy = [each for each in totals.indicators if each.kind is Kind.REDUNDANCY]
     found = check_service(plan, (replace(x, seconds=0) if x in redundancy else x for x in totals.indicators))
-    not_returned = [
-        Finding(each.subject, "as many as at the start", f"{each.worse} at the end of the watch")
-        for each in redundancy
-        if each.worse
-    ]
+    not_returned = check_end_state(redundancy)
     remarks = [f"{each.subject}: {each.describe()}" for each in redundancy if each.seconds and not each.worse]
     downtime = max((each.seconds for each in totals.indicators if each.kind is Kind.AVAILABILITY), default=0.0)
     limit = plan.budgets.rto.total_seconds()

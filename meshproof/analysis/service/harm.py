@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE
-from meshproof.analysis.service.outages import check_after_healing, check_during_fault
+from meshproof.analysis.service.outages import check_after_healing, check_all_regions, check_during_fault
 from meshproof.analysis.survival.availability import excused_time, measure_regions, unobserved_time
 from meshproof.analysis.survival.impact import SYSTEM, check_user_data
 from meshproof.analysis.survival.outages import history_findings, surviving_regions
@@ -62,7 +62,9 @@ def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
 def _degradations(plan: Plan, outage: Outage) -> Iterator[Finding]:
     if outage.at(Milestone.EFFECTIVE) is None:
         return
-    if 2 * len(outage.regions) < len(plan.regions):
+    if outage.mode is OutageMode.POD_EACH:
+        yield from check_all_regions(plan, outage).violations
+    elif 2 * len(outage.regions) < len(plan.regions):
         if not _workload_keeps_quorum(outage):
             outage = replace(outage, operations=())
         yield from check_during_fault(plan, outage).violations

@@ -81,6 +81,11 @@ def check_service(
     return found
 
 
+def check_end_state(indicators: Iterable[Indicator]) -> list[Finding]:
+    """Report the nodes and pods that have not returned."""
+    return [Finding(x.subject, "as many as at the start", f"{x.worse} at the end") for x in indicators if x.worse]
+
+
 def is_steady(indicators: Iterable[Indicator]) -> bool:
     """Return whether the latest observations show no symptom."""
     return not any(each.streak for each in indicators)

@@ -3,12 +3,12 @@
 from dataclasses import replace
 
 from meshproof.analysis.service.clients import Performance
-from meshproof.analysis.service.indicator import Indicator, Window
-from meshproof.analysis.service.measure import Samples, check_service, measure_service
+from meshproof.analysis.service.indicator import Indicator, Kind, Window
+from meshproof.analysis.service.measure import Samples, check_end_state, check_service, measure_service
 from meshproof.analysis.survival.availability import unobserved_windows
 from meshproof.model.facts import Impact, Milestone, Outage
 from meshproof.model.plan import Plan
-from meshproof.model.verdict import Findings
+from meshproof.model.verdict import Finding, Findings
 
 
 def check_during_fault(plan: Plan, outage: Outage) -> Findings:
@@ -26,7 +26,29 @@ def check_after_healing(plan: Plan, outage: Outage) -> Findings:
     # In a restored region, it may be the client's own probe pod that has not returned.
     unobserved = {region: [(since, until)] for region in outage.regions}
     window = Window(since, until, lost=dict.fromkeys(down, (injected, recovered)), unobserved=unobserved)
-    return check_service(plan, _measure(plan, outage, window), lambda subject: outage.about(subject + " after healing"))
+    found = check_service(plan, _measure(plan, outage, window), lambda name: outage.about(name + " after healing"))
+    found.violations.extend(_not_returned(plan, outage))
+    return found
+
+
+def check_all_regions(plan: Plan, outage: Outage) -> Findings:
+    """Check an outage that kills a pod in every region, up to its end. A predicted loss of quorum excuses symptoms."""
+    found = Findings()
+    if outage.impact == Impact():
+        indicators = _measure(plan, outage, Window(*outage.times(Milestone.INJECTING, Milestone.ENDED)))
+        unplanned = (each for each in indicators if each.kind not in (Kind.REDUNDANCY, Kind.CRASHES))
+        found = check_service(plan, unplanned, outage.about)
+    found.violations.extend(_not_returned(plan, outage))
+    return found
+
+
+def _not_returned(plan: Plan, outage: Outage) -> list[Finding]:
+    """The runner ends an outage within the rejoin budget only after it has seen all nodes and pods return."""
+    healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
+    if ended - healed < plan.budgets.rejoin.total_seconds():
+        return []
+    findings = check_end_state(_measure(plan, outage, Window(healed, ended)))
+    return [replace(each, subject=outage.about(each.subject)) for each in findings]
 
 
 def _measure(plan: Plan, outage: Outage, window: Window) -> list[Indicator]:

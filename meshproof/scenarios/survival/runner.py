@@ -16,7 +16,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
 from meshproof.analysis.service.harm import describe_harm, only_appends
 from meshproof.analysis.service.indicator import Indicator, Window
-from meshproof.analysis.service.measure import Samples, is_steady, measure_service
+from meshproof.analysis.service.measure import Samples, check_end_state, is_steady, measure_service
 from meshproof.analysis.survival.availability import (
     MIN_WRITE_ATTEMPTS,
     AccessType,
@@ -604,7 +604,12 @@ class _ExperimentRun:
                 and is_steady(self._measure(history.operations(), samples, recovered, lost=()))
             )
 
-        history.wait(is_stable, timedelta(seconds=stable) + self._context.plan.budgets.rto + OVERRUN)
+        def have_all_returned() -> bool:
+            return not check_end_state(self._measure([], samples, recovered, lost=()))
+
+        budgets = self._context.plan.budgets
+        history.wait(is_stable, timedelta(seconds=stable) + budgets.rto + OVERRUN)
+        history.wait(have_all_returned, budgets.rejoin + OVERRUN - timedelta(seconds=time.monotonic() - healed))
 
     def _read(
         self, history: HistoryRecorder, regions: Sequence[str], queries: Sequence[tuple[OperationType, str]]

@@ -8,12 +8,12 @@ import pytest
 
 from meshproof.analysis.service.harm import describe_harm
 from meshproof.analysis.service.measure import NO_CANARY
-from meshproof.model.facts import Milestone
+from meshproof.model.facts import Database, Milestone
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import OutageSettings
 from meshproof.model.verdict import Outcome
-from meshproof.scenarios.survival.experiments import Experiment
-from meshproof.suites.survival import test_failover
+from meshproof.scenarios.survival.experiments import Experiment, TargetRegions
+from meshproof.suites.survival import test_failover, test_quorum
 from tests.unit.scenarios.survival import model
 
 HOLD_S = 36
@@ -27,14 +27,20 @@ DAMAGE = [
     ({"unready": {1, 4}}, "not Ready"),
     ({"crashes": Counter([4])}, "1 unplanned restart"),
 ]
+NOT_RETURNED = [
+    ({"gauges": {"live_nodes": 8}}, "8 of 9 nodes are live"),
+    ({"unready": {8}}, "2 of 3 are Ready"),
+    ({"unready": {7, 8, 9}}, "0 of 3 are Ready"),
+]
+REGION_LOSS = Experiment("pods", OutageMode.PODS, region=model.WEST)
 
 
-def record(folder, step, change, plan=PLAN):
-    """Kill the pods of a region, and change the model's attributes when its method `step` is called."""
+def record(folder, step, change, plan=PLAN, experiment=REGION_LOSS):
+    """Run an outage, and change the model's attributes when its method `step` is called."""
     with model.modelled(folder, plan=plan) as context:
         original = getattr(context.database, step)
         setattr(context.database, step, lambda *args: (original(*args), vars(context.database).update(change)))
-        return model.run_series(context, Experiment("pods", OutageMode.PODS, region=model.WEST))[0]
+        return model.run_series(context, experiment)[0]
 
 
 def was_held(outage):
@@ -50,7 +56,15 @@ def test_damage_during_the_fault_violates_and_ends_it(tmp_path, change, text):
     assert text in describe_harm(PLAN, outage, [])
 
 
-@pytest.mark.parametrize(("change", "text"), DAMAGE)
+@pytest.mark.parametrize(("change", "text"), [*DAMAGE[:4], *NOT_RETURNED])
+def test_damage_by_the_loss_of_a_pod_in_every_region_violates(tmp_path, change, text):
+    outage = record(tmp_path, "lose", change, model.PLAN, Experiment("each", OutageMode.POD_EACH, TargetRegions.ALL))
+    verdict = test_quorum.test_recovery_from_pod_loss_in_every_region(PLAN, [outage], Database(outage.engine))
+    assert (verdict.outcome, text in verdict.observed) == (Outcome.VIOLATED, True), verdict.observed
+    assert text in describe_harm(PLAN, outage, [])
+
+
+@pytest.mark.parametrize(("change", "text"), [*DAMAGE, *NOT_RETURNED])
 def test_damage_after_healing_violates(tmp_path, change, text):
     outage = record(tmp_path, "restore", change, model.PLAN)
     verdict = test_failover.test_regions_rejoin_automatically(PLAN, [outage])
