@@ -87,8 +87,8 @@ requirements:
         The database is fully replicated within `budgets.rejoin` of healing, and the restored regions serve reads and
         writes. A stall above `budgets.stall` in a surviving region produces a remark.
       violated: >-
-        Recovery exceeds `budgets.rejoin`, the regions' final reads diverge, or the service of a surviving
-        majority has a crash after healing, or is degraded for longer than `budgets.rto`.
+        Recovery exceeds `budgets.rejoin`, a node or pod does not return, the regions' final reads diverge, or the
+        service of a surviving majority has a crash after healing, or is degraded for longer than `budgets.rto`.
       inconclusive: >-
         An outage could not be run or its record is incomplete, observation ended before the budget expired, a final
         read is missing, or a restored region has no acknowledged read or write after recovery.
@@ -159,7 +159,9 @@ requirements:
       met: >-
         Reads and writes in every region resume within `budgets.rto`, or `budgets.rejoin` if they lost their quorum,
         and the history has no anomaly.
-      violated: Downtime exceeds that budget, or the history has an anomaly.
+      violated: >-
+        Downtime exceeds that budget, the history has an anomaly, or a node or pod does not return. Without a predicted
+        loss of quorum, also any other degradation of the service for longer than `budgets.rto`.
       inconclusive: >-
         An outage could not be run or its record is incomplete, replica placement is unknown, a phase has fewer than 5
         acknowledgements, observation ended before the budget expired, or a history check is undecided. Also if downtime

@@ -51,6 +51,7 @@ DESCRIPTIVE_COLUMNS = {
     *("build_tag", "started_at", "advertise_address"),  # the locality also gives a node's region
     *("database_name", "schema_name", "table_name"),  # they name a range that would lose its quorum
     *("learner_replicas", "non_voting_replicas"),  # they do not vote
+    "quiescent",  # without it, every range needs a leader
 }
 
 
