@@ -63,6 +63,8 @@ class FakeCluster:
         self.pods[name] = {"metadata": metadata, "spec": {"containers": []}, "status": ready | self.replacement_status}
 
     def items(self, path, **_selectors):
+        if path.endswith("/nodes"):
+            return [{"metadata": {"name": "node"}}]
         return list(self.pods.values()) if path.endswith("/pods") else []
 
     def get(self, path, **_selectors):
@@ -228,6 +230,7 @@ def test_a_database_pod_without_a_volume_is_not_deleted(model, monkeypatch):
     monkeypatch.setattr(components, "require_recreation", require_recreation)
     member = model.cluster(FIRST).pods["cockroachdb-0"]
     member["spec"]["containers"] = [{"name": "db", "args": ["start", "--store=type=mem,size=1GiB"]}]
+    member["spec"]["nodeName"] = "node"
     with pytest.raises(RequirementInconclusive, match="might lose their data"):
         model.run(NEW_ADDRESS)
     assert model.changes == []
