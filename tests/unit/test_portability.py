@@ -36,7 +36,7 @@ LINUX_ONLY = re.compile(
     re.VERBOSE,
 )
 ALLOWED = {
-    ("probes/observers/reachability/idle.py", '"/proc'),  # read on the node
+    ("probes/observers/reachability/conntrack.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
 }
 NOT_IMPORTABLE = ("meshproof.lab", "meshproof.probes.agent", "asyncssh", "grpclib", "patroni", "rattler", "pyroute2")
