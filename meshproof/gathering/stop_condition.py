@@ -229,15 +229,21 @@ class DatabaseWatch:
         self.tripped = False
         self._run = run
         self._first_pods: Sequence[PodSample] = ()
+        self._has_baseline = threading.Event()
         self._finished = threading.Event()
 
     def start(self, fleet: Fleet, probe_set: Callable[[], ProbeSet], first_pods: Sequence[PodSample]) -> None:
-        """Start, unless there is no database or the run only reads. `probe_set` returns the current probe pods."""
+        """Start, unless there is no database or the run only reads. `probe_set` returns the current probe pods.
+
+        Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. One that takes
+        longer than `POLL_INTERVAL` has met a database or a network that was slow already.
+        """
         self._first_pods = first_pods
         if {Capability.DATABASE_WORKLOAD, Capability.PROBE_PODS} <= fleet.effective_capabilities:
             threading.Thread(
                 target=self._watch_or_refuse, args=(fleet, probe_set), name="stop-condition", daemon=True
             ).start()
+            self._has_baseline.wait(POLL_INTERVAL.total_seconds())
 
     def stop(self) -> None:
         """End the watch, without waiting for a poll that is in progress."""
@@ -250,6 +256,7 @@ class DatabaseWatch:
             # Without the watch, nothing would notice the harm that a fault does.
             if not self._finished.is_set() and Capability.DISRUPTION in fleet.effective_capabilities:
                 stop_disruptions(self._run, "the database's health could no longer be polled (see run.log)")
+            self._has_baseline.set()
 
     def _watch(self, fleet: Fleet, probe_set: Callable[[], ProbeSet]) -> None:
         with ignore_errors("watching the database", OSError), ExitStack() as stack:
@@ -265,7 +272,9 @@ class DatabaseWatch:
 
             def poll() -> Poll:
                 tunnels.use(probe_set())
-                return sampler.poll()
+                result = sampler.poll()
+                self._has_baseline.set()
+                return result
 
             reason = wait_for_degradation(fleet.plan, self._run, self._first_pods, poll, self._finished)
             if not self._finished.is_set():

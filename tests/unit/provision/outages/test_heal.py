@@ -29,7 +29,7 @@ def record(servers, east):
 
 
 @pytest.fixture
-def heal(capsys, monkeypatch, tmp_path):
+def heal(servers, capsys, monkeypatch, tmp_path):
     """Return a function that runs the command with one machine's journals, and returns its exit code and output."""
 
     def heal(*options, machine="laptop", target="prod.yaml"):
