@@ -35,7 +35,8 @@ def check_all_regions(plan: Plan, outage: Outage) -> Findings:
     """Check an outage that kills a pod in every region, up to its end. A predicted loss of quorum excuses symptoms."""
     found = Findings()
     if outage.impact == Impact():
-        indicators = _measure(plan, outage, Window(*outage.times(Milestone.INJECTING, Milestone.ENDED)))
+        since, until = outage.times(Milestone.INJECTING, Milestone.ENDED)
+        indicators = _measure(plan, outage, Window(since, until))
         unplanned = (each for each in indicators if each.kind not in (Kind.REDUNDANCY, Kind.CRASHES))
         found = check_service(plan, unplanned, outage.about)
     found.violations.extend(_not_returned(plan, outage))
