@@ -253,6 +253,7 @@ def pod_name(node):
 
 class Session:
     def __init__(self, model, region, node):
+        self.setup_errors = {}
         self._model, self._region, self._node, self._restarts = model, region, node, model.restarts[node]
         self.node, self.node_region = str(node), NODES[node]
 
