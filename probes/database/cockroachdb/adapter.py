@@ -263,9 +263,10 @@ class CockroachDB:
                 nodes = statements.read_nodes(query, datetime.now(UTC), strict=True)
             except statements.ResultError as error:
                 return str(error)
-        replies = self._console.readiness(self._members)
-        ready = sum(status == console.OK for _, status in replies)
         known = [node.live for node in nodes if node.live is not None]
+        # An unverified reply can prevent an outage, but cannot show that a node is live.
+        replies = self._console.readiness(self._members, verify=not known)
+        ready = sum(status == console.OK for _, status in replies)
         if (live := sum(known) if known else ready) < self._planned_nodes:
             return f"{live} of {self._planned_nodes} nodes are live"
         for node in nodes:

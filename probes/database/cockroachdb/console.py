@@ -75,7 +75,7 @@ class ConsoleClient:
     """An HTTPS client for the console port of database pods.
 
     The port may have a certificate for browsers, of any name and issuer, which SEC-TLS-002 evaluates. Like the kubelet,
-    this client sends no credential and accepts any certificate. `ca_file` verifies the metrics that permit an outage.
+    this client sends no credential and accepts any certificate. `ca_file` verifies the replies that permit an outage.
     """
 
     def __init__(self, ca_file: str | None, dialer: Dialer, plan: DatabasePlan) -> None:
@@ -87,9 +87,12 @@ class ConsoleClient:
         """See `probe_health`."""
         return probe_health(partial(self._get, within=TIMEOUT), members, paths)
 
-    def readiness(self, members: Iterable[PlannedMember]) -> list[tuple[PlannedMember, int | None]]:
+    def readiness(
+        self, members: Iterable[PlannedMember], *, verify: bool = False
+    ) -> list[tuple[PlannedMember, int | None]]:
         """Return the HTTP status of each pod's readiness endpoint, from one request."""
-        return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT).status, list(members))
+        ca_file = self._ca_file if verify else None
+        return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT, ca_file).status, list(members))
 
     def metrics(
         self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT, *, verify: bool = False

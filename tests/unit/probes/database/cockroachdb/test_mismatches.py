@@ -68,6 +68,8 @@ def test_health_does_not_depend_on_the_console_certificate(cluster, certificates
         assert {statements.COUNTS, load.CPU} <= set(cluster.executed), "only a verified server permits an outage"
         cluster.nodes[4].ready = 503
         assert unmet(plan, database) == {"DB-FORM-004": Outcome.VIOLATED}
+        cluster.nodes[4].ready, cluster.part, cluster.change = 200, "gossip_nodes", "42501"
+        assert database.unhealthy_reason() == "0 of 9 nodes are live", "unverified readiness is no liveness record"
 
 
 @pytest.mark.parametrize("status", [307, 401, 404])
