@@ -54,6 +54,8 @@ questions:
       DB-SURV-003: an isolated region kept serving
       DB-SURV-001: service did not resume in time after a region's loss
       DB-SURV-002: service did not resume in time in a partition
+      DB-SURV-004: the database did not recover from a region's loss
+      DB-SURV-006: the database mishandled the loss of its quorum
       DB-SURV-011: failover from the primary region is not assured
       DB-SURV-012: a database would not survive a region's loss
       DB-FORM-014: a region's loss would cost quorum or writes

@@ -32,6 +32,7 @@ HARMLESS = {
     "pods connect and names resolve": """
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
+        slow-tunnel
     """,
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
@@ -52,7 +53,6 @@ HARM_SHOWN_BY = {
     "NET-POD-006": "unencapsulated-with-source-dest-check",
     "NET-POD-008": "private-names-shared",
     "NET-POD-009": "no-default-route",
-    "NET-POD-017": "slow-tunnel",
     "NET-POD-019": "throttled-tunnel",
     "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
     "NET-ROUTE-003": "reflector-unlabelled",
@@ -60,7 +60,10 @@ HARM_SHOWN_BY = {
     "NET-ROUTE-008": "block-of-another-cluster",
     "NET-ROUTE-019": "kvstore-foreign-entries",
 }
-"""For harmful faults whose own requirement can be an advisory, the entry of `follows` that shows the harm."""
+"""For harmful faults whose own requirement can be an advisory, the entry of `follows` that shows the harm.
+
+This is an assumption: a trial allows that requirement to be violated, and does not demand it.
+"""
 
 
 def exit_code(*changed, level="must"):
