@@ -183,3 +183,18 @@ def test_only_a_broken_peering_is_recreated(cloud, state, changes):
     cloud.end["peeringState"] = state
     rollback.apply()
     assert [each for each in cloud.changes if "tags" not in each] == changes
+
+
+@pytest.mark.parametrize("cloud", [Azure], indirect=True)
+def test_a_peering_that_is_still_being_deleted_is_not_restored(cloud):
+    (rollback,) = verified(cloud, ISOLATION).rollbacks
+    cloud.end["provisioningState"] = "Deleting"
+    assert not rollback._restore(cloud.run)
+
+
+@pytest.mark.parametrize("cloud", [Azure], indirect=True)
+def test_the_tags_give_both_ends_of_a_peering(cloud):
+    (rollback,) = verified(cloud, ISOLATION).rollbacks
+    for vnet in cloud.vnets:
+        vnet["tags"] = vnet["tags"] | rollback.tags[f"/group/providers/network/vnets/{vnet['id']}"]
+    assert len(cloud.outages.recorded_rollbacks(ISOLATION, LOST)[0].ends) == 2

@@ -1,6 +1,7 @@
 """`meshproof heal` undoes one change of one object that the file names, and succeeds only when its pods are back."""
 
 import json
+from contextlib import suppress
 from copy import deepcopy
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -234,3 +235,12 @@ def test_takes_no_lease_where_there_is_none(heal, monkeypatch):
 def test_says_why_a_record_is_invalid(servers, heal, text, reason):
     servers.leases[EAST]["metadata"]["annotations"][lease.ROLLBACKS] = text
     assert reason in heal()[1]
+
+
+@pytest.mark.usefixtures("record")
+def test_an_interrupt_keeps_the_record(servers):
+    fleet = servers.fleet("laptop")
+    with suppress(KeyboardInterrupt), recovery.Recovery(fleet) as attempt:
+        attempt.heal_environment(fleet)
+        raise KeyboardInterrupt
+    assert recovery.recorded_outages(fleet) == [EAST]

@@ -124,7 +124,7 @@ def test_the_stand_in_names_its_directory(servers, pod, outages):
     servers.plan = replace(servers.plan, database=replace(servers.plan.database, engine=POSTGRESQL))
     outages.assert_refused(UNKNOWN)
     pod["containers"][1] |= started(PATRONI_POSTGRESQL_DATA_DIR=f"{STORE}/$(POD_UID)")
-    outages.assert_refused(UNKNOWN)
+    outages.assert_refused(UNKNOWN, OutageMode.SHUTDOWN)
     pod["containers"][1] |= started(PATRONI_POSTGRESQL_DATA_DIR=f"{STORE}/pgdata")
     assert "pgdata is on claim data-0" in outages.dry_run(OutageMode.SHUTDOWN)[0].text
 

@@ -1,6 +1,7 @@
 """A routing outage restarts only Calico's route reflectors or Cilium's clustermesh-apiserver."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -121,3 +122,10 @@ def test_refuses_agents_that_might_not_return_as_they_were(restart, change, mess
 def test_restarts_no_agent_if_no_reflector_is_named(restart):
     with pytest.raises(OutageError, match="no matching pod"):
         restart(FakeApi(CALICO, "calico-system"), route_reflectors=RouteReflectors(nodes=("gone",)))
+
+
+@pytest.mark.parametrize(("nodes", "selector"), [((), ""), (("node-2",), "route-reflector=true")])
+def test_neither_an_empty_selector_nor_one_beside_names_adds_a_node(nodes, selector):
+    region = SimpleNamespace(route_reflector_nodes=nodes, route_reflector_selector=selector)
+    api = SimpleNamespace(items=lambda *_, **__: [{"metadata": {"name": "node-1"}}])
+    assert kubernetes._reflectors(api, region) == set(nodes)
