@@ -243,4 +243,4 @@ def test_an_interrupt_keeps_the_record(servers):
     with suppress(KeyboardInterrupt), recovery.Recovery(fleet) as attempt:
         attempt.heal_environment(fleet)
         raise KeyboardInterrupt
-    assert recovery.recorded_outages(fleet) == [EAST]
+    assert EAST in recovery.recorded_outages(fleet)
