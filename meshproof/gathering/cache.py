@@ -205,6 +205,7 @@ class Prefetch:
         self._timeline: dict[str, tuple[float, float]] = {}
         self._observations: dict[str, Observation] = {}
         self._stopped = threading.Event()
+        self._repeater = Repeater(ChangeLog(run), sleep=self._sleep)
         locks = ExitStack()
         locks.enter_context(hold_lock(lease_folder(fleet), exclusive=False))
         locks.enter_context(facts.lock(_FINAL))
@@ -222,6 +223,12 @@ class Prefetch:
         if database := self._threads.get("database"):
             database.join(DATABASE_TIMEOUT.total_seconds())
 
+    def is_in_doubt(self, failure: Failure, names: Collection[str]) -> bool:
+        """Return whether a change may explain a failure in the facts of these families."""
+        if not all(name in self._observations for name in names):
+            return True
+        return self._repeater.is_in_doubt(failure, combine(self._observations[name] for name in names))
+
     def _start_observers(self, names: Collection[str]) -> dict[str, threading.Thread]:
         locks = {family: ExitStack() for family in names}
         for family, lock in locks.items():
@@ -238,16 +245,15 @@ class Prefetch:
         with locks, ignore_errors("repeating observations", CancelledError, OSError):
             self._await_observers()
             changes = ChangeLog(self._run)
-            repeater = Repeater(changes, sleep=self._sleep)
-            while changes.read().changes and (names := self._doubtful_families(repeater)):
+            while changes.read().changes and (names := self._doubtful_families()):
                 self._repeat(names)
 
-    def _doubtful_families(self, repeater: Repeater) -> set[str]:
+    def _doubtful_families(self) -> set[str]:
         failures = {} if self._stopped.is_set() else self._find_failures()
         observations = {
             failure: combine(self._observations[name] for name in names) for failure, names in failures.items()
         }
-        return {name for failure in repeater.select(observations) for name in failures[failure]}
+        return {name for failure in self._repeater.select(observations) for name in failures[failure]}
 
     def _repeat(self, names: Collection[str]) -> None:
         log.info("gathering again: %s", ", ".join(sorted(names)))
@@ -268,7 +274,8 @@ class Prefetch:
             start = time.monotonic()
             self._facts.gather(family)
             self._timeline[family] = round(start - self._start, 2), round(time.monotonic() - self._start, 2)
-        self._observations[family] = Observation(since, datetime.now(UTC), families()[family].depends_on)
+        if not (self._facts.cancelled and family in self._observations):  # otherwise the earlier facts remain
+            self._observations[family] = Observation(since, datetime.now(UTC), families()[family].depends_on)
 
     def write_timeline(self) -> None:
         """Write `TIMELINE`. Raises OSError."""

@@ -15,7 +15,7 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
-from meshproof.gathering.probe_denial import ProbeDenial
+from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
 from meshproof.gathering.stop_condition import sample_first_pods
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
@@ -29,6 +29,7 @@ from meshproof.polling import poll
 from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.observers.observer import families, observe
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
@@ -78,6 +79,7 @@ class LiveSource:
         self.first_database_pods: list[PodSample] = []
         self._config = environment
         self._keep = keep
+        self._closed = False
         self._denial = ProbeDenial()
         self._disruption = disruption
         self._port_scan = port_scan
@@ -131,6 +133,7 @@ class LiveSource:
 
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
+        self._closed = True
         if self.failure():
             self._forget_changes()
         if self._monitor is not None:
@@ -243,8 +246,11 @@ class LiveSource:
             )
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
-        """Return the network policy that now denies the probes, or ""."""
-        return self._denial.reason(self.clusters(run, fleet))
+        """Return the network policy that now denies the probes, or "". After `close`, only the facts are read."""
+        if not self._closed:
+            return self._denial.reason(self.clusters(run, fleet))
+        policies, regions = _gathered(run, "policies", Policies), (each.region for each in fleet.clusters)
+        return describe_denial(ProbeTraffic(fleet, policies), regions) if policies else ""
 
     def clusters(self, run: Run, fleet: Fleet) -> Clusters:
         """Return this process's cluster clients."""

@@ -3,6 +3,7 @@
 import math
 import threading
 import time
+from collections.abc import Iterable
 from datetime import timedelta
 
 from meshproof.probes.observers.policy.objects import read_policies
@@ -33,9 +34,14 @@ class ProbeDenial:
 
     def _read(self, clusters: Clusters) -> None:
         traffic = ProbeTraffic(clusters.fleet, read_policies(clusters))
-        for region in clusters.regions:
-            if fatal := [each for each in traffic.obstacles(region) if each.fatal]:
-                self._reason = f"{region}: {fatal[0].problem}; `meshproof doctor` gives the remedy"
-                return
+        self._reason = describe_denial(traffic, clusters.regions)
         unread = any(map(traffic.unread, clusters.regions))
         self._expires = time.monotonic() + (RETRY_DELAY if unread else MAX_AGE).total_seconds()
+
+
+def describe_denial(traffic: ProbeTraffic, regions: Iterable[str]) -> str:
+    """Return the first policy that denies the probes in one of the regions, and the remedy; or ""."""
+    for region in regions:
+        if fatal := [each for each in traffic.obstacles(region) if each.fatal]:
+            return f"{region}: {fatal[0].problem}; `meshproof doctor` gives the remedy"
+    return ""

@@ -98,6 +98,10 @@ class Repeater:
             self._first_repeated.setdefault(failure, self._now())
         return list(doubtful)
 
+    def is_in_doubt(self, failure: Failure, observation: Observation) -> bool:
+        """Return whether a change may explain a failure, without waiting or recording anything."""
+        return failure not in self._final and bool(observation.affected_by(self._log.read().changes))
+
     def _is_independent_of_workloads(self, failure: Failure, causes: list[ClusterChange]) -> bool:
         """Return whether a failure has recurred while only workloads changed, which a repetition avoids."""
         return failure in self._first_repeated and all(cause.dependency is Dependency.WORKLOADS for cause in causes)

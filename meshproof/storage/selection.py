@@ -24,6 +24,7 @@ class SelectedCheck:
         deselected: the command line excluded it.
         families: the fact families that it reads.
         disruptive: it injects a fault.
+        path: its file.
     """
 
     nodeid: str
@@ -34,6 +35,7 @@ class SelectedCheck:
     deselected: bool = False
     families: frozenset[str] = frozenset()
     disruptive: bool = False
+    path: str = ""
 
 
 @dataclass(frozen=True)
