@@ -88,3 +88,28 @@ SAME_PATHS = (
     ({"NET-ROUTE-008", "DB-FORM-004"}, {"NET-POD-023"}),
 )
 """(ids, further ids): a fault that can fail one of the former can fail the latter, which probe the same paths."""
+
+HARM_SHOWN_BY = {
+    "MESH-CP-002": "old-typha",
+    "NET-ADDR-002": "vpcs-overlap",
+    "NET-ADDR-005": "remote-pool-enabled",
+    "NET-ADDR-013": "node-name-used-twice",
+    "NET-DNS-004": "single-dns-server-fails-on-restart",
+    "NET-DNS-006": "remote-zone-missing own-zone-forwarded",
+    "NET-MTU-006": "tunnel-protocols-differ",
+    "NET-POD-002": """
+        remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
+        wrong-peering-in-route-table node-pair-cut-on-the-underlay
+    """,
+    "NET-POD-004": "mesh-masqueraded",
+    "NET-POD-006": "unencapsulated-with-source-dest-check",
+    "NET-POD-008": "private-names-shared",
+    "NET-POD-009": "no-default-route",
+    "NET-POD-019": "throttled-tunnel",
+    "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
+    "NET-ROUTE-003": "reflector-unlabelled",
+    "NET-ROUTE-006": "kvstore-not-deployed",
+    "NET-ROUTE-008": "block-of-another-cluster",
+    "NET-ROUTE-019": "kvstore-foreign-entries",
+}
+"""The names of harmful faults whose own requirement can be an advisory, by the requirement that shows their harm."""

@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Protocol
 
+from meshproof.lab.faults.expectations import HARM_SHOWN_BY
 from meshproof.lab.topology import LabRegion
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
@@ -231,6 +232,11 @@ class Fault:
     place: str = ""
     options: tuple[str, ...] = ()
     parts: tuple["Fault", ...] = ()
+
+    @property
+    def must_violate(self) -> tuple[str, ...]:
+        """`requirement` and, if that can be an advisory although the fault is harmful, one that fails the gate."""
+        return self.requirement, *(each for each, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
     def regions(self) -> frozenset[str]:

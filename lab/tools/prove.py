@@ -132,8 +132,8 @@ class SuiteRun:
         return sorted({str(finding.subject) for finding in self.violations(requirement)})
 
     def has_found(self, fault: Fault) -> bool:
-        """Return whether the fault's requirement is violated where the fault is. Prints any other place."""
-        if self.failing.get(fault.requirement) != Outcome.VIOLATED.value:
+        """Return whether all of `must_violate` are violated, the first where the fault is. Prints any other place."""
+        if any(self.failing.get(each) != Outcome.VIOLATED.value for each in fault.must_violate):
             return False
         if not (placed := fault.is_placed(self.violations(fault.requirement))):
             expected, found = fault.place or " or ".join(sorted(fault.regions)), self.places(fault.requirement)
@@ -360,7 +360,7 @@ class TrialLab:
         Outages dominate the run time, so survival faults run only their own requirement. Port scans run only for policy
         faults. Other faults run the policy checks in a deterministic sample.
         """
-        requirements = [each.requirement for each in fault.parts or (fault,)]
+        requirements = [each for part in fault.parts or (fault,) for each in part.must_violate]
         is_policy_fault = any(each.startswith(POLICY_AREA) for each in requirements)
         ports = () if is_policy_fault else ("--port-scan", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):

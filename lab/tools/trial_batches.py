@@ -51,7 +51,7 @@ def _area(fault: Fault) -> str:
 def _affects(fault: Fault, other: Fault) -> bool:
     failing = {fault.requirement, *fault.follows}
     # The `follows` of a fault that needs no database leave out the database's requirements.
-    return other.requirement in failing or (other.database and not failing.isdisjoint(_DATABASE_PREREQUISITES))
+    return not failing.isdisjoint(other.must_violate + (_DATABASE_PREREQUISITES if other.database else ()))
 
 
 def _needs_own_run(fault: Fault) -> bool:

@@ -37,34 +37,6 @@ HARMLESS = {
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
 
-HARM_SHOWN_BY = {
-    "MESH-CP-002": "old-typha",
-    "NET-ADDR-002": "vpcs-overlap",
-    "NET-ADDR-005": "remote-pool-enabled",
-    "NET-ADDR-013": "node-name-used-twice",
-    "NET-DNS-004": "single-dns-server-fails-on-restart",
-    "NET-DNS-006": "remote-zone-missing own-zone-forwarded",
-    "NET-MTU-006": "tunnel-protocols-differ",
-    "NET-POD-002": """
-        remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
-        wrong-peering-in-route-table node-pair-cut-on-the-underlay
-    """,
-    "NET-POD-004": "mesh-masqueraded",
-    "NET-POD-006": "unencapsulated-with-source-dest-check",
-    "NET-POD-008": "private-names-shared",
-    "NET-POD-009": "no-default-route",
-    "NET-POD-019": "throttled-tunnel",
-    "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
-    "NET-ROUTE-003": "reflector-unlabelled",
-    "NET-ROUTE-006": "kvstore-not-deployed",
-    "NET-ROUTE-008": "block-of-another-cluster",
-    "NET-ROUTE-019": "kvstore-foreign-entries",
-}
-"""For harmful faults whose own requirement can be an advisory, the entry of `follows` that shows the harm.
-
-This is an assumption: a trial allows that requirement to be violated, and does not demand it.
-"""
-
 
 def exit_code(*changed, level="must"):
     return Gate(results(*changed), level, GateScope(), (), date.min).exit_code
@@ -78,11 +50,10 @@ def violated(identifier, *advisory, **fields):
 
 
 def test_no_harmful_fault_passes_the_default_gate():
-    shown_by = {name: identifier for identifier, names in HARM_SHOWN_BY.items() for name in names.split()}
     passing = set()
     for fault in (each for faults in CATALOGUES.values() for each in faults()):
-        ids = {fault.requirement} | (fault.follows & {shown_by.get(fault.name)})
-        rows = [violated(each, bool(CATALOGUE.get(each).risk)) for each in ids]  # the mildest possible findings
+        # The mildest findings with which its trial passes.
+        rows = [violated(each, bool(CATALOGUE.get(each).risk)) for each in fault.must_violate]
         assert exit_code(*rows, level="all") == 1
         if exit_code(*rows) == 0:
             passing.add(fault.name)
