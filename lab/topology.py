@@ -91,6 +91,8 @@ _NO_REDUNDANCY = Waiver(
 )
 """Accepts a single route reflector or clustermesh-apiserver. A cluster that has none is still violated."""
 
+_ROOT_KEY = Waiver("SEC-TLS-008", "*client.root.key*", "The operator mounts it.", "meshproof", date(2099, 12, 31))
+
 INTERNET = "internet"
 EGRESS = EgressTarget(IPv4Address("198.51.100.10"), 80)
 RESOLVER = IPv4Address("198.51.100.53")
@@ -371,7 +373,7 @@ class LabTopology:
                     same_region=True,
                 ),
             ),
-            waivers=(_NO_REDUNDANCY,) if self.simulated_cni else (),
+            waivers=(_NO_REDUNDANCY,) * self.simulated_cni + (_ROOT_KEY,) * bool(operator),
             egress=EGRESS,
             underlay=UnderlayPlan(
                 cloud=self.cloud, path_mtu=self.node_mtu, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)

@@ -354,7 +354,7 @@ def _check_mounted_keys(plan: Plan, tls: Tls, mounted: Iterable[MountedFile]) ->
         if file.is_ca_key:
             found.violations.append(Finding(subject, "no CA private key", "a CA private key"))
         elif file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key"):
-            cause = "the node Secret was created from the entire certificate directory"
+            cause = "the operator mounts it, or the node Secret was created from the entire certificate directory"
             found.violations.append(Finding(subject, "no root client key", "the root client key", cause))
         elif not root_keys and file.key not in identified:
             found.gaps.append(Finding(subject, "a key of a known certificate", "unidentified key"))
