@@ -107,20 +107,20 @@ async def adopt_lease(client: EtcdClient) -> tuple[int, Mapping[str, bytes | Non
 def exported_state(cluster: str, config: keys.StoredConfig, watch: CiliumWatch) -> dict[str, bytes]:
     """Return the keys and values under cilium/state/ for the cluster's current resources."""
     state: dict[str, bytes] = {}
-    hidden = keys.hidden_namespaces(watch.namespaces)
+    exported = keys.exported_namespaces(watch.namespaces)
     for obj in watch.nodes:
         if node := keys.parse_cilium_node(obj, cluster, config.cluster_id):
             state[keys.node_key(node)] = keys.node_value(node)
     for obj in watch.endpoints:
         endpoint = keys.parse_cilium_endpoint(obj)
-        if endpoint and endpoint.namespace not in hidden:
+        if endpoint and endpoint.namespace in exported:
             state[keys.endpoint_key(endpoint.address)] = keys.endpoint_value(endpoint)
     for obj in watch.identities:
         identity, labels = int(obj["metadata"]["name"]), keys.parse_cilium_identity(obj)
-        if hidden.isdisjoint(value for _, key, value in map(split_label, labels) if key == NAMESPACE_KEY):
+        if exported.issuperset(value for _, key, value in map(split_label, labels) if key == NAMESPACE_KEY):
             state[keys.identity_key(identity)] = keys.identity_value(labels)
     for obj in watch.services:
-        if keys.is_global(obj) and obj["metadata"]["namespace"] not in hidden:
+        if keys.is_global(obj) and obj["metadata"]["namespace"] in exported:
             namespace, name = obj["metadata"]["namespace"], obj["metadata"]["name"]
             backends = keys.ready_backends(watch.slices, namespace, name, cluster)
             service = keys.StoredService(cluster, config.cluster_id, namespace, name, backends, keys.is_shared(obj))

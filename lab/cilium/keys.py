@@ -278,12 +278,12 @@ def ready_backends(slices: Iterable[Mapping[str, Any]], namespace: str, name: st
     return tuple(sorted(backends, key=lambda backend: (backend.address, backend.port, backend.name)))
 
 
-def hidden_namespaces(namespaces: Iterable[Mapping[str, Any]]) -> frozenset[str]:
-    """Return the names of the Namespaces that are not exported to other clusters."""
+def exported_namespaces(namespaces: Iterable[Mapping[str, Any]]) -> frozenset[str]:
+    """Return the names of the Namespaces that are exported to other clusters."""
     return frozenset(
         str(obj["metadata"]["name"])
         for obj in namespaces
-        if (obj["metadata"].get("annotations") or {}).get(NAMESPACE_ANNOTATION) == "false"
+        if (obj["metadata"].get("annotations") or {}).get(NAMESPACE_ANNOTATION) != "false"
     )
 
 

@@ -277,7 +277,9 @@ requirements:
     severity: normal
     ground: measured
     overruled_by: [NET-POD-002, NET-POD-006]
-    risk: The CNI's own health status cannot be relied on to show a failure.
+    risk: >-
+      The CNI's own health status cannot show a failure. With Cilium, look for a cluster-wide policy that selects the
+      endpoints `reserved:health`, as a default deny with only `NotIn` does.
     confirm: cni-health
     cni: [calico, cilium]
     method:

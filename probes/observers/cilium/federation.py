@@ -82,7 +82,7 @@ COMMANDS: dict[str, str | Table] = {
     "settings": READ_SETTINGS,
     **HEALTH_COMMANDS,
 }
-TROUBLESHOOT = {"troubleshoot": '"$cilium" troubleshoot clustermesh'}
+TROUBLESHOOT = '"$cilium" troubleshoot clustermesh'
 
 Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
 """The output of `cilium-dbg identity list`, by the agent's region and node."""
@@ -201,8 +201,8 @@ def _reconnect(
     """Let these agents open new connections to their kvstores, and add the errors to `remotes`."""
 
     def connect(cluster: Cluster, agent: AgentPod) -> dict[str, str]:
-        def run(timeout: timedelta) -> CliOutput:
-            output = query_agent(cluster, agent, TROUBLESHOOT, timeout)["troubleshoot"]
+        def run(timeout: timedelta, option: str) -> CliOutput:
+            output = query_agent(cluster, agent, {"troubleshoot": f"{TROUBLESHOOT} {option}"}, timeout)["troubleshoot"]
             if output.exit_code and "unknown command" in output.error:
                 raise NotImplementedError
             return output

@@ -27,6 +27,9 @@ PROBE_DURATION = timedelta(seconds=30)
 MAX_WAIT = timedelta(minutes=5)
 POLL_BACKOFF = wait_exponential(max=15)
 
+_STARTING = HealthReport((), timedelta(minutes=1))
+"""The health socket of Cilium 1.19.4 can refuse connections for over a minute after its agent is Ready."""
+
 
 @dataclass(frozen=True)
 class HealthSample:
@@ -45,8 +48,9 @@ class HealthSample:
 
     @property
     def current(self) -> bool:
-        """Whether every node has a result that is not outdated."""
-        return not any(node.reachable is None or self._outdated(node) for node in self.report.nodes)
+        """Whether every node has a result that is not outdated. An agent that has just started lists none."""
+        nodes = self.report.nodes
+        return bool(nodes) and not any(node.reachable is None or self._outdated(node) for node in nodes)
 
     def _outdated(self, node: ProbedNode) -> str:
         if node.probed is None:
@@ -60,6 +64,8 @@ class HealthSample:
 def read_sample(outputs: Mapping[str, CliOutput]) -> HealthSample:
     """Parse the results of HEALTH_COMMANDS. Raises ExecFailed."""
     now = outputs["clock"].read(_parse_clock)
+    if outputs["health"].exit_code and "connection refused" in outputs["health"].error:
+        return HealthSample(_STARTING, now, now)
     return HealthSample(outputs["health"].read(parse_health), now, now)
 
 

@@ -95,7 +95,19 @@ def observe_kvstores(
     targets = _targets(clusters.fleet.plan, settings)
     with ThreadPoolExecutor(max_workers=1) as executor:  # overlaps the timeouts if a kvstore is unreachable
         access_future = executor.submit(_test_access, clusters, agents, targets, bits)
-        return merge_facts(KvstoreFacts, (*_probe_endpoints(clusters, probe_set, targets), access_future.result()))
+        endpoints = merge_facts(KvstoreFacts, tuple(_probe_endpoints(clusters, probe_set, targets)))
+    access = access_future.result()
+    if _may_be_busy(endpoints, access):
+        access = _test_access(clusters, agents, targets, bits)
+    return merge_facts(KvstoreFacts, (endpoints, access))
+
+
+def _may_be_busy(endpoints: KvstoreFacts, access: KvstoreFacts) -> bool:
+    """Return whether a read got no answer although every endpoint accepts connections, and may be repeated."""
+    reachable = {probe.outcome for probe in endpoints.connects} == {ProbeOutcome.OPEN}
+    unanswered = any(trial.allowed is None and trial.access is AccessKind.READ for trial in access.trials)
+    has_written = any(trial.allowed and trial.access is AccessKind.WRITE for trial in access.trials)  # a violation
+    return reachable and unanswered and not has_written
 
 
 def _targets(plan: Plan, settings: Sequence[KvstoreConfig]) -> dict[str, list[_Target]]:

@@ -16,9 +16,12 @@ GLOBAL_BY_DEFAULT = "clustermesh-default-global-namespace"
 
 def is_global(cluster: Cluster, namespace: str) -> bool:
     """Return whether the cluster exports the namespace's identities, endpoints and Services. Raises ApiError."""
-    annotations: dict[str, str] = {}
-    with suppress_status(HTTPStatus.NOT_FOUND):  # identities outlast their namespace
-        annotations = cluster.get(f"/api/v1/namespaces/{namespace}")["metadata"].get("annotations") or {}
+    metadata = None
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        metadata = cluster.get(f"/api/v1/namespaces/{namespace}")["metadata"]
+    if metadata is None:  # Cilium 1.19 withdraws its identities at once, but keeps them locally for 15 minutes or more
+        return False
+    annotations = metadata.get("annotations") or {}
     value = annotations.get(CILIUM_GLOBAL_NAMESPACE) or config_map(cluster, CILIUM_CONFIG).get(
         GLOBAL_BY_DEFAULT, "true"
     )

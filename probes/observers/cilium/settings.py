@@ -47,8 +47,8 @@ CREDENTIALS = {"trusted-ca-file": "ca", "cert-file": "certificate", "key-file": 
 SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"
 COMMAND = ("/usr/bin/clustermesh-apiserver", "kvstoremesh-dbg")
-TROUBLESHOOT_TIMEOUT = timedelta(seconds=6)
-"""Per remote cluster; `troubleshoot` waits 5 s for an unresponsive kvstore."""
+TROUBLESHOOT_TIMEOUT_S, BUSY_TIMEOUT_S = 5, 20
+"""Per remote cluster: the default of `troubleshoot --timeout`, and that of the second attempt."""
 
 _LOCAL_KVSTORE = re.compile(r"clustermesh-apiserver\.[^.]+\.svc(\..+)?")
 """The Service name of the local kvstore."""
@@ -241,32 +241,34 @@ def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...],
         )
 
     connections = run(timedelta(0), "status", "-o", "json").read(parse_remotes)
-    return connections, troubleshoot(lambda timeout: run(timeout, "troubleshoot"), [each.name for each in connections])
+    return connections, troubleshoot(
+        lambda timeout, option: run(timeout, "troubleshoot", option), [each.name for each in connections]
+    )
 
 
-def troubleshoot(run: Callable[[timedelta], CliOutput], remotes: Collection[str]) -> dict[str, TroubleshootReport]:
+def troubleshoot(run: Callable[[timedelta, str], CliOutput], remotes: Collection[str]) -> dict[str, TroubleshootReport]:
     """Open a new connection to each remote kvstore, and return the reports by cluster name.
 
-    A failure counts only if a second attempt fails too, because the command's own timeout is short for a busy node.
+    A failure counts only if a longer attempt fails too, because the default timeout is short for a busy node.
 
     Args:
-        run: runs a `troubleshoot` command that may take the given time.
+        run: runs a `troubleshoot` command that may take the given time, with the given option.
         remotes: the clusters that it must report on. Without a shell, nothing else marks the end of the output.
 
     Raises:
         ProbeError: the command failed, or its output is unrecognized or incomplete.
     """
 
-    def attempt() -> dict[str, TroubleshootReport]:
-        output = run(len(remotes) * TROUBLESHOOT_TIMEOUT)
+    def attempt(seconds: int) -> dict[str, TroubleshootReport]:
+        output = run(len(remotes) * timedelta(seconds=seconds + 1), f"--timeout={seconds}s")
         reports = {report.remote: report for report in output.read(parse_troubleshoot)}
         if missing := sorted(set(remotes) - reports.keys()):
             raise ProbeError(f"troubleshoot does not report on {', '.join(missing)}")
         return reports
 
-    first = attempt()
+    first = attempt(TROUBLESHOOT_TIMEOUT_S)
     succeeded = {name: report for name, report in first.items() if not report.error}
-    return first if succeeded == first else attempt() | succeeded
+    return first if succeeded == first else attempt(BUSY_TIMEOUT_S) | succeeded
 
 
 def _agent_configs(

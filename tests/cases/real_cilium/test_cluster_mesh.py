@@ -128,6 +128,13 @@ def test_waits_for_the_next_health_probe(mesh, monkeypatch):
     assert health_verdict(mesh, last)[0] == "violated"
 
 
+@pytest.mark.parametrize(
+    "output", [(0, '{"local": {}}', ""), (1, "", "dial unix health.sock: connect: connection refused")]
+)
+def test_waits_for_an_agent_that_has_just_started(output):
+    assert not health.read_sample({"clock": CliOutput(0, "1", ""), "health": CliOutput(*output)}).current
+
+
 def test_replicas_on_one_node(mesh):
     assert mesh.judge("NET-ROUTE-004")[0] == "met"
     pods = (replace(pod, node=AGENT.node) if pod.region == AGENT.region else pod for pod in mesh.inventory.pods)

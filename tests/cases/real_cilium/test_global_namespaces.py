@@ -67,6 +67,8 @@ def judge(objects, not_exported, api=RecordedApi):
     [
         pytest.param(OPT_IN | annotated("true", "<ns>", "meshproof"), OTHERS, "met", "", id="opt in"),
         pytest.param(annotated("false", *OTHERS), OTHERS, "met", "", id="opt out"),
+        pytest.param({"Namespace default": None}, ["default"], "met", "", id="deleted"),
+        pytest.param(annotated("true", "default"), ["default"], "violated", "missed an update", id="not deleted"),
         pytest.param({}, OTHERS, "violated", "missed an update", id="all are global"),
         pytest.param(
             OPT_IN | annotated("true", "<ns>"), [*OTHERS, "westus"], "violated", "missed an update", id="global is lost"

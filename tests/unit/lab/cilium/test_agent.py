@@ -173,6 +173,8 @@ def test_exports_local_state_and_global_services():
     cluster.services.put(service("own"))
     cluster.services.put(service("shared", **{"service.cilium.io/global": "true"}))
     identity = next(iter(cluster.identities))["metadata"]["name"]
+    assert list(exported_state(EAST, keys.StoredConfig(1, True), cluster)) == [f"cilium/state/nodes/v1/{EAST}/{NODE}"]
+    cluster.namespaces.put({"metadata": {"name": "default"}})
     assert sorted(exported_state(EAST, keys.StoredConfig(1, True), cluster)) == [
         f"cilium/state/identities/v1/id/{identity}",
         "cilium/state/ip/v1/default/10.10.0.17",
