@@ -11,6 +11,7 @@ from ipaddress import IPv4Address
 from itertools import permutations
 
 from meshproof.analysis.policy.conformance.observed import intent_of
+from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
@@ -171,7 +172,7 @@ class FlowProber:
         planned = test_pods.define_test_pod(self._clusters.fleet, region, nodes[0], name, kind=kind)
         pod = replace(planned.pod, namespace=look_alike_namespace(self._clusters.fleet, role))
         cleanup.callback(test_pods.delete_test_pods, self._clusters, [pod])
-        ports = [test_pods.UNDECLARED_PORT]
+        ports = [UNDECLARED_PORT]
         running, gaps = test_pods.start_test_pods(self._clusters, probes, [replace(planned, pod=pod)], ports)
         if not running:
             raise ProbeError(gaps[0].error, gaps[0].reason)

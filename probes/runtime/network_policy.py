@@ -12,7 +12,7 @@ from ipaddress import ip_network
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE
 from meshproof.analysis.policy.model import Direction, Engine
-from meshproof.analysis.policy.probe_policies import DEFAULT_TIER_PREFIX, PROBES, TIMER
+from meshproof.analysis.policy.probe_policies import DEFAULT_TIER_PREFIX, PROBES, TIMER, undeclared_port
 from meshproof.analysis.policy.read import ENGINES
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.labels import NOT_ADMITTED, OUTAGE, OWNED, ROLE
@@ -63,6 +63,8 @@ class _Allowance:
     directions: Sequence[Direction]
     mesh: Sequence[str]
     destinations: Sequence[Destination]
+    node_port_target: int | None = None
+    """The TCP port that the control of the NodePort test reaches."""
 
 
 def network_policies(
@@ -120,8 +122,11 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
         excluded |= plan.policy.role(DATABASE).labels
 
     own_namespaces = dict.fromkeys((fleet.probe_namespace, look_alike_namespace(fleet, None)))
+    own_pods = _Pods({OWNED: "true"}, excluded)
+    tests_node_ports = Capability.NODE_PROBES in fleet.effective_capabilities
+    port = undeclared_port(plan.policy) if plan.policy and tests_node_ports else None
     for namespace in own_namespaces:
-        yield _Allowance(PROBES, namespace, _Pods({OWNED: "true"}, excluded), list(Direction), mesh, destinations)
+        yield _Allowance(PROBES, namespace, own_pods, list(Direction), mesh, destinations, node_port_target=port)
     if (namespace := client_namespace(fleet, region)) not in own_namespaces:
         # Not the look-alikes in that namespace, which must have the policy of the pods that they represent.
         clients = _Pods({OWNED: "true", ROLE: "pod"}, excluded)
@@ -197,7 +202,10 @@ def _cilium_spec(allowance: _Allowance, directions: Sequence[Direction]) -> Kube
         "Entities": ["host", "remote-node", "kube-apiserver"],
         "CIDR": allowance.mesh,
     }
-    ingress = [{f"from{kind}": values} for kind, values in peers.items()]
+    ingress: list[KubeObject] = [{f"from{kind}": values} for kind, values in peers.items()]
+    if allowance.node_port_target:  # after kube-proxy's SNAT, Cilium 1.19.4 gives a packet the identity `world`
+        port = {"port": str(allowance.node_port_target), "protocol": "TCP"}
+        ingress.append({"fromEntities": ["world"], "toPorts": [{"ports": [port]}]})
     egress: list[KubeObject] = [{f"to{kind}": values} for kind, values in peers.items() if allowance.mesh]
     for each in allowance.destinations:
         hosts = {"toCIDR": each.cidrs} if each.cidrs else {"toEntities": ["all"]}

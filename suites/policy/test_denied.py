@@ -208,7 +208,7 @@ def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
         yield f"NodePorts and spoofing need database test pods, and were not tested in {regions}: {unused[0].error}"
     if closed := enforcement.gaps_naming("closed-node-ports"):
         detail = format_list((f"{gap.region}: {gap.subject}: {gap.error}" for gap in closed), limit=_MAX_LISTED_GAPS)
-        yield f"unreachable NodePorts cannot bypass policy and were not tested: {detail}"
+        yield f"NodePorts were not tested where a firewall or a policy blocks the control: {detail}"
 
 
 def _bypass_gaps(enforcement: Enforcement) -> Iterator[Finding]:

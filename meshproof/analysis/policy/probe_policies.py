@@ -3,6 +3,10 @@
 Anyone can use these names, so they never exempt a policy from the evaluation of a flow.
 """
 
+from itertools import count
+
+from meshproof.model.plan import PolicyPlan
+
 PROBES, TIMER = "meshproof-probes", "meshproof-outage-timer"
 """The names of the policies. An installation in another probe namespace appends that."""
 
@@ -16,3 +20,12 @@ def is_probe_policy(path: str) -> bool:
         case [_kind, _namespace, name, *_rule]:
             return name.removeprefix(DEFAULT_TIER_PREFIX).startswith((PROBES, TIMER))
     return False
+
+
+UNDECLARED_PORT = 5432
+"""The port that represents undeclared ports in tests that probe only a few; see `undeclared_port`."""
+
+
+def undeclared_port(policy: PolicyPlan) -> int:
+    """Return the first port from `UNDECLARED_PORT` on that the intent does not list."""
+    return next(port for port in count(UNDECLARED_PORT) if all(port not in flow.ports for flow in policy.allow))

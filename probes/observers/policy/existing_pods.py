@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction
+from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.model.facts import PeerKind, Policies, ProbeOutcome
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import DATABASE
@@ -12,7 +13,7 @@ from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_e
 from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowEndpoint, FlowSpec, quick_probe
 from meshproof.probes.observers.policy.ingress_scan import probe_pod_sources
 from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
-from meshproof.probes.observers.policy.pods import RegionNeeds, roles_with_test_pods, undeclared_port
+from meshproof.probes.observers.policy.pods import RegionNeeds, roles_with_test_pods
 from meshproof.probes.observers.policy.port_scan import RATE
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.clusters import Clusters

@@ -9,6 +9,7 @@ from itertools import product
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.analysis.policy.model import Direction
+from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
@@ -17,7 +18,6 @@ from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE
 from meshproof.probes.observers.policy.flows import FlowSpec, await_flows, control_passed, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.pods import undeclared_port
 from meshproof.probes.observers.policy.port_scan import (
     MAX_PORT,
     RATE,

@@ -4,11 +4,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import permutations, product
 
+from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.model.facts import Participant, PeerKind, ProbeMode
 from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
-from meshproof.probes.observers.policy.pods import ports_to_probe, undeclared_port, unprivileged_ports
+from meshproof.probes.observers.policy.pods import ports_to_probe, unprivileged_ports
 
 API_PORT = 443
 

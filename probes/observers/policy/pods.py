@@ -11,10 +11,11 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
-from itertools import chain, count
+from itertools import chain
 from threading import Lock
 
 from meshproof.analysis.policy.conformance.observed import intent_of
+from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT, undeclared_port
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.pods import with_settings
@@ -41,8 +42,6 @@ LISTENER_SUFFIX = "policy"
 POD_TTL = timedelta(minutes=15)
 START_TIMEOUT = timedelta(seconds=60)
 
-UNDECLARED_PORT = 5432
-"""The port that represents undeclared ports in tests that probe only a few; see `undeclared_port`."""
 
 WELL_KNOWN_PORTS = (22, 53, 80, 443, 2379, 5432, 6443, 10250, 26258)
 """SSH, DNS, HTTP, HTTPS, etcd, PostgreSQL, the Kubernetes API, the kubelet and CockroachDB's separate RPC port."""
@@ -120,11 +119,6 @@ def may_spoof(fleet: Fleet) -> bool:
     policy = fleet.plan.policy
     in_probe_namespace = policy is not None and policy.namespace in (None, fleet.probe_namespace)
     return in_probe_namespace and Capability.PACKET_CAPTURE in fleet.capabilities
-
-
-def undeclared_port(policy: PolicyPlan) -> int:
-    """Return the first port from `UNDECLARED_PORT` on that the intent does not list. It is among `ports_to_probe`."""
-    return next(port for port in count(UNDECLARED_PORT) if all(port not in flow.ports for flow in policy.allow))
 
 
 def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:

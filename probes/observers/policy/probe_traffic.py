@@ -30,7 +30,7 @@ from meshproof.analysis.policy.model import (
     Protocol,
 )
 from meshproof.analysis.policy.overrides import overridden_rules
-from meshproof.analysis.policy.probe_policies import is_probe_policy
+from meshproof.analysis.policy.probe_policies import is_probe_policy, undeclared_port
 from meshproof.analysis.policy.read import ApiObject, snapshot_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.labels import OUTAGE, OWNED, ROLE
@@ -38,7 +38,7 @@ from meshproof.model.facts import Gap, Participant, PeerKind, Policies, PolicyOb
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import CLIENT, DATABASE
-from meshproof.probes.observers.policy.pods import TEST_POD_ROLE, undeclared_port
+from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.namespace import temporary_namespace
 from meshproof.probes.runtime.network_policy import network_policies

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -17,7 +18,6 @@ from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.pods import undeclared_port
 from meshproof.probes.runtime import deploy, ops
 from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters

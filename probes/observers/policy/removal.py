@@ -10,6 +10,7 @@ from itertools import product
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.labels import NOT_ADMITTED, OWNED
 from meshproof.model.facts import PeerKind, PolicyRemoval, ProbeOutcome
@@ -18,7 +19,6 @@ from meshproof.probes.observers.policy.endpoints import to_flow_endpoint
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
 from meshproof.probes.observers.policy.pods import (
     POD_NAME_LABEL,
-    UNDECLARED_PORT,
     define_test_pod,
     delete_test_pods,
     pick_nodes,

@@ -10,6 +10,7 @@ from meshproof.analysis.policy.conformance.closed_world import evaluate_remainde
 from meshproof.analysis.policy.conformance.observed import FlowResult, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import endpoint_of
 from meshproof.analysis.policy.model import Endpoint, PolicySnapshot
+from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT
 from meshproof.analysis.policy.remainder.search import ExcessFlows, choose_probe_flow, labels_to_probe
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import PeerKind, Policies, WitnessProbe
@@ -19,7 +20,6 @@ from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, prob
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.pods import (
     POD_TTL,
-    UNDECLARED_PORT,
     PolicyPod,
     define_test_pod,
     delete_test_pods,

@@ -341,17 +341,17 @@ class PolicyPredictor:
             for source, target in ((peer, own), (own, peer)):
                 trial = FlowTrial(source, target, "TCP", port, ProbeOutcome.INCONCLUSIVE)
                 flow = ObservedFlow(self._participants[source], self._participants[target], trial)
-                if difference := self._compare(flow, participant, flow.port_label):
-                    return difference
+                if self._compare(flow, participant):
+                    return f"policy does not select test pods in namespace {participant.namespace} as database pods"
         return ""
 
-    def _compare(self, flow: ObservedFlow, test_pod: Participant, name: str = "it") -> str:
+    def _compare(self, flow: ObservedFlow, test_pod: Participant) -> str:
         decision, real = self._predict(flow), self._for_real_pods._predict(flow)
         if decision is None or real is None or decision.allowed is real.allowed:
             return ""
         verbs = ("denies", "allows")
         return (
-            f"policy {verbs[decision.allowed]} {name} for test pods in namespace {test_pod.namespace} but "
+            f"policy {verbs[decision.allowed]} it for test pods in namespace {test_pod.namespace} but "
             f"{verbs[real.allowed]} it for database pods in {database_of(self.plan).namespace(test_pod.region)}"
         )
 
@@ -434,7 +434,7 @@ def _explain_decider(end: DirectionDecision, region: str) -> str:
         return f"no rule of {region} allows it, and the pod is isolated by {format_list(end.isolated_by)}"
     template = _DEFAULT_REASONS.get(end.decider)
     if template is not None:
-        return template.format(region=region or "no region")
+        return template.format(region=region) if region else "outside the clusters"
     if end.decider.startswith("profile/"):
         return f"no policy of {region} selects it"
     return f"rule {end.decider} of {region}"

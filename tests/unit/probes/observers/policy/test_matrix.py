@@ -6,11 +6,12 @@ from itertools import permutations, product
 
 import pytest
 
+from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT, undeclared_port
 from meshproof.model.facts import Participant, PeerKind, ProbeMode
 from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
-from meshproof.probes.observers.policy.pods import UNDECLARED_PORT, ports_to_probe, undeclared_port
+from meshproof.probes.observers.policy.pods import ports_to_probe
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 POLICY = PolicyPlan(

@@ -359,3 +359,10 @@ def test_other_hosts_of_the_vpc_are_not_opened(cni):
     host = Endpoint("host", EndpointKind.EXTERNAL, PLAN.region(EAST).networks[0][-2])
     evaluator = Evaluator(replace(snapshot, endpoints=(pod,)))
     assert [evaluator.decide(Flow(pod, host, Protocol.TCP, port)).egress.allowed for port in (22, SQL)] == [False, True]
+
+
+@pytest.mark.parametrize(("without", "ports"), [(set(), {"5432"}), ({Capability.NODE_PROBES}, set())])
+def test_cilium_admits_world_only_for_the_node_port_control(without, ports):
+    fleet = replace(fleet_of(CILIUM), capabilities=frozenset(Capability) - without)
+    rules = (rule for policy in network_policies(fleet, EAST) for rule in policy["spec"].get("ingress", ()))
+    assert {rule["toPorts"][0]["ports"][0]["port"] for rule in rules if rule.get("fromEntities") == ["world"]} == ports
