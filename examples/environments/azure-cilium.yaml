@@ -98,8 +98,6 @@ policy:
 budgets:
   convergence: 30s
   pod_ready: 15s
-  rtt_overhead: 2ms
-  throughput_ratio: 0.8
   rto: 30s
   dns_answer: 1s
   dns_change: 40s

@@ -90,12 +90,13 @@ SAME_PATHS = (
 """(ids, further ids): a fault that can fail one of the former can fail the latter, which probe the same paths."""
 
 HARM_SHOWN_BY = {
-    "MESH-CP-002": "old-typha",
     "NET-ADDR-002": "vpcs-overlap",
     "NET-ADDR-005": "remote-pool-enabled",
     "NET-ADDR-013": "node-name-used-twice",
+    "NET-DNS-001": "private-names-shared",
     "NET-DNS-004": "single-dns-server-fails-on-restart",
     "NET-DNS-006": "remote-zone-missing own-zone-forwarded",
+    "NET-DNS-011": "dns-ttl-too-long",
     "NET-MTU-006": "tunnel-protocols-differ",
     "NET-POD-002": """
         remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
@@ -103,9 +104,9 @@ HARM_SHOWN_BY = {
     """,
     "NET-POD-004": "mesh-masqueraded",
     "NET-POD-006": "unencapsulated-with-source-dest-check",
-    "NET-POD-008": "private-names-shared",
     "NET-POD-009": "no-default-route",
-    "NET-POD-019": "throttled-tunnel",
+    "NET-POD-019": "throttled-tunnel uplink-shaped downlink-shaped large-tcp-segments-dropped",
+    "NET-POD-021": "conntrack-timeout-short conntrack-table-nearly-full",
     "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
     "NET-ROUTE-003": "reflector-unlabelled",
     "NET-ROUTE-006": "kvstore-not-deployed",

@@ -234,9 +234,14 @@ class Fault:
     parts: tuple["Fault", ...] = ()
 
     @property
+    def harm(self) -> tuple[str, ...]:
+        """Its entry in `HARM_SHOWN_BY`, if any: a requirement whose violation must fail the default gate."""
+        return tuple(each for each, names in HARM_SHOWN_BY.items() if self.name in names.split())
+
+    @property
     def must_violate(self) -> tuple[str, ...]:
-        """`requirement` and, if that can be an advisory although the fault is harmful, one that fails the gate."""
-        return self.requirement, *(each for each, names in HARM_SHOWN_BY.items() if self.name in names.split())
+        """`requirement` and `harm`."""
+        return tuple(dict.fromkeys((self.requirement, *self.harm)))
 
     @property
     def regions(self) -> frozenset[str]:

@@ -40,6 +40,7 @@ from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
 from meshproof.lab.tools.trial_batches import one_per_requirement, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
+from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Waiver
@@ -134,6 +135,8 @@ class SuiteRun:
     def has_found(self, fault: Fault) -> bool:
         """Return whether all of `must_violate` are violated, the first where the fault is. Prints any other place."""
         if any(self.failing.get(each) != Outcome.VIOLATED.value for each in fault.must_violate):
+            return False
+        if any(row["id"] in fault.harm and row["advisory"] for row in self.rows):
             return False
         if not (placed := fault.is_placed(self.violations(fault.requirement))):
             expected, found = fault.place or " or ".join(sorted(fault.regions)), self.places(fault.requirement)
@@ -361,6 +364,7 @@ class TrialLab:
         faults. Other faults run the policy checks in a deterministic sample.
         """
         requirements = [each for part in fault.parts or (fault,) for each in part.must_violate]
+        requirements += (each for harm in fault.harm for each in load_catalogue().get(harm).overruled_by)
         is_policy_fault = any(each.startswith(POLICY_AREA) for each in requirements)
         ports = () if is_policy_fault else ("--port-scan", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):

@@ -15,7 +15,17 @@ from typing import Annotated, Any, Literal, cast
 
 from meshproof.model.cidr import ADDRESS_BITS, overlaps
 from meshproof.model.flows import DeclaredFlow, FlowEnd
-from meshproof.model.section import Filled, FromMapping, InvalidValueError, NotAKey, Notation, Section, derived, setting
+from meshproof.model.section import (
+    Filled,
+    FromMapping,
+    InvalidValueError,
+    NotAKey,
+    Notation,
+    NotInSchema,
+    Section,
+    derived,
+    setting,
+)
 from meshproof.model.values import (
     Address,
     AwsAccount,
@@ -170,6 +180,12 @@ class Budgets(Section):
     keepalive: Duration = setting(
         "longest TCP keepalive interval of the database and its clients", default=timedelta(hours=2)
     )
+    written_defaults: Annotated[tuple[str, ...], NotInSchema] = derived(default=(), stored=True)
+    """The keys that the file sets to their default value."""
+
+    def declares(self, key: str) -> bool:
+        """Return whether a limit is the user's, rather than a default of ours."""
+        return key in self.written_defaults or getattr(self, key) != getattr(Budgets, key)
 
     @property
     def throughput(self) -> int:

@@ -31,9 +31,12 @@ def setting(description: str, *, default: Any = MISSING, name: str | None = None
     return field(default=default, metadata=metadata)
 
 
-def derived(*, default: Any) -> Any:
-    """Declare a field that follows from other parts of the file. Its type is annotated with `NotAKey`."""
-    return field(default=default, metadata={"exclude": True})
+def derived(*, default: Any, stored: bool = False) -> Any:
+    """Declare a field that follows from other parts of the file. Its type is annotated with `NotAKey`.
+
+    One that the stored plan cannot derive again is `stored` with it, and annotated with `NotInSchema`.
+    """
+    return field(default=default, metadata={"exclude": not stored})
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(setting, derived))
@@ -156,3 +159,4 @@ def _omit(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 NotAKey = Notation(_refuse, schema=_omit)
+NotInSchema = Notation(lambda value: value, schema=_omit, after=True)

@@ -75,7 +75,9 @@ class Finding:
         setting: the known cause. It replaces `cause` and the remedy, and no other violation explains the finding.
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
         symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
-        advisory: it shows only the `risk` of its requirement, and so does not fail the default gate.
+        advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
+            default, the requirement's `level` and `overruled_by` decide.
+        contradicted_by: for a timeout, the requirements that measure the same path. If all are met, it is a gap.
     """
 
     subject: str
@@ -87,7 +89,8 @@ class Finding:
     setting: Setting | None = None
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
-    advisory: bool = False
+    advisory: bool | None = None
+    contradicted_by: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if self.setting:
@@ -187,7 +190,7 @@ def conclude(
     if missing or examined == 0:
         observed = (
             f"{missing[0].subject}: {missing[0].observed}"
-            + (f" (and {len(missing) - 1} more gaps)" if len(missing) > 1 else "")
+            + (f" (and {len(missing) - 1} more)" if len(missing) > 1 else "")
             if missing
             else f"there were no {what} to examine"
         )

@@ -15,7 +15,7 @@ from meshproof.analysis.diagnosis.root_cause import (
 )
 from meshproof.model.catalogue import Catalogue, Question, Requirement
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.formatting import grouped
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
 from meshproof.model.subjects import InOutage, Location, Place
@@ -222,11 +222,26 @@ def aggregate_results(
         else _unselected_row(each, fleet, narrowed=narrowed)
         for each in catalogue.requirements
     ]
+    met = {row.requirement.id for row in rows if row.verdict is Outcome.MET}
+    rows = [_without_contradicted_timeouts(row, met) for row in rows]
     by_mechanism = [each for row in rows if row.verdict is Outcome.VIOLATED for each in _violations(row, nodes)]
     violated = list(divide_by_place(by_mechanism, nodes))
     linked = tuple(_with_causes(row, violated, nodes) for row in rows)
     causes = find_root_causes(violated)
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
+
+
+def _without_contradicted_timeouts(row: RequirementResult, met: set[str]) -> RequirementResult:
+    """Make a requirement inconclusive if all its violations are timeouts on paths that other measurements passed."""
+    controls = [each.finding.contradicted_by for check in row.checks for each in check.violations]
+    if not controls or not all(ids and met.issuperset(ids) for ids in controls):
+        return row
+    reason = f"{row.reason}; {format_list(controls[0])} found no fault of the path, so the server may be slow"
+    checks = (
+        replace(check, verdict=Outcome.INCONCLUSIVE, violations=(), cause="", remedy="") if check.violations else check
+        for check in row.checks
+    )
+    return replace(row, verdict=Outcome.INCONCLUSIVE, reason=reason, checks=tuple(checks))
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:

@@ -19,7 +19,7 @@ EXIT_UNDECIDED = 11
 
 _UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
 
-WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}: {reason}"
+WAIVER_LINE = "{status}: {requirement} for objects '{object}', until {expiry}, by {owner}: {reason}"
 """Formats an entry of `waivers` in compliance.json."""
 
 EXCLUSIONS_LINE = "scope.exclude no longer needs {}; until you remove that, an inconclusive verdict passes the gate"
@@ -28,6 +28,8 @@ EXCLUSIONS_LINE = "scope.exclude no longer needs {}; until you remove that, an i
 def is_advisory(row: RequirementResult, results: RunResults) -> bool:
     """Return whether a requirement is violated without a ground to fail the default gate."""
     if row.verdict is not Outcome.VIOLATED:
+        return False
+    if any(each.finding.advisory is False for check in row.checks for each in check.violations):
         return False
     only_risks = row.deciding_check is not None and row.deciding_check.advisory
     return row.requirement.level is Level.SHOULD or only_risks or bool(_overruling(row, results))

@@ -50,9 +50,10 @@ def format_summary(
     """
     result = compliance.gate.result
     replay = compliance.run.replay_label and f"{compliance.run.replay_label}."
+    no_failure = "no failure; " if result == "INCOMPLETE" and not compliance.gate.filters else ""
     origin, headline = (
         textwrap.wrap(escape_controls(text), width, max_lines=2, break_on_hyphens=False)
-        for text in (replay, f"{result}: {compliance.gate.coverage}")
+        for text in (replay, f"{result}: {no_failure}{compliance.gate.coverage}")
     )
     fields = [
         _Field("Gate", [_gate_note(compliance)]),
@@ -120,8 +121,6 @@ def _render(field: _Field, width: int) -> Iterator[tuple[str, str]]:
 def _gate_note(compliance: Compliance) -> str:
     """Return what decided the exit code, if the result and the root cause do not say so."""
     gate, cause = compliance.gate, compliance.root_cause
-    if gate.result == "INCOMPLETE" and (cause or not gate.filters):
-        return "passed, with exit code 0"
     if gate.result == "FAILED" and gate.blocking and not (cause and cause.requirement in gate.blocking):
         return "" if compliance.run.problem else f"failed because of {format_list(gate.blocking)}"
     return ""

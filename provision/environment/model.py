@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import fields, replace
 from pathlib import Path
-from typing import Any, Literal, Self, get_args
+from typing import Annotated, Any, Literal, Self, get_args
 
 import yaml
+from pydantic import PlainSerializer, ValidatorFunctionWrapHandler, WrapValidator
 
 from meshproof.kube.config import default_kubeconfig
-from meshproof.model.plan import Cloud, OutageSettings, Plan, RegionPlan, SharedComponent
-from meshproof.model.section import adapter, setting
+from meshproof.model.plan import Budgets, Cloud, OutageSettings, Plan, RegionPlan, SharedComponent
+from meshproof.model.section import adapter, keys, setting
 from meshproof.model.tier import DECLARABLE, Tier
 from meshproof.model.values import FilePath, Soak
 from meshproof.provision.cluster_spec import Distribution
@@ -26,9 +27,22 @@ from meshproof.provision.environment.sections.provider import (
 from meshproof.provision.errors import ProvisionError
 
 
+def _read_budgets(written: Any, validate: ValidatorFunctionWrapHandler) -> Budgets:
+    budgets: Budgets = validate(written)
+    defaults = (key for key in keys(Budgets) if key in written and getattr(budgets, key) == getattr(Budgets, key))
+    return replace(budgets, written_defaults=tuple(defaults))
+
+
+def _write_budgets(budgets: Budgets) -> Any:
+    return adapter(Budgets).dump_python(budgets, mode="json", include=set(filter(budgets.declares, keys(Budgets))))
+
+
 class Environment(Plan, kw_only=True):
     """The top level of an environment file."""
 
+    budgets: Annotated[Budgets, WrapValidator(_read_budgets), PlainSerializer(_write_budgets)] = setting(
+        "latency, throughput and recovery limits", default=Budgets()
+    )
     provider: ProviderSettings = setting(
         "how the clusters are provisioned; by default they exist already", default=AttachSettings()
     )

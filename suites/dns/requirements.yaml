@@ -210,6 +210,7 @@ requirements:
     title: Cached records expire, and a recreated pod resolves in the other clusters, within the DNS change budget.
     severity: normal
     ground: measured
+    risk: Other regions find a recreated database pod late.
     needs: [database-pods, disruption]
     method:
       observation: >-

@@ -119,7 +119,10 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
         found.warnings.append(f"{subject} is forwarded too, at {rule.forward.position}; it hides no local name")
     elif owner is None or (owner == client and rule.zone != zone_of(plan, client)):
         observed = f"unplanned forward at {rule.forward.position}{did_you_mean(name, owners)}"
-        found.violations.append(Finding(subject, f"only the zones {format_list(planned)} to be forwarded", observed))
+        expected = f"only the zones {format_list(planned)} to be forwarded"
+        # These namespaces always have a Service, whose name now resolves to that of another cluster.
+        hides_service = name in ("default", "kube-system") and domain == plan.region(client).cluster_domain
+        found.violations.append(Finding(subject, expected, observed, advisory=False if hides_service else None))
     elif owner not in namespaces:
         found.gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
     elif name and name not in namespaces[owner]:
@@ -331,8 +334,13 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         measured=_describe_upstreams(plan, dns),
         violations=found.violations,
         gaps=[*found.gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
-        warnings=found.warnings,
+        warnings=[*found.warnings, *_public_load_balancers(dns)],
     )
+
+
+def _public_load_balancers(dns: Dns) -> Iterator[str]:
+    if regions := sorted({each.region for each in dns.frontends if each.balancer and each.address.is_global}):
+        yield f"the DNS load balancer of {format_list(regions)} has a public address; see NET-DNS-017"
 
 
 def _check_direct_query(subject: str, forward: Forward, responses: Sequence[DnsResponse]) -> Findings:
@@ -435,12 +443,14 @@ def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
         local_s = sum(local)
         totals.append(remote_s + local_s)
         if remote_s + local_s > limit:
+            rejoins_in_time = remote_s + local_s <= plan.budgets.rejoin.total_seconds()
             violations.append(
                 Finding(
                     zone_ref(plan, region.name, rule.zone),
                     f"records cached for at most {limit:g} s",
                     f"cached for up to {remote_s} s in {other.name} plus {local_s} s in {region.name}",
                     f"the record TTL ({ttl} s) and the cache settings allow stale records beyond the budget",
+                    advisory=rejoins_in_time and not plan.budgets.declares("dns_change"),
                 )
             )
     return conclude(

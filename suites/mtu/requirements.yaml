@@ -125,9 +125,11 @@ requirements:
         A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
         between two regions. Also if nodes, pools or tunnel devices could not be read.
     remedy: >-
-      Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, set the pools'
-      mode to `Always`, remove routes that bypass the tunnel and any NAT between nodes, configure the same tunnel port
-      and VNI in all clusters, and enable SNAT for traffic that leaves the mesh.
+      Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, remove routes
+      that bypass the tunnel and any NAT between nodes, configure the same tunnel port and VNI in all clusters, and
+      enable SNAT for traffic that leaves the mesh.
+    cni_remedy:
+      calico: The pools' mode must be `Always`, unless the file declares `cross_subnet`.
     layer: encapsulation
     per_path: true
     symptom_of: [wrong-path, MESH-CP-014]
@@ -210,6 +212,7 @@ requirements:
       violated: A large row is missing or altered, or fails twice, although small rows arrive.
       inconclusive: >-
         A region was not tested, the small rows failed too, or the runner's own connection to the pods is too slow.
+        So is a write or read that fails although NET-MTU-002, NET-MTU-003 and NET-POD-022 are met.
     remedy: Check NET-MTU-001 to NET-MTU-003 for the path between the reported regions.
     layer: mtu
     symptom_of: [pod-traffic-loss]

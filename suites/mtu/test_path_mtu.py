@@ -612,6 +612,7 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
                     read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
                     "full-size packets are dropped (PMTU black hole), or throughput is too low",
                     Layer.MTU,
+                    contradicted_by=("NET-MTU-002", "NET-MTU-003", "NET-POD-022") if read.seen is None else (),
                 )
             )
     return conclude(

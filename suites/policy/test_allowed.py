@@ -1,8 +1,10 @@
 """Verify that network policy allows the declared connections (NET-POL-005, 009, 012)."""
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import replace
 
 from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, requirement
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.conformance.flows import (
     check_allowed,
@@ -45,7 +47,7 @@ def test_database_pods_reach_peers_and_dependencies(
     expected = "database pods reach those of every region, and their dependencies, on the declared ports"
     if not any(cases.values()):
         return not_applicable(expected, "policy.allow declares no such connection")
-    return check_allowed(
+    verdict = check_allowed(
         plan,
         policies,
         enforcement,
@@ -63,6 +65,16 @@ def test_database_pods_reach_peers_and_dependencies(
         },
         what="connections from database pods to peers and dependencies",
     )
+    return replace(verdict, warnings=(*verdict.warnings, *_ambient_mode_remarks(plan, policies)))
+
+
+def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
+    """Our pods opt out of a service mesh, so they do not use its tunnel (HBONE)."""
+    for each in policies.namespaces:
+        if ("istio.io/dataplane-mode", "ambient") in each.labels and each.name == database_of(plan).namespace(
+            each.region
+        ):
+            yield f"the database of {each.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
 
 
 @requirement("NET-POL-009", needs=["policy"])

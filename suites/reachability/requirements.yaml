@@ -278,6 +278,7 @@ requirements:
     title: Pod latency is within the rtt budget, and no node or link is significantly slower than its peers.
     severity: normal
     ground: measured
+    risk: Queries that use this path are slow.
     needs: [probe-traffic]
     method:
       observation: >-
@@ -316,6 +317,7 @@ requirements:
     title: The pods of every node reach the throughput budget and the planned fraction of their peers' throughput.
     severity: normal
     ground: measured
+    risk: Replicas on this node catch up more slowly than others.
     needs: [probe-traffic]
     method:
       observation: >-
@@ -357,6 +359,7 @@ requirements:
     title: Every node's conntrack timeout exceeds the keepalive interval, and its table is at most 80% full.
     severity: normal
     ground: proven
+    risk: An idle connection breaks, unless its keepalive interval is shorter than the timeout.
     needs: [node-probes]
     method:
       observation: >-

@@ -43,7 +43,7 @@ from meshproof.model.facts.quality import DIAL_TIMEOUT_S, HEARTBEAT_INTERVAL_S, 
 from meshproof.model.formatting import NodeKey, format_list, grouped, pluralize, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Cni, Encapsulation, Plan
+from meshproof.model.plan import Budgets, Cni, Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
@@ -85,6 +85,9 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
 SOAK_TOLERANCE_S = 1.0
 
 _SLOW_ONCE = ["stalled", "answered", "answered"]
+
+SHORT_KEEPALIVE_S = 60
+"""A conntrack timeout of at most this ends even connections whose keepalive is far below the kernel's default."""
 
 
 @requirement("NET-POD-015")
@@ -324,7 +327,7 @@ def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdi
     keepalive = plan.budgets.keepalive.total_seconds()
     expected = f"conntrack keeps idle flows for over {keepalive:.0f} s, and is at most {MAX_TABLE_USE:.0%} full"
     tables = conntrack.tables
-    violations = [finding for table in tables for finding in _table_violations(table, keepalive)]
+    violations = [finding for table in tables for finding in _table_violations(table, plan.budgets)]
     unread = _unread_data_planes(plan, conntrack)
     remarks = [
         f"{pluralize(len(nodes), 'node')} with {plane.value}: only netfilter's connection table was read"
@@ -350,7 +353,8 @@ def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdi
     )
 
 
-def _table_violations(table: ConntrackTable, keepalive: float) -> Iterator[Finding]:
+def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Finding]:
+    keepalive = budgets.keepalive.total_seconds()
     node = NodeRef(table.region, table.node)
     if table.tracks_tcp and table.timeout <= keepalive:
         yield Finding(
@@ -360,6 +364,7 @@ def _table_violations(table: ConntrackTable, keepalive: float) -> Iterator[Findi
             if table.bpf_map
             else f"nf_conntrack_tcp_timeout_established is {table.timeout} s (tcp_loose={table.loose:d})",
             "the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
+            advisory=table.timeout > SHORT_KEEPALIVE_S and not budgets.declares("keepalive"),
         )
     if table.limit and table.entries > MAX_TABLE_USE * table.limit:
         yield Finding(

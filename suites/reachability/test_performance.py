@@ -26,6 +26,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.formatting import missing_pair_gaps, pluralize
 from meshproof.model.layer import Layer
+from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
 
 _RECEIVER_LIMITED = "the receiving probe pod did not read fast enough; its node may be short of CPU"
@@ -51,6 +52,7 @@ def test_latency_overhead_within_budget(plan: Plan, performance: PathPerformance
                     f"at most {_ms(budget)} above the node RTT of {_ms(pair.node_rtt)}",
                     f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} in the fastest of {pair.samples} probes",
                     "pod traffic takes a longer path, or a node on the path is overloaded",
+                    advisory=not plan.budgets.declares("rtt_overhead"),
                 )
             )
     return conclude(
@@ -85,6 +87,7 @@ def test_throughput_ratio_within_budget(plan: Plan, performance: PathPerformance
                     f"at least {min_ratio:.0%} of the {_mb(pair.node_throughput)} between nodes",
                     f"{_mb(pair.pod_throughput)}, {ratio:.0%} of node throughput",
                     "encapsulation without offload, fragmentation, or traffic shaping on the tunnel device",
+                    advisory=not plan.budgets.declares("throughput_ratio"),
                 )
             )
     return conclude(
@@ -103,14 +106,24 @@ def test_latency_within_budget_and_like_peers(plan: Plan, performance: PathPerfo
     budgets, samples = plan.budgets, _with_rtts(performance)
     limits, absolute = rtt_limits(budgets, samples), to_microseconds(budgets.rtt)
     expected = f"p99 at most {_ms(budgets.rtt)}"
-    violations = _slow_places(performance, lambda sample: absolute, 0.01, expected, "a longer route, or queuing")
-    violations = violations or _slow_places(
+    over_budget = _slow_places(
+        performance,
+        lambda sample: absolute,
+        0.01,
+        expected,
+        "a longer route, or queuing",
+        advisory=not budgets.declares("rtt"),
+    )
+    over_peers = _slow_places(
         performance,
         lambda sample: limits.get(sample.pair.regions, absolute),
         0.5,
         f"a median within {_ms(budgets.rtt_spread)} or {RTT_SPREAD_RATIO:.0%} of other pairs of the same regions",
         "a detour, or a queue on that node or link",
+        advisory=not budgets.declares("rtt_spread"),
     )
+    # One delay can exceed both limits, and is reported for the one that fails the gate.
+    violations = (over_budget or over_peers) if budgets.declares("rtt") else (over_peers or over_budget)
     by_regions = group_by_regions((sample.pair, rtt) for sample in samples for rtt in sample.microseconds)
     return conclude(
         expected=f"pod RTT has a {expected}, and no node pair is slower than its peers",
@@ -146,6 +159,7 @@ def test_jitter_within_budget(plan: Plan, performance: PathPerformance) -> Verdi
             0.1,
             expected,
             "a queue that fills and drains, or parallel paths of different length",
+            advisory=not plan.budgets.declares("jitter"),
         ),
         gaps=_rtt_gaps(plan, performance),
     )
@@ -177,7 +191,7 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
             f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
             for name, values in rates.items()
         ),
-        violations=_throughput_findings(performance, slow_places, limits),
+        violations=_throughput_findings(budgets, performance, slow_places, limits),
         gaps=[
             *gap_findings(performance.gaps, "throughput"),
             *(Finding(place.name, "throughput", "slow, but not shown to be the path") for place in unclear),
@@ -187,7 +201,7 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
 
 
 def _throughput_findings(
-    performance: PathPerformance, places: Iterable[Place], limits: Mapping[NodePair, float]
+    budgets: Budgets, performance: PathPerformance, places: Iterable[Place], limits: Mapping[NodePair, float]
 ) -> Iterator[Finding]:
     """Describe each slow place. It is in the underlay if transfers between the nodes themselves are slow too."""
     samples = {sample.pair: sample for sample in performance.transfers}
@@ -196,6 +210,8 @@ def _throughput_findings(
         found = [samples[pair] for pair in place.pairs]
         underlay = any(hosts[pair].ceiling < limits[pair] for pair in place.pairs if pair in hosts)
         stalled = all(sample.stalled for sample in found)
+        # Nodes of different sizes have different bandwidths.
+        only_below_peers = all(sample.ceiling >= budgets.throughput for sample in found)
         yield Finding(
             place.name,
             f"at least {_mbit(min(limits[pair] for pair in place.pairs))}",
@@ -203,11 +219,18 @@ def _throughput_findings(
             f"(best of {min(each.transfers for each in found)} transfers each)",
             "full-size TCP segments are dropped" if stalled else "traffic shaping, a saturated link or packet loss",
             Layer.MTU if stalled else path_layer(underlay),
+            advisory=only_below_peers and not budgets.declares("peer_throughput_ratio"),
         )
 
 
 def _slow_places(
-    performance: PathPerformance, limit: Callable[[RttSample], float], share: float, expected: str, cause: str
+    performance: PathPerformance,
+    limit: Callable[[RttSample], float],
+    share: float,
+    expected: str,
+    cause: str,
+    *,
+    advisory: bool,
 ) -> list[Finding]:
     """Return the places where significantly more than `share` of the round trips exceed their limit."""
     samples = {sample.pair: sample for sample in performance.rtts if sample.microseconds}
@@ -219,7 +242,8 @@ def _slow_places(
     for place in localize({pair: cell for pair, cell in cells.items() if not pair.on_host}, share, directed=False):
         rtts = [rtt for pair in place.pairs for rtt in samples[pair].microseconds]
         observed = f"{place.failures} of {place.trials} round trips over the limit; {_percentiles(rtts)}"
-        findings.append(Finding(place.name, expected, observed, cause, path_layer(in_underlay(place, cells, share))))
+        layer = path_layer(in_underlay(place, cells, share))
+        findings.append(Finding(place.name, expected, observed, cause, layer, advisory=advisory))
     return findings
 
 

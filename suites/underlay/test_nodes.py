@@ -559,6 +559,7 @@ def test_clock_offsets_are_within_budget(plan: Plan, inventory: Inventory, under
                 f"{_format_offset(clock.offset - median_offset)} the "
                 f"median (uncertainty {clock.uncertainty * 1000:.0f} ms)",
                 "NTP is not running on the node, or uses a different time source",
+                advisory=not plan.budgets.declares("clock_offset"),
             )
             for key, clock in skewed.items()
         ],

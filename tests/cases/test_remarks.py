@@ -1,11 +1,13 @@
 """Settings without harm today are remarks, and their harmful relatives remain violations."""
 
 from dataclasses import replace
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
+from meshproof.suites.dns import test_config
 from meshproof.suites.formation import test_membership, test_pods
+from meshproof.suites.policy import test_allowed
 from meshproof.suites.routing import test_ip_pools
 from tests.cases.bug_reports.test_bug_reports import Recording
 
@@ -71,3 +73,19 @@ def test_budgets_of_several_clusters_add_up(mesh, evicting):
         mesh.plan, replace(mesh.workloads, budgets=tuple(limits))
     )
     assert result(verdict, "one cluster at a time") == ("met", evicting > 1)
+
+
+@pytest.mark.parametrize(("address", "remarked"), [("10.9.9.9", False), ("11.0.0.1", True)])
+def test_dns_load_balancer_with_a_public_address(mesh, address, remarked):
+    balancer = replace(mesh.dns.frontends[0], address=IPv4Address(address), internal=False, balancer=True)
+    dns = replace(mesh.dns, frontends=(*mesh.dns.frontends, balancer))
+    assert result(test_config.test_upstreams_respond(mesh.plan, dns), "public address") == ("met", remarked)
+
+
+@pytest.mark.parametrize("mode", ["ambient", "none"])
+def test_database_namespace_in_ambient_mode(mesh, mode):
+    label = "istio.io/dataplane-mode", mode
+    namespaces = tuple(replace(each, labels=(*each.labels, label)) for each in mesh.policies.namespaces)
+    policies = replace(mesh.policies, namespaces=namespaces)
+    verdict = test_allowed.test_database_pods_reach_peers_and_dependencies(mesh.plan, policies, mesh.enforcement)
+    assert result(verdict, "TCP 15008")[1] == (mode == "ambient")

@@ -11,7 +11,7 @@ from meshproof.lab.faults.steps.objects import all_of
 from meshproof.lab.faults.steps.policy import OnDatabasePod
 from meshproof.lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni, DatabasePlan
+from meshproof.model.plan import Cni
 
 LOW_MTU, LOW_TUNNEL_MTU = 1400, 1350
 """In bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""
@@ -69,13 +69,14 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=drop_in_region(third, f"{match_pod_traffic(third, first)} {large} quota over 500 kbytes"),
         follows=PERFORMANCE,
     )
-    to_database = f"ip saddr {third.plan.pod_cidr} tcp dport {DatabasePlan().sql_port} meta length > 1000"
+    from_pods = f"ip saddr {third.plan.pod_cidr} meta l4proto tcp meta length > 1000"
     yield Fault(
         name="large-rows-throttled",
-        summary=f"nodes in {third.name} police large TCP segments to the database at 100 kB/s",
+        summary=f"nodes in {third.name} police the large TCP segments of their pods at 100 kB/s",
         layer=Layer.MTU,
         requirement="NET-MTU-010",
-        steps=drop_in_region(third, f"{to_database} limit rate over 100 kbytes/second burst 300 kbytes"),
+        steps=drop_in_region(third, f"{from_pods} limit rate over 100 kbytes/second burst 300 kbytes"),
+        follows=PERFORMANCE | {"NET-MTU-003"},
         database=True,
     )
 

@@ -254,7 +254,10 @@ class HealthResponse:
 
     def describe(self) -> str:
         """Return the status with the error and, after a repetition, the first attempt."""
-        result = ": ".join(filter(None, (str(self.status or "no response"), self.detail)))
+        status = str(self.status or "no response")
+        result = self.detail if status in self.detail else ": ".join(filter(None, (status, self.detail)))
+        if self.first == result:
+            return f"{result}, twice"
         return f"{result} (first attempt: {self.first})" if self.first else result
 
 

@@ -268,7 +268,8 @@ class CockroachDB:
         replies = self._console.readiness(self._members, verify=not known)
         ready = sum(status == console.OK for _, status in replies)
         if (live := sum(known) if known else ready) < self._planned_nodes:
-            return f"{live} of {self._planned_nodes} nodes are live"
+            basis = "" if known else ", by readiness replies that the database's CA verifies; liveness is not readable"
+            return f"{live} of {self._planned_nodes} nodes are live{basis}"
         for node in nodes:
             if node.decommissioning:
                 return f"node {node.name} is decommissioning"

@@ -11,10 +11,12 @@ from meshproof.model.catalogue import Ground, Level, Severity
 from meshproof.model.plan import GateScope
 from meshproof.model.subjects import Location
 from meshproof.model.verdict import Finding, Outcome
+from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.markdown import render_markdown
 from meshproof.reporting.terminal import format_summary
+from meshproof.storage.selection import SelectedCheck
 from tests.unit.reporting.html_samples import finished_run
 from tests.unit.reporting.test_answers import CATALOGUE, results, row
 
@@ -32,7 +34,7 @@ HARMLESS = {
     "pods connect and names resolve": """
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
-        slow-tunnel
+        slow-tunnel delay-on-one-node delay-between-regions old-typha
     """,
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
@@ -53,7 +55,9 @@ def test_no_harmful_fault_passes_the_default_gate():
     passing = set()
     for fault in (each for faults in CATALOGUES.values() for each in faults()):
         # The mildest findings with which its trial passes.
-        rows = [violated(each, bool(CATALOGUE.get(each).risk)) for each in fault.must_violate]
+        rows = [
+            violated(each, bool(CATALOGUE.get(each).risk) and each not in fault.harm) for each in fault.must_violate
+        ]
         assert exit_code(*rows, level="all") == 1
         if exit_code(*rows) == 0:
             passing.add(fault.name)
@@ -93,6 +97,32 @@ def test_one_measurement_must_apply(absent, code):
 def test_an_advisory_finding_hides_nothing(other_check, code):
     advisory = violated("NET-DNS-014", True)
     assert exit_code(replace(advisory, checks=advisory.checks + other_check.checks)) == code
+
+
+@pytest.mark.parametrize(("advisory", "code"), [(None, 0), (True, 0), (False, 1)])
+def test_a_declared_budget_binds_a_should_requirement(advisory, code):
+    assert exit_code(violated("NET-POD-018", advisory)) == code
+
+
+@pytest.mark.parametrize(
+    ("control", "other_findings", "verdict"),
+    [
+        (Outcome.MET, (), Outcome.INCONCLUSIVE),
+        (Outcome.MET, (Finding("a", "b", "altered"),), Outcome.VIOLATED),
+        (Outcome.NOT_TESTED, (), Outcome.VIOLATED),
+        (Outcome.VIOLATED, (), Outcome.VIOLATED),
+    ],
+)
+def test_a_contradicted_timeout_is_no_measurement(control, other_findings, verdict):
+    findings = (Finding("a", "b", "timed out", contradicted_by=("NET-MTU-003",)), *other_findings)
+    located = tuple(LocatedFinding(each, Location()) for each in findings)
+    checks = [
+        CheckResult("rows", "NET-MTU-010", "call", Outcome.VIOLATED, "", 0, violations=located),
+        CheckResult("transfers", "NET-MTU-003", "call", control, "", 0),
+    ]
+    selected = [SelectedCheck(each.nodeid, each.requirement, False) for each in checks]
+    rows = aggregate_results(CATALOGUE, selected, checks, lost={}, fleet=None, narrowed=True)
+    assert rows.row("NET-MTU-010").verdict is verdict
 
 
 def test_reports_state_the_risk_of_filtered_ping(tmp_path):

@@ -29,7 +29,7 @@ def test_the_answer_takes_at_most_20_rows(tmp_path, width):
 @pytest.mark.parametrize(
     ("result", "blocking", "expected"),
     [
-        ("INCOMPLETE", (), ["Gate          passed, with exit code 0"]),
+        ("INCOMPLETE", (), []),
         ("FAILED", ("NET-POD-002",), ["Gate          failed because of NET-POD-002"]),
         ("FAILED", ("NET-ROUTE-004", "NET-POD-002"), []),
     ],

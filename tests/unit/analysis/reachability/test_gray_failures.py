@@ -32,7 +32,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.quality import DataPlane
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Encapsulation
+from meshproof.model.plan import Budgets, Encapsulation
 from meshproof.model.statistics import binomial_tail, upper_bound
 from meshproof.model.verdict import Outcome
 from meshproof.suites.reachability.test_gray_failures import (
@@ -387,3 +387,25 @@ def test_conntrack_judges_the_table_in_use(plane, bpf_map, outcome, text):
     verdict = test_conntrack_outlasts_keepalive(PLAN, Conntrack(tuple(tables), data_planes=((*X, plane),)))
     assert verdict.outcome is outcome
     assert text in verdict.observed
+
+
+SLOW_NODE = PathPerformance(
+    (),
+    rtts=tuple(RttSample(p, (100, *[30000] * 15) if X in (p.source, p.target) else (100,) * 16) for p in PAIRS),
+    transfers=tuple(ThroughputSample(p, *[5e6 if p.source == X else 4e7] * 3, 2) for p in PAIRS),
+)
+
+
+@pytest.mark.parametrize(
+    ("key", "check", "facts"),
+    [
+        ("jitter", test_jitter_within_budget, SLOW_NODE),
+        ("rtt_spread", test_latency_within_budget_and_like_peers, SLOW_NODE),
+        ("peer_throughput_ratio", test_throughput_of_every_node, SLOW_NODE),
+        ("keepalive", test_conntrack_outlasts_keepalive, Conntrack((ConntrackTable(*X, 0, 100, 3600, True),))),
+    ],
+)
+def test_only_a_written_budget_fails_the_gate(key, check, facts):
+    for written in ((), (key,)):
+        verdict = check(replace(PLAN, budgets=Budgets(written_defaults=written)), facts)
+        assert {each.advisory for each in verdict.violations} == {not written}

@@ -13,7 +13,7 @@ from meshproof.probes.database.https import HttpsResponse, probe_health
     [
         ([200], "200"),
         ([None, 200], "200 (first attempt: no response: timed out)"),
-        ([503, 503], "503: HTTP 503 (first attempt: 503: HTTP 503)"),
+        ([503, 503], "HTTP 503, twice"),
     ],
 )
 def test_failure_is_repeated_once(statuses, expected):

@@ -24,6 +24,7 @@ from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import DEFAULT_LAB_PROFILE
 from meshproof.provision.provider import resolve_environment
 from meshproof.provision.providers.lab import lab_environment
+from meshproof.storage.serialization import from_json, to_json
 from tests import topologies
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -55,7 +56,7 @@ def test_aws_sample_matches_reference_design() -> None:
     overrides = {
         name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "rtt", "rtt_spread", "stall")
     }
-    assert plan.budgets == replace(published.budgets, **overrides)
+    assert replace(plan.budgets, written_defaults=()) == replace(published.budgets, **overrides)
     assert plan.database is not None
     assert published.database is not None
     sizing = {"cpu": None, "memory": None, "storage": None, "must_survive": ()}
@@ -270,6 +271,14 @@ def test_plan_round_trip(tmp_path: Path) -> None:
     )
     (tmp_path / "environment.yaml").write_text(Environment.from_plan(plan, provider=AttachSettings()).to_yaml())
     assert load_environment(tmp_path / "environment.yaml", kubeconfigs=False).plan() == plan
+
+
+@pytest.mark.parametrize("written", [{}, {"jitter": "10ms"}, {"jitter": "7ms"}])
+def test_a_written_budget_stays_declared(written) -> None:
+    environment = Environment.parse(lab_environment("aws-calico").dump() | {"budgets": written})
+    stored = (from_json(type(each), to_json(each)) for each in (environment, environment.plan()))
+    for plan in (environment, Environment.parse(environment.dump()), *stored):
+        assert (plan.budgets.declares("jitter"), plan.budgets.declares("rtt")) == (bool(written), False)
 
 
 def test_resolves_lab() -> None:
