@@ -20,6 +20,9 @@ Record = Tuple[str, str, int, str]
 Hop = Tuple[Optional[str], int, bool]
 """Gateway, interface index and the flag onlink."""
 
+FiveTuple = Tuple[int, str, int, str, int]
+"""IP protocol, source address and port, destination address and port."""
+
 BpfProgram = Sequence[Sequence[int]]
 """Classic BPF: code, jt, jf and k of each instruction."""
 
@@ -75,6 +78,7 @@ class BatchSpec(_BatchSpec, total=False):
     tries: int
     max_failures: int
     source: str | None
+    source_port: int
     ttl: int
     mark: str
     forms: Sequence[tuple[str, bool]]
@@ -206,6 +210,7 @@ class _CaptureRequest(DaemonSpec):
 
 class CaptureRequest(_CaptureRequest, total=False):
     sample_filter: BpfProgram
+    all_interfaces: bool
 
 
 class CaptureState(DaemonState):
@@ -617,6 +622,17 @@ class RouteGetRequest(TypedDict):
 
 class RouteGetResult(TypedDict):
     routes: list[str]
+
+
+class FlowRoutesRequest(TypedDict):
+    toward: Sequence[str]
+    flows: Sequence[FiveTuple]
+
+
+class FlowRoutesResult(TypedDict):
+    uplinks: list[str]
+    pod_interfaces: list[str]
+    routes: list[tuple[str, list[str]]]
 
 
 class ReadRequest(TypedDict):

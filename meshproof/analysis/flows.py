@@ -35,13 +35,14 @@ class FlowLayer(Enum):
 
 @dataclass(frozen=True)
 class FlowVerdict:
-    """The result of a flow from one region: met, violated or inconclusive, by its worst connection."""
+    """The result of a flow from one region: met, violated or inconclusive, by its worst connection, `probe`."""
 
     flow: DeclaredFlow
     region: str
     outcome: Outcome
     observed: str
     layer: FlowLayer | None = None
+    probe: ObservedFlow | None = None
 
 
 _Result = tuple[Outcome, str, FlowLayer | None]
@@ -70,7 +71,8 @@ class FlowEvaluator:
                         continue
                     outcome, text, layer = self._evaluate(flow, attempt)
                     text = f"{f'{layer.value}: ' if layer else ''}{text} [{self._ends(flow, attempt)}]"
-                    results.append(FlowVerdict(flow, region, outcome, text, layer))
+                    probe = None if attempt.trial is None else self._trials[attempt.trial]
+                    results.append(FlowVerdict(flow, region, outcome, text, layer, probe))
                     connections.setdefault((attempt.source, attempt.trial), set()).add(outcome)
             worst = min(
                 results,

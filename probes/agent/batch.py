@@ -25,6 +25,7 @@ class Batch:
         self.tries: int = spec.get("tries", 1)
         self.max_failures: int = spec.get("max_failures", 0)
         self.source: str = spec.get("source") or ""
+        self.source_port = spec.get("source_port", 0)
         self.ttl: int | None = spec.get("ttl")
         self.failed = 0
         size = len(self.targets)

@@ -23,7 +23,7 @@ REJECT_ALL = [[6, 0, 0, 0]]
 
 
 class PacketCapture(Daemon):
-    """A packet capture on the egress interfaces for a set of addresses."""
+    """A packet capture on the egress interfaces for a set of addresses, or on `all_interfaces`."""
 
     def __init__(self, spec: CaptureRequest) -> None:
         super().__init__(spec)
@@ -35,16 +35,21 @@ class PacketCapture(Daemon):
         self.sampled = 0
         names, sample = sorted(set(self.toward.values())), spec.get("sample_filter")
         self.sockets = [self.open(name, spec["filter"], self.read_packets) for name in names]
+        if spec.get("all_interfaces"):
+            self.sockets.append(self.open("", spec["filter"], self.read_packets))
         # Separate sockets, so that sampled production traffic cannot displace captured packets.
         self.samplers = [self.open(name, sample, self.read_samples) for name in names if sample]
 
     def open(self, interface: str, program: BpfProgram, read: Callable[[socket.socket], None]) -> socket.socket:
-        """Open a packet socket. It is bound last, so that it receives nothing before the filter is attached."""
-        sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
+        """Open a packet socket on an interface, or on all for "". It yields nothing that the filter has not seen."""
+        protocol = 0 if interface else socket.htons(ETH_P_ALL)  # Python cannot bind to all interfaces later
+        sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, protocol)
+        discard_queued(sock)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         attach_filter(sock, program)
-        sock.bind((interface, ETH_P_ALL))
+        if interface:
+            sock.bind((interface, ETH_P_ALL))
         self.watch(sock, lambda _mask: read(sock))
         return sock
 
@@ -102,6 +107,16 @@ def attach_filter(sock: socket.socket, program: BpfProgram) -> None:
 
     code = array("B", b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(program), code.buffer_info()[0]))
+
+
+def discard_queued(sock: socket.socket) -> None:
+    """Make a packet socket reject everything, empty its queue and reset its counters."""
+    attach_filter(sock, REJECT_ALL)
+    try:
+        while True:
+            sock.recv(1)
+    except BlockingIOError:
+        sock.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8)
 
 
 def egress_interface(address: str) -> str:

@@ -53,7 +53,7 @@ class DatagramBatch(Batch):
             option = (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS) if self.ipv6 else (socket.IPPROTO_IP, IP_TTL)
             self.sock.setsockopt(*option, self.ttl)
         if self.source:
-            self.sock.bind((self.source, 0))
+            self.sock.bind((self.source, self.source_port))
         loop.watch(self.sock, select.EPOLLIN, self.on_event)
 
     def close(self) -> None:

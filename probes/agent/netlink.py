@@ -11,6 +11,7 @@ import time
 from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 from meshproof.probes.messages import (
     Address,
+    FiveTuple,
     Hop,
     KernelRequest,
     KernelResult,
@@ -255,7 +256,7 @@ def parse_neighbour(body: bytes) -> Neighbour:
     }
 
 
-RTM_F_FIB_MATCH = 0x2000
+RTM_F_LOOKUP_TABLE, RTM_F_FIB_MATCH = 0x1000, 0x2000
 
 
 DISCARDING_ROUTES = {
@@ -276,31 +277,36 @@ def route_get(operation: RouteGetRequest, _deadline: float) -> RouteGetResult:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.settimeout(CONTROL_TIMEOUT)
         for origin, address, port in operation["lookups"]:
-            # RTA_IP_PROTO, RTA_SPORT, RTA_DPORT
-            selectors = struct.pack("=HHB3x", 5, 27, socket.IPPROTO_TCP)
-            selectors += b"".join(struct.pack("=HH", 6, kind) + struct.pack("!H2x", port) for kind in (28, 29))
-            try:
-                if origin:  # RTA_SRC, RTA_IIF
-                    hops = lookup_route(sock, origin)["hops"]
-                    selectors += struct.pack(
-                        "=HH4sHHI", 8, 2, socket.inet_aton(origin), 8, 3, hops[0][1] if hops else 0
-                    )
-                route = lookup_route(sock, address, selectors, 32 if origin else 0)
-                next_hops = [
-                    ("via %s " % gateway if gateway else "") + "dev " + socket.if_indextoname(index)
-                    for gateway, index, _onlink in route["hops"]
-                ]
-                routes.append(", ".join(next_hops) or route["kind"])
-            except OSError as error:
-                if error.errno not in DISCARDING_ROUTES and error.errno != errno.EXDEV:
-                    raise
-                routes.append(DISCARDING_ROUTES.get(error.errno, "rejected by rp_filter"))
+            routes.append(select_route(sock, (socket.IPPROTO_TCP, origin or "", port, address, port))[0])
     return {"routes": routes}
+
+
+def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]:
+    """Return a route as in `route_get`, and its table unless it discards. The source "" is this host."""
+    protocol, origin, source_port, address, port = flow
+    selectors = struct.pack("=HHB3x", 5, 27, protocol)  # RTA_IP_PROTO
+    for kind, number in ((28, source_port), (29, port)):  # RTA_SPORT, RTA_DPORT
+        selectors += struct.pack("=HH", 6, kind) + struct.pack("!H2x", number)
+    try:
+        if origin:  # RTA_SRC, RTA_IIF
+            hops = lookup_route(sock, origin)["hops"]
+            selectors += struct.pack("=HH4sHHI", 8, 2, socket.inet_aton(origin), 8, 3, hops[0][1] if hops else 0)
+        route = lookup_route(sock, address, selectors, 32 if origin else 0)
+    except OSError as error:
+        if error.errno not in DISCARDING_ROUTES and error.errno != errno.EXDEV:
+            raise
+        return DISCARDING_ROUTES.get(error.errno, "rejected by rp_filter"), None
+    next_hops = [
+        ("via %s " % gateway if gateway else "") + "dev " + socket.if_indextoname(index)
+        for gateway, index, _onlink in route["hops"]
+    ]
+    return ", ".join(next_hops) or route["kind"], route["table"]
 
 
 def lookup_route(sock: socket.socket, address: str, selectors: bytes = b"", source_length: int = 0) -> Route:
     """Return the FIB entry that matches an address and further attributes. Raises OSError."""
-    header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, source_length, 0, 0, 0, 0, 0, RTM_F_FIB_MATCH)
+    flags = RTM_F_LOOKUP_TABLE | RTM_F_FIB_MATCH
+    header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, source_length, 0, 0, 0, 0, 0, flags)
     header += struct.pack("=HH", 8, 1) + socket.inet_aton(address) + selectors  # RTA_DST
     sock.send(struct.pack("=IHHII", 16 + len(header), RTM_GETROUTE, 1, RTM_GETROUTE, 0) + header)
     data = sock.recv(BUFFER)

@@ -37,7 +37,7 @@ def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
 
     - `kind`: see `make_batch`.
     - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.
-    - `window`: the maximum of probes in flight. `timeout`: per probe. `source`: the address to bind.
+    - `window`: the maximum of probes in flight. `timeout`: per probe. `source`, `source_port`: what to bind.
     - `max_failures`: after that many, the remaining probes are inconclusive.
     - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce.
     - DNS over UDP only: `forms`, [[record type, whether to use EDNS], ...], which the queries take in turn.

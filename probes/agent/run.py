@@ -15,6 +15,7 @@ from meshproof.probes.agent.bugs import BUG_MARK, ENVIRONMENT_ERRORS, describe_b
 from meshproof.probes.agent.capture import capture, send
 from meshproof.probes.agent.clocks import clock
 from meshproof.probes.agent.dial import dial
+from meshproof.probes.agent.flow_routes import flow_routes
 from meshproof.probes.agent.flows import flow_loss, hold_idle
 from meshproof.probes.agent.heartbeat import heartbeat
 from meshproof.probes.agent.listeners import counters, listen, stop, wait_marks
@@ -68,6 +69,7 @@ OPERATIONS: dict[str, Callable[[Any, float], Any]] = {
     "payloads": payloads,
     "dial": dial,
     "route_get": route_get,
+    "flow_routes": flow_routes,
     "link_mtus": link_mtus,
 }
 

@@ -72,7 +72,7 @@ class TcpBatch(Batch):
         enable_error_queue(sock, family)
         if self.source:
             try:
-                sock.bind((self.source, 0))
+                sock.bind((self.source, self.source_port))
             except OSError as error:
                 sock.close()
                 self.finish(index, INCONCLUSIVE, detail="source %s: %s" % (self.source, error.strerror))

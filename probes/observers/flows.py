@@ -96,18 +96,28 @@ class FlowProber:
     def run(self, settle: timedelta) -> Flows:
         """Send all probes, after waiting at most `settle` for the open flows of look-alikes. Raises ProbeError."""
         with ExitStack() as cleanup:
-            senders = list(self._senders(cleanup))
-            found = self._clusters.each(senders, lambda each: self._node(each[1].source)[0], self._find_targets)
-            targets = [target.participant for _, result in found if isinstance(result, list) for target in result]
-            probes = self._probes_on({(each.region, each.node) for each in targets if each.node})
-            planned = [
-                (flow, each) for (flow, sender), result in found for each in self._expand(flow, sender, result, probes)
-            ]
-            new = {index for index, each in enumerate(self._endpoints) if each.participant.listening and settle}
-            early = [spec for spec in self._specs if spec.source in new and spec.must_pass and spec.kind == "connect"]
-            sending.await_flows(self._clusters, self._endpoints, early, within=settle)
-            batch = sending.probe_flows(self._clusters, self._endpoints, list(self._specs))
-            trials = self._confirm_delays(planned, list(batch.trials))
+            return self.probe(settle, cleanup)
+
+    def sender(self, participant: int) -> ProbePod:
+        """Return the pod that has sent the trials of a source, which is an index into `Flows.participants`."""
+        pod = self._endpoints[participant].pod
+        assert pod is not None
+        return pod
+
+    def probe(self, settle: timedelta, cleanup: ExitStack) -> Flows:
+        """Like `run`, but the look-alikes remain until `cleanup` is closed."""
+        senders = list(self._senders(cleanup))
+        found = self._clusters.each(senders, lambda each: self._node(each[1].source)[0], self._find_targets)
+        targets = [target.participant for _, result in found if isinstance(result, list) for target in result]
+        probes = self._probes_on({(each.region, each.node) for each in targets if each.node})
+        planned = [
+            (flow, each) for (flow, sender), result in found for each in self._expand(flow, sender, result, probes)
+        ]
+        new = {index for index, each in enumerate(self._endpoints) if each.participant.listening and settle}
+        early = [spec for spec in self._specs if spec.source in new and spec.must_pass and spec.kind == "connect"]
+        sending.await_flows(self._clusters, self._endpoints, early, within=settle)
+        batch = sending.probe_flows(self._clusters, self._endpoints, list(self._specs))
+        trials = self._confirm_delays(planned, list(batch.trials))
         pairs = zip(self._specs, trials, strict=True)
         failed = [trial for spec, trial in pairs if spec.must_pass and trial.outcome not in sending.PASSED]
         attempts, gaps = tuple(each for _, each in planned), (*dict.fromkeys(self._gaps), *batch.gaps)

@@ -43,6 +43,7 @@ counters = OperationType("counters", messages.DaemonRequest, messages.DaemonStat
 dial = OperationType("dial", messages.DialRequest, messages.DialResult)
 dns = OperationType("dns", messages.DnsRequest, messages.DnsResult)
 flow_loss = OperationType("flow_loss", messages.FlowLossRequest, messages.FlowLossResult)
+flow_routes = OperationType("flow_routes", messages.FlowRoutesRequest, messages.FlowRoutesResult)
 forwarding_table = OperationType("forwarding_table", messages.ForwardingTableRequest, messages.ForwardingTableResult)
 heartbeat = OperationType("heartbeat", messages.HeartbeatRequest, messages.HeartbeatState)
 hold = OperationType("hold", messages.HoldRequest, messages.HoldResult)

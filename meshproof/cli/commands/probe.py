@@ -1,8 +1,9 @@
-"""`meshproof probe`: test one flow, and name the layer in which it fails."""
+"""`meshproof probe`: test one flow, and name the layer and the hop at which it fails."""
 
 import secrets
 import signal
-from contextlib import closing
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -10,12 +11,16 @@ from typing import Any, Literal
 
 import click
 
-from meshproof.analysis.flows import FlowEvaluator
+from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
+from meshproof.analysis.policy.conformance.observed import FlowResult
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.gathering.on_demand import probe_pods
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.catalogue import missing_capability_verdict
+from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import escape_controls
@@ -23,10 +28,12 @@ from meshproof.model.values import LAST_PORT
 from meshproof.model.verdict import Outcome, worst_outcome
 from meshproof.probes.observers.flows import FlowProber
 from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.probes.observers.trace.tracer import NEEDS_CAPTURE, may_trace, trace_flow, traceable_flow
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.policy_checks import check_declared_flow
 from meshproof.provision.errors import ProvisionError
+from meshproof.reporting.trace import format_trace
 
 _EXIT_CODES = {Outcome.MET: 0, Outcome.VIOLATED: 1, Outcome.INCONCLUSIVE: 11}
 _OBSERVATIONS = {Outcome.MET: "connected", Outcome.VIOLATED: "not connected"}
@@ -59,14 +66,45 @@ def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"
         raise ProvisionError(f"probe {verdict.observed}", where=str(file))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the pods are deleted
     try:
-        with closing(Clusters(fleet, f"probe-{secrets.token_hex(3)}")) as clusters, probe_pods(clusters) as probes_on:
-            flows = FlowProber(clusters, probes_on).run(settle=timedelta(0))
-            verdicts = list(FlowEvaluator(fleet.plan, flows, policies := read_policies(clusters)).verdicts(flow))
+        with ExitStack() as cleanup:
+            clusters = cleanup.enter_context(closing(Clusters(fleet, f"probe-{secrets.token_hex(3)}")))
+            return _EXIT_CODES[_probe_and_print(clusters, cleanup, labels={} if expect else _OBSERVATIONS)]
     except ProbeError as error:
         raise ProvisionError(redact(str(error)), where=str(file), remedy=f"run `meshproof doctor {file}`") from error
+
+
+def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[Outcome, str]) -> Outcome:
+    """Print the result of the plan's only flow in each region, with a trace. Raises ProbeError."""
+    plan, probes_on = clusters.fleet.plan, cleanup.enter_context(probe_pods(clusters))
+    prober = FlowProber(clusters, probes_on)
+    flows, policies = prober.probe(timedelta(0), cleanup), read_policies(clusters)
+    predictor = PolicyPredictor(plan, policies, flows.participants)
+    verdicts = list(FlowEvaluator(plan, flows, policies).verdicts(plan.flows[0]))
+
+    def trace(_cluster: Cluster, verdict: FlowVerdict) -> Trace | None:
+        if not (verdict.probe and (flow := traceable_flow(plan, verdict.probe))):
+            return None
+        if may_trace(clusters.fleet):
+            traced = trace_flow(clusters, probes_on(set()), flow, prober.sender(verdict.probe.trial.source))
+            return replace(traced, policy=predictor.describe(verdict.probe))
+        if verdict.layer and verdict.probe.result is FlowResult.BLOCKED:
+            raise ProbeError(NEEDS_CAPTURE)
+        return None
+
     for gap in policies.gaps[:1]:
         click.echo(escape_controls(redact(f"Warning: network policy was not fully read: {gap.error}")), err=True)
-    for each in verdicts:
-        result = each.outcome.value if expect else _OBSERVATIONS.get(each.outcome, each.outcome.value)
-        click.echo(escape_controls(redact(f"{each.region}: {result}: {each.observed}")))
-    return _EXIT_CODES[worst_outcome(each.outcome for each in verdicts)]
+    for verdict, traced in clusters.each(verdicts, lambda verdict: verdict.region, trace):
+        for line in _format_result(verdict, labels.get(verdict.outcome, verdict.outcome.value), traced):
+            click.echo(escape_controls(redact(line)))
+    return worst_outcome(each.outcome for each in verdicts)
+
+
+def _format_result(verdict: FlowVerdict, label: str, trace: Trace | ProbeError | None) -> Iterator[str]:
+    headline = f"{verdict.region}: {label}: {verdict.observed}"
+    if isinstance(trace, Trace):
+        yield headline.replace(f"; {trace.policy}", "") if trace.policy else headline  # it has a line of its own
+        yield from (f"  {line}" for line in format_trace(trace))
+    else:
+        yield headline
+        if trace:
+            yield f"  not traced: {trace}"

@@ -1,7 +1,7 @@
-"""Build the BPF filter for underlay captures, dissect captured packets and write pcap files.
+"""Build the BPF filters for captures, dissect captured packets and write pcap files.
 
-The filter excludes production traffic unless it has a pod address in the outer header. It recognizes probes by their
-inner UDP port, because the tunnel port or VNI may be misconfigured.
+`capture_filter` excludes production traffic unless it has a pod address in the outer header. It recognizes probes by
+their inner UDP port, because the tunnel port or VNI may be misconfigured.
 """
 
 from base64 import b64encode
@@ -24,7 +24,8 @@ SNAP_BYTES = 256
 GENEVE_PORT = 6081
 GENEVE_PREFIX = bytes.fromhex("00006558")
 """Version 0, no options and an Ethernet payload (RFC 8926). No VXLAN header starts this way."""
-ESP = 50
+TCP, ESP = 6, 50
+SYN_OR_RESET = 0x06
 WIREGUARD_DATA = 0x04000000
 """The first word of a WireGuard transport data message: type 4 and three reserved bytes."""
 LINKTYPE_IPV4 = 228
@@ -34,7 +35,8 @@ _LOAD_WORD, _LOAD_HALF, _LOAD_BYTE = 0x20, 0x28, 0x30  # A = packet[k]
 _LOAD_WORD_AT_X, _LOAD_HALF_AT_X, _LOAD_BYTE_AT_X = 0x40, 0x48, 0x50  # A = packet[X + k]
 _X_IS_HEADER_LENGTH = 0xB1  # X = 4 * (packet[k] & 0xF)
 _AND, _SHIFT_LEFT, _ADD, _ADD_X, _TO_X, _FROM_X = 0x54, 0x64, 0x04, 0x0C, 0x07, 0x87
-_IF_EQUAL, _IF_ANY_BIT, _RETURN = 0x15, 0x45, 0x06
+_SET_X, _SHIFT_RIGHT = 0x01, 0x74
+_IF_EQUAL, _IF_AT_LEAST, _IF_ANY_BIT, _RETURN, _RETURN_A = 0x15, 0x35, 0x45, 0x06, 0x16
 
 _NEXT, _REJECT, _ACCEPT = "next", "reject", "accept"
 
@@ -89,26 +91,7 @@ def capture_filter(
             code.emit(_LOAD_WORD, offset)
             code.emit(_AND, int(cidr.netmask))
             code.emit(_IF_EQUAL, int(cidr.network_address), true=_ACCEPT)
-    code.emit(_X_IS_HEADER_LENGTH, 0)
-    code.emit(_LOAD_BYTE, 9)
-    code.emit(_IF_EQUAL, IP_IN_IP, true="inner")
-    code.emit(_IF_EQUAL, UDP, false=_REJECT)
-    code.emit(_LOAD_HALF, 6)
-    code.emit(_IF_ANY_BIT, 0x1FFF, true=_REJECT)  # non-initial fragments have no UDP header
-    if plain:
-        _accept_ports(code, ports, 0)
-    code.emit(_LOAD_HALF_AT_X, 2)
-    code.emit(_IF_EQUAL, GENEVE_PORT, false="frame")
-    code.emit(_LOAD_BYTE_AT_X, 8)  # skip the Geneve options
-    code.emit(_AND, 0x3F)
-    code.emit(_SHIFT_LEFT, 2)
-    code.emit(_ADD_X)
-    code.emit(_TO_X)
-    code.label("frame")
-    code.emit(_FROM_X)
-    code.emit(_ADD, 8 + 8 + 14)  # UDP; VXLAN or Geneve; Ethernet
-    code.emit(_TO_X)
-    code.label("inner")
+    _skip_tunnel_headers(code, plain_ports=ports if plain else ())
     code.emit(_LOAD_BYTE_AT_X, 0)
     code.emit(_IF_EQUAL, 0x45, false=_REJECT)  # probes have no IP options
     code.emit(_LOAD_BYTE_AT_X, 9)
@@ -139,6 +122,80 @@ def ciphertext_filter(encryption: Encryption, wireguard_port: int) -> BpfProgram
         code.emit(_IF_EQUAL, value, false=_REJECT)
     code.emit(_RETURN, 20)
     return code.program(20)
+
+
+def header_filter(sockets: Sequence[tuple[IPv4Address, range]]) -> BpfProgram:
+    """Build a filter for SYNs, resets and UDP datagrams from or to a few (address, ports), in a tunnel or not.
+
+    The kernel cuts each packet at the end of its TCP or UDP header, so no payload is captured.
+    """
+    code = _ipv4_only()
+    code.emit(_SET_X, 0)
+    _match_sockets(code, sockets, matched="matched", otherwise="tunnel")
+    _skip_tunnel_headers(code)
+    _match_sockets(code, sockets, matched="matched", otherwise="other")
+    code.emit(_RETURN, 0)
+    code.label("matched")
+    code.emit(_LOAD_BYTE_AT_X, 9)
+    code.emit(_IF_EQUAL, UDP, false="tcp")
+    code.emit(_FROM_X)
+    code.emit(_ADD, 20 + 8)
+    code.emit(_RETURN_A)
+    code.label("tcp")
+    code.emit(_IF_EQUAL, TCP, false=_REJECT)
+    code.emit(_LOAD_BYTE_AT_X, 20 + 13)
+    code.emit(_IF_ANY_BIT, SYN_OR_RESET, false=_REJECT)
+    code.emit(_LOAD_BYTE_AT_X, 20 + 12)  # the upper half is the header's length in words
+    code.emit(_AND, 0xF0)
+    code.emit(_SHIFT_RIGHT, 2)
+    code.emit(_ADD, 20)
+    code.emit(_ADD_X)
+    code.emit(_RETURN_A)
+    return code.program(0)
+
+
+def _match_sockets(
+    code: _Assembler, sockets: Sequence[tuple[IPv4Address, range]], *, matched: str, otherwise: str
+) -> None:
+    """Jump to `matched` if the IP packet at X is from or to one of the sockets. `otherwise` labels what follows."""
+    code.emit(_LOAD_BYTE_AT_X, 0)
+    code.emit(_IF_EQUAL, 0x45, false=otherwise)
+    code.emit(_LOAD_HALF_AT_X, 6)
+    code.emit(_IF_ANY_BIT, 0x1FFF, true=otherwise)
+    for address, ports in sockets:
+        for address_offset, port_offset in ((12, 20), (16, 22)):
+            mismatch = f"after {len(code.instructions)}"
+            code.emit(_LOAD_WORD_AT_X, address_offset)
+            code.emit(_IF_EQUAL, int(address), false=mismatch)
+            code.emit(_LOAD_HALF_AT_X, port_offset)
+            code.emit(_IF_AT_LEAST, ports.start, false=mismatch)
+            code.emit(_IF_AT_LEAST, ports.stop, false=matched)
+            code.label(mismatch)
+    code.label(otherwise)
+
+
+def _skip_tunnel_headers(code: _Assembler, plain_ports: Sequence[int] = ()) -> None:
+    """Set X to where a tunnel has its inner IP header. Accept UDP with `plain_ports`, and reject other protocols."""
+    code.emit(_X_IS_HEADER_LENGTH, 0)
+    code.emit(_LOAD_BYTE, 9)
+    code.emit(_IF_EQUAL, IP_IN_IP, true="inner")
+    code.emit(_IF_EQUAL, UDP, false=_REJECT)
+    code.emit(_LOAD_HALF, 6)
+    code.emit(_IF_ANY_BIT, 0x1FFF, true=_REJECT)  # non-initial fragments have no UDP header
+    if plain_ports:
+        _accept_ports(code, plain_ports, 0)
+    code.emit(_LOAD_HALF_AT_X, 2)
+    code.emit(_IF_EQUAL, GENEVE_PORT, false="frame")
+    code.emit(_LOAD_BYTE_AT_X, 8)  # skip the Geneve options
+    code.emit(_AND, 0x3F)
+    code.emit(_SHIFT_LEFT, 2)
+    code.emit(_ADD_X)
+    code.emit(_TO_X)
+    code.label("frame")
+    code.emit(_FROM_X)
+    code.emit(_ADD, 8 + 8 + 14)  # UDP; VXLAN or Geneve; Ethernet
+    code.emit(_TO_X)
+    code.label("inner")
 
 
 def _ipv4_only() -> _Assembler:
@@ -175,7 +232,7 @@ def dissect(data: bytes) -> CapturedPacket:
         inner = outer.payload.getlayer(IP)
     elif UdpLayer in outer:
         port = outer[UdpLayer].dport
-        tunnel = _parse_tunnel(port, bytes(outer[UdpLayer].payload))
+        tunnel = parse_tunnel(port, bytes(outer[UdpLayer].payload))
         if tunnel is not None:
             vni, inner = tunnel.vni, tunnel.getlayer(IP)
     return CapturedPacket(
@@ -191,7 +248,7 @@ def dissect(data: bytes) -> CapturedPacket:
     )
 
 
-def _parse_tunnel(port: int, payload: bytes) -> Any:
+def parse_tunnel(port: int, payload: bytes) -> Any:
     """Parse Geneve, recognized by its port or header, or else VXLAN. Return None without an inner IP packet."""
     from scapy.layers.inet import IP
     from scapy.layers.vxlan import VXLAN

@@ -73,7 +73,9 @@ def test_route(probe, control, route):
 def test_tunnel(probe, lab):
     source, target = (LabAccess(lab).topology.region(name).nodes[1] for name in (EAST, OTHER))
     step = drop_on_node(target, f"ip saddr {source.address} ip protocol 4", "prerouting")
-    assert "not connected: tunnel: " in probe(SOURCE, TARGET, steps=[step])[1]
+    output = probe(SOURCE, TARGET, steps=[step])[1]
+    assert "not connected: tunnel: " in output
+    assert f"dropped on node {target.name}" in output
 
 
 def test_policy_rule_from_a_look_alike(probe, lab, control, tmp_path):

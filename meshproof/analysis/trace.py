@@ -1,0 +1,203 @@
+"""Find the hop at which a traced flow is lost, and the header fields that change on its way. Pure.
+
+A round trip passes eight capture points, four in each direction, and a hop lies between two of them. That a packet was
+not captured counts only at a point that is known to be observable.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from itertools import pairwise
+
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket
+from meshproof.model.subjects import Place
+
+MIN_FAILURES = 2
+"""A single lost packet locates no fault."""
+
+
+class Hop(str, Enum):
+    """A part of the path. A node includes its end of a pod's interface."""
+
+    SOURCE_POD = "source-pod"
+    SOURCE_NODE = "source-node"
+    NETWORK = "network"
+    TARGET_NODE = "target-node"
+    TARGET_POD = "target-pod"
+
+
+ROUND_TRIP = (*Hop, *reversed(list(Hop)[:-1]))
+"""Capture point N follows hop N."""
+
+FIRST_REPLY = ROUND_TRIP.index(Hop.TARGET_POD)
+"""The number of the point at which the reply leaves the target."""
+
+
+class LossKind(str, Enum):
+    """How packets are lost: silently, with a reset or an ICMP error, or after leaving a node the wrong way."""
+
+    DROPPED = "dropped"
+    REJECTED = "rejected"
+    MISROUTED = "misrouted"
+
+
+@dataclass(frozen=True)
+class Loss:
+    """Where packets are lost.
+
+    Attributes:
+        hops: one, or several if the points between them are not observable.
+        reply: whether it is the reply that is lost; None if it can be either.
+    """
+
+    kind: LossKind
+    hops: tuple[Hop, ...]
+    reply: bool | None
+
+
+@dataclass(frozen=True)
+class FieldChange:
+    """A header field that differs between two points, with the values of one attempt. `hops` is as in `Loss`."""
+
+    field: str
+    before: str
+    after: str
+    hops: tuple[Hop, ...]
+    reply: bool
+
+
+@dataclass(frozen=True)
+class PointResult:
+    """What one point captured: a packet of each attempt that passed it. `number` is an index into `ROUND_TRIP`."""
+
+    number: int
+    observable: bool
+    packets: tuple[TracedPacket, ...]
+
+
+@dataclass(frozen=True)
+class TraceResult:
+    """The analysis of a trace. `loss` is the most frequent one, which ended `lost` of the attempts."""
+
+    flow: TracedFlow
+    points: tuple[PointResult, ...]
+    loss: Loss | None
+    lost: int
+    changes: tuple[FieldChange, ...]
+
+
+def analyse_trace(trace: Trace) -> TraceResult:
+    """Return where the flow is lost and changed."""
+    path = _Path(trace)
+    captured = [path.captured(attempt) for attempt in trace.attempts]
+    losses = Counter(path.locate(each) for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN)
+    loss, lost = next((each for each in losses.most_common(1) if each[1] >= MIN_FAILURES), (None, 0))
+    changes = {(each.field, each.hops, each.reply): each for packets in captured for each in path.changes(packets)}
+    points = (
+        PointResult(number, number in path.observable, tuple(each[number] for each in captured if number in each))
+        for number in path.points
+    )
+    return TraceResult(trace.flow, tuple(points), loss, lost, tuple(changes.values()))
+
+
+def place_of(flow: TracedFlow, hop: Hop) -> Place | None:
+    """Return the pod or node of a hop; None for the network, and for a target outside the clusters."""
+    end = flow.source if hop in (Hop.SOURCE_POD, Hop.SOURCE_NODE) else flow.target
+    if hop is Hop.NETWORK or not end.node:
+        return None
+    return end if hop in (Hop.SOURCE_POD, Hop.TARGET_POD) else Place(end.region, end.node)
+
+
+class _Path:
+    """The capture points of a trace by number, and the numbers of those that are observable."""
+
+    def __init__(self, trace: Trace) -> None:
+        self._trace = trace
+        source, target = trace.flow.source, trace.flow.target
+        local = (source.region, source.node) == (target.region, target.node)
+        self._absent = {Hop.NETWORK, Hop.TARGET_NODE} if local else set() if target.node else {Hop.TARGET_NODE}
+        points = enumerate((*_one_way(source, target), *_one_way(target, source)))
+        self.points = {number: point for number, point in points if point.node and not (local and point.uplink)}
+        visible = _visible_points(trace)
+        self.observable = {number for number, point in self.points.items() if point in visible} - self._bypassed()
+
+    def captured(self, attempt: TraceAttempt) -> dict[int, TracedPacket]:
+        """Return the first packet at each point that has one, in the order of the path."""
+        packets = {(each.point, each.reply): each for each in reversed(attempt.packets)}
+        keys = {number: (point, number >= FIRST_REPLY) for number, point in self.points.items()}
+        return {number: packets[key] for number, key in keys.items() if key in packets}
+
+    def locate(self, attempt: TraceAttempt) -> Loss:
+        """Return the hops between the last point that a failed attempt passed and the next observable one."""
+        dropped = attempt.outcome is ProbeOutcome.DROPPED
+        first, end = self._progress(attempt), len(ROUND_TRIP) - 1 if dropped else FIRST_REPLY
+        last = min([end, *(number for number in self.observable if number >= first)])
+        reply = first > FIRST_REPLY
+        departure = FIRST_REPLY + 1 if reply else 1
+        packet = self.captured(attempt).get(departure)
+        if packet and first <= departure + 2 and self._is_misrouted(packet, arrived=first == departure + 2):
+            return Loss(LossKind.MISROUTED, (ROUND_TRIP[departure],), reply)
+        kind = LossKind.DROPPED if dropped else LossKind.REJECTED
+        return Loss(kind, self._hops(first, last), None if dropped and first <= FIRST_REPLY <= last else reply)
+
+    def changes(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
+        """Compare each packet of an attempt with itself at the previous point."""
+        for (start, earlier), (end, later) in pairwise(captured.items()):
+            before, after = dict(earlier.fields), dict(later.fields)
+            for name in before | after if earlier.reply == later.reply else ():
+                old, new = before.get(name, "none"), after.get(name, "none")
+                if old != new:
+                    yield FieldChange(name, old, new, self._hops(start + 1, end), later.reply)
+
+    def _progress(self, attempt: TraceAttempt) -> int:
+        """Return the number of points that an attempt is known to have passed."""
+        if attempt.outcome is ProbeOutcome.OPEN:
+            return len(ROUND_TRIP) - 1
+        numbers = self.captured(attempt)
+        if attempt.outcome is ProbeOutcome.DROPPED:
+            return max(numbers, default=-1) + 1
+        # Any hop can send a reset in the target's name.
+        return min(FIRST_REPLY, max((each for each in numbers if each <= FIRST_REPLY), default=-1) + 1)
+
+    def _bypassed(self) -> set[int]:
+        """Return the points that an attempt passed without being captured, whatever the controls show."""
+        attempts = self._trace.attempts
+        return {number for each in attempts for number in range(self._progress(each)) - self.captured(each).keys()}
+
+    def _hops(self, first: int, last: int) -> tuple[Hop, ...]:
+        return tuple(dict.fromkeys(hop for hop in ROUND_TRIP[first : last + 1] if hop not in self._absent))
+
+    def _is_misrouted(self, packet: TracedPacket, *, arrived: bool) -> bool:
+        """Return whether a packet left its node unlike the flows that work or, without any, outside the tunnel."""
+        if not self._trace.flow.target.node:
+            return False
+        working = [each for each in (*self._trace.controls, *self._trace.attempts) if each.outcome is ProbeOutcome.OPEN]
+        if endpoints := {each.tunnel_endpoint for each in _packets(working) if each.point == packet.point}:
+            return packet.tunnel_endpoint not in endpoints
+        return self._trace.tunnelled and packet.tunnel_endpoint is None and not arrived
+
+
+def _one_way(sender: Place, receiver: Place) -> Iterator[CapturePoint]:
+    yield CapturePoint(sender.region, sender.node, uplink=False, outgoing=False)
+    yield CapturePoint(sender.region, sender.node, uplink=True, outgoing=True)
+    yield CapturePoint(receiver.region, receiver.node, uplink=True, outgoing=False)
+    yield CapturePoint(receiver.region, receiver.node, uplink=False, outgoing=True)
+
+
+def _visible_points(trace: Trace) -> set[CapturePoint]:
+    """Return the points at which a packet would have been captured.
+
+    An eBPF redirect hides one direction of a pod's interface, so each needs its own control. For an uplink, either
+    direction will do, provided that packets leave in clear text: IPsec shows them only on arrival, after decryption.
+    """
+    seen = {each.point for each in _packets((*trace.controls, *trace.attempts))}
+    uplinks = {each for each in seen if each.uplink}
+    if not any(each.outgoing for each in uplinks):
+        return seen - uplinks
+    return seen | {CapturePoint(each.region, each.node, uplink=True, outgoing=not each.outgoing) for each in uplinks}
+
+
+def _packets(attempts: Sequence[TraceAttempt]) -> Iterator[TracedPacket]:
+    return (packet for attempt in attempts for packet in attempt.packets)

@@ -1,0 +1,108 @@
+"""Facts about traced flows: the headers of our own probes, as the nodes at both ends captured them."""
+
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+
+from meshproof.model.facts.gap import FactFamily, Gap
+from meshproof.model.facts.reachability import ProbeOutcome, ProbeProtocol
+from meshproof.model.plan import Encapsulation
+from meshproof.model.subjects import Place
+
+TRACES = "traces"
+"""The name of the file in facts/. No check reads it."""
+
+
+@dataclass(frozen=True)
+class TracedFlow:
+    """Connections from a pod to a TCP or UDP port. The place of a target outside the clusters is empty."""
+
+    source: Place
+    source_address: IPv4Address
+    target: Place
+    target_address: IPv4Address
+    protocol: ProbeProtocol
+    port: int
+
+
+@dataclass(frozen=True)
+class CapturePoint:
+    """One direction, as the node sees it, of a node's uplinks or of the interfaces of its pods."""
+
+    region: str
+    node: str
+    uplink: bool
+    outgoing: bool
+
+
+@dataclass(frozen=True)
+class TracedPacket:
+    """A request or its reply at a capture point.
+
+    Attributes:
+        fields: (name, value) of the inner header fields that forwarding should not change.
+        tunnel_endpoint: the outer destination, if it is encapsulated.
+    """
+
+    point: CapturePoint
+    interface: str
+    reply: bool
+    fields: tuple[tuple[str, str], ...] = ()
+    encapsulation: Encapsulation = Encapsulation.NONE
+    tunnel_endpoint: IPv4Address | None = None
+
+
+@dataclass(frozen=True)
+class TraceAttempt:
+    """One SYN or datagram from a source port of its own: the result at the sender, and what was captured."""
+
+    outcome: ProbeOutcome
+    packets: tuple[TracedPacket, ...]
+
+
+@dataclass(frozen=True)
+class TracedRoute:
+    """A node's routing decision for the request or the reply.
+
+    Attributes:
+        route: in the form of `RouteLookup.route`.
+        rules: as in `ip rule`, the one that selected a table other than main. The kernel does not report the table
+            for a packet that it discards, so these are then all added rules that match.
+    """
+
+    region: str
+    node: str
+    reply: bool
+    route: str
+    rules: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Trace:
+    """The captures of one flow.
+
+    Attributes:
+        controls: flows between the probe pods of the same nodes, in both directions. They show what is observable.
+        tunnelled: the plan has a tunnel between the two nodes.
+        pcap: the packets of `attempts` on all interfaces, as a base64-encoded file.
+        gaps: the nodes whose capture failed or was incomplete. None of their packets is included.
+        policy: the decision of network policy, with its rules; "" if it is unknown.
+        requirements: the violated requirements in whose facts the flow failed.
+    """
+
+    flow: TracedFlow
+    attempts: tuple[TraceAttempt, ...]
+    controls: tuple[TraceAttempt, ...] = ()
+    routes: tuple[TracedRoute, ...] = ()
+    tunnelled: bool = False
+    pcap: str = ""
+    gaps: tuple[Gap, ...] = ()
+    policy: str = ""
+    requirements: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Traces(FactFamily):
+    """The traces of a failed run. The gaps say why failed flows were not traced."""
+
+    traces: tuple[Trace, ...] = ()
+    gaps: tuple[Gap, ...] = ()

@@ -1,0 +1,98 @@
+"""Describe a trace: one sentence that names the hop, and one line for each capture point."""
+
+from collections.abc import Iterator, Sequence
+
+from meshproof.analysis.trace import (
+    FIRST_REPLY,
+    ROUND_TRIP,
+    FieldChange,
+    Hop,
+    PointResult,
+    TraceResult,
+    analyse_trace,
+    place_of,
+)
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts.trace import Trace, TracedFlow
+from meshproof.model.plan import Encapsulation
+from meshproof.model.subjects import NodeRef, Place, PodRef
+
+_TUNNELS = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
+_DIRECTIONS = {False: "request", True: "reply", None: "request or reply"}
+_POINTS = ("leaves the pod", "leaves the node", "reaches the node", "reaches the pod")
+
+
+def format_trace(trace: Trace) -> Iterator[str]:
+    """Yield the summary, a line for each capture point, and the notes."""
+    result = analyse_trace(trace)
+    yield summarize_trace(trace, result)
+    rows = [_describe_point(trace, point) for point in result.points]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
+    yield from (f"  changed: {_describe_change(trace.flow, change)}" for change in result.changes)
+    yield from (f"  {gap.subject}: {gap.error}" for gap in trace.gaps)
+    if trace.policy:
+        yield f"  {trace.policy}"
+
+
+def summarize_trace(trace: Trace, result: TraceResult) -> str:
+    """Return where the flow is lost, with the routing rule there and the first change, if any."""
+    flow, loss, total = trace.flow, result.loss, len(trace.attempts)
+    if loss is None:
+        return f"{sum(each.outcome is ProbeOutcome.OPEN for each in trace.attempts)} of {total} probes answered"
+    share = f" ({result.lost} of {total} probes)" if result.lost < total else ""
+    places = [place_of(flow, hop) for hop in loss.hops]
+    routes = (each for each in trace.routes if each.reply == loss.reply and Place(each.region, each.node) in places)
+    return "; ".join(
+        (
+            f"{_DIRECTIONS[loss.reply]} {loss.kind.value} {_describe_hops(flow, loss.hops)}{share}",
+            *(f"ip rule {rule}" for each in routes for rule in each.rules),
+            *(f"changed: {_describe_change(flow, change)}" for change in result.changes[:1]),
+        )
+    )
+
+
+def name_hop(flow: TracedFlow, hop: Hop) -> str:
+    """Return the name of a hop's pod or node, the address of an external target, or "network"."""
+    if place := place_of(flow, hop):
+        return PodRef(place.region, place.pod) if place.pod else NodeRef(place.region, place.node)
+    return "network" if hop is Hop.NETWORK else str(flow.target_address)
+
+
+def _describe_hops(flow: TracedFlow, hops: Sequence[Hop]) -> str:
+    def describe(hop: Hop) -> str:
+        if hop is Hop.NETWORK:
+            return f"in the network between {name_hop(flow, Hop.SOURCE_NODE)} and {name_hop(flow, Hop.TARGET_NODE)}"
+        place = place_of(flow, hop)
+        return f"{'at' if place is None else 'in pod' if place.pod else 'on node'} {name_hop(flow, hop)}"
+
+    return " or ".join(map(describe, hops))
+
+
+def _describe_change(flow: TracedFlow, change: FieldChange) -> str:
+    where = _describe_hops(flow, change.hops)
+    return f"{change.field} of the {_DIRECTIONS[change.reply]} from {change.before} to {change.after} {where}"
+
+
+def _describe_point(trace: Trace, point: PointResult) -> tuple[str, str, str, str]:
+    """Return the event, its pod or node, the count, and the interface with the route that leads there."""
+    reply, position = point.number >= FIRST_REPLY, point.number % FIRST_REPLY
+    details = []
+    for packet in point.packets[:1]:
+        tunnel = f", {_TUNNELS[packet.encapsulation]} to {packet.tunnel_endpoint}" if packet.tunnel_endpoint else ""
+        details.append(packet.interface + (tunnel or ", not encapsulated" * (packet.point.uplink and trace.tunnelled)))
+    for each in trace.routes:
+        if (each.reply, Place(each.region, each.node)) == (reply, place_of(trace.flow, ROUND_TRIP[point.number])):
+            details += [f"route {each.route}", *(f"ip rule {rule}" for rule in each.rules)]
+    return (
+        f"{_DIRECTIONS[reply]} {_POINTS[position]}",
+        name_hop(trace.flow, ROUND_TRIP[point.number + position // 2]),  # the hop that it leaves, or that it reaches
+        format_count(trace, point),
+        "; ".join(details),
+    )
+
+
+def format_count(trace: Trace, point: PointResult) -> str:
+    """Return how many of the probes passed a point: "3/12"."""
+    return f"{len(point.packets)}/{len(trace.attempts)}" if point.observable or point.packets else "not observable"

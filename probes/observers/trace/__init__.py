@@ -1,0 +1,1 @@
+"""Trace a flow through the nodes at its ends."""

@@ -1,0 +1,110 @@
+"""Decode captured headers, and find those of one connection among them, also after NAT."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+from typing import Any, TypeAlias
+
+from meshproof.model.facts.trace import CapturePoint, TracedPacket
+from meshproof.model.plan import Encapsulation
+from meshproof.probes.observers.mtu.capture import parse_tunnel
+from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP
+
+SocketAddress: TypeAlias = tuple[str, int]
+
+_OPTIONS_WITH_VALUE = {"MSS": "MSS", "WScale": "window scale"}
+_OTHER_OPTIONS = {"SAckOK": "SACK option", "Timestamp": "timestamp option"}
+
+
+@dataclass(frozen=True)
+class Headers:
+    """The decoded headers of a packet. See `TracedPacket`.
+
+    Attributes:
+        identity: what NAT leaves unchanged: the sequence number of TCP, or the IP ID and the length of UDP.
+        opens: it can be a request: a SYN or a datagram.
+    """
+
+    source: SocketAddress
+    destination: SocketAddress
+    identity: tuple[int, ...]
+    opens: bool
+    fields: tuple[tuple[str, str], ...]
+    encapsulation: Encapsulation
+    tunnel_endpoint: IPv4Address | None
+
+
+@dataclass(frozen=True)
+class Frame:
+    """A captured packet, with the node's Unix time. `point` is None on a device within the node, such as a tunnel."""
+
+    seconds: float
+    data: bytes
+    interface: str
+    point: CapturePoint | None
+    headers: Headers
+
+    def as_fact(self, *, reply: bool) -> TracedPacket:
+        """Return what a trace keeps of it. Requires `point`."""
+        assert self.point is not None
+        headers = self.headers
+        return TracedPacket(
+            self.point, self.interface, reply, headers.fields, headers.encapsulation, headers.tunnel_endpoint
+        )
+
+
+def decode(data: bytes) -> Headers | None:
+    """Decode what `header_filter` accepted; None if that is neither TCP nor UDP."""
+    from scapy.layers import inet  # slow to load
+
+    outer = inet.IP(data)
+    ip, encapsulation, payload = outer, Encapsulation.NONE, data[4 * outer.ihl :]
+    if outer.proto == IP_IN_IP:
+        ip, encapsulation = inet.IP(payload), Encapsulation.IPIP
+    elif outer.proto == UDP and payload[8:]:  # the filter keeps no other payload than a tunnel's
+        if (tunnel := parse_tunnel(outer.dport, payload[8:])) is None:
+            return None
+        ip, encapsulation = tunnel[inet.IP], Encapsulation.VXLAN if tunnel.name == "VXLAN" else Encapsulation.GENEVE
+    segment = ip.payload
+    if not isinstance(segment, inet.TCP | inet.UDP):
+        return None
+    is_tcp = isinstance(segment, inet.TCP)
+    fields = {
+        "source address": ip.src,
+        "source port": segment.sport,
+        "destination address": ip.dst,
+        "destination port": segment.dport,
+        "DSCP": ip.tos >> 2,
+        "DF": int(ip.flags.DF),
+        **(_tcp_fields(segment) if is_tcp else {}),
+    }
+    return Headers(
+        source=(ip.src, segment.sport),
+        destination=(ip.dst, segment.dport),
+        identity=(segment.seq,) if is_tcp else (ip.id, ip.len),
+        opens=not is_tcp or bool(segment.flags.S),
+        fields=tuple((name, str(value)) for name, value in fields.items()),
+        encapsulation=encapsulation,
+        tunnel_endpoint=None if ip is outer else IPv4Address(outer.dst),
+    )
+
+
+def _tcp_fields(segment: Any) -> dict[str, object]:
+    options = dict(segment.options)
+    return {
+        "TCP flags": segment.flags,
+        "sequence number": segment.seq,
+        "acknowledgment number": segment.ack,
+        "window": segment.window,
+        **{name: options[key] for key, name in _OPTIONS_WITH_VALUE.items() if key in options},
+        **{name: "present" for key, name in _OTHER_OPTIONS.items() if key in options},
+    }
+
+
+def find_exchange(frames: Sequence[Frame], client: SocketAddress) -> tuple[list[Frame], list[Frame]]:
+    """Return the captures of a client socket's request, and those of the reply."""
+    opening = [each for each in frames if each.headers.opens]
+    identities = {each.headers.identity for each in opening if each.headers.source == client}
+    requests = [each for each in opening if each.headers.identity in identities]
+    translated = {client, *(each.headers.source for each in requests)}
+    return requests, [each for each in frames if each.headers.destination in translated]

@@ -1,0 +1,220 @@
+"""Trace one flow: capture on the nodes of both ends, while its source sends probes and the probe pods send controls."""
+
+import secrets
+import socket
+from base64 import b64decode
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from ipaddress import IPv4Address
+from itertools import permutations
+from threading import Lock
+
+from meshproof.analysis.policy.conformance.observed import ObservedFlow
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import Gap, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedRoute
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.subjects import Place
+from meshproof.probes.messages import BatchSpec, CaptureState, FlowRoutesResult, Target
+from meshproof.probes.observers.dns.service import DNS_PORT
+from meshproof.probes.observers.mtu.capture import encode_pcap, header_filter
+from meshproof.probes.observers.observer import node_results
+from meshproof.probes.observers.trace.packets import Frame, decode, find_exchange
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_probe, run_without_control
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+
+ATTEMPTS = 12
+"""Enough to locate the loss of every second packet."""
+
+TIMEOUT_S = 0.9
+"""Below TCP's initial retransmission timeout (RFC 6298), so that an attempt is one packet."""
+
+SOURCE_PORTS = range(49152, 60900)
+"""Ephemeral both in Linux and in RFC 6335, so that a stateless filter admits the replies."""
+
+MAX_PACKETS = 1000
+CAPTURE_LIFETIME = timedelta(seconds=30)
+
+_DECODING = Lock()
+"""scapy is loaded on first use, and its circular imports can fail if two threads do that at once."""
+
+NEEDS_CAPTURE = "probes.capture would show whether a pod, a node or the network between the nodes loses the packets"
+
+
+def may_trace(fleet: Fleet) -> bool:
+    """Return whether the nodes may capture packets."""
+    return {Capability.PACKET_CAPTURE, Capability.NODE_PROBES} <= fleet.effective_capabilities
+
+
+def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:
+    """Return the flow of a probe over IPv4 and TCP or UDP. One to a ClusterIP has none: its target varies."""
+    source, target, trial = probe.source, probe.target, probe.trial
+    to_service = any(target.address in region.service_cidr for region in plan.regions)
+    if to_service or target.family != 4 or trial.protocol not in ("TCP", "UDP"):
+        return None
+    return TracedFlow(
+        source=Place(source.region, source.node, source.name),
+        source_address=source.address,
+        target=Place(target.region, target.node, target.name) if target.node else Place(""),
+        target_address=target.address,
+        protocol=ProbeProtocol(trial.protocol.lower()),
+        port=trial.port,
+    )
+
+
+def trace_flow(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> Trace:
+    """Trace a flow that `source` sends, in three rounds of requests. Requires `may_trace`.
+
+    Raises:
+        ProbeError: the source could not send, or no node could capture.
+    """
+    return _Tracer(clusters, probe_set, flow, source).run()
+
+
+@dataclass(frozen=True)
+class _Sender:
+    """A pod that sends probes, given as (kind, target), from consecutive ports."""
+
+    pod: ProbePod
+    first_port: int
+    probes: tuple[tuple[str, Target], ...]
+
+    @property
+    def ports(self) -> range:
+        return range(self.first_port, self.first_port + len(self.probes))
+
+
+class _Tracer:
+    """The state of one trace."""
+
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> None:
+        self._clusters, self._probe_set, self._flow, self._plan = clusters, probe_set, flow, clusters.fleet.plan
+        self._name = f"trace-{secrets.token_hex(4)}"
+        self._nodes = dict.fromkeys((end.region, end.node) for end in (flow.source, flow.target) if end.node)
+        self._gaps: list[Gap] = []
+        kind = "connect" if flow.protocol is ProbeProtocol.TCP else "dns-udp" if flow.port == DNS_PORT else "datagram"
+        target = str(flow.target_address), flow.port, self._plan.region(flow.source.region).api_service_name
+        self._source = _Sender(source, secrets.choice(SOURCE_PORTS), ((kind, target),) * ATTEMPTS)
+        self._senders = [self._source, *self._control_senders()]
+
+    def run(self) -> Trace:
+        """Start the captures, send, and read the captures."""
+        started = self._start_captures()
+        sent = dict(self._clusters.each(self._senders, lambda sender: sender.pod.region, _send))
+        frames = self._stop_captures(started)
+        if isinstance(outcomes := sent.pop(self._source), ProbeError):
+            raise outcomes
+        if len(self._gaps) == len(self._nodes):
+            raise ProbeError(f"{self._gaps[0].subject}: {self._gaps[0].error}")
+        if not (attempts := list(_attempts(self._source, outcomes, frames))):
+            raise ProbeError(f"{self._source.pod.identity}: every probe was inconclusive or answered late")
+        controls = (_attempts(sender, each, frames) for sender, each in sent.items() if isinstance(each, list))
+        between_regions = self._flow.target.region not in ("", self._flow.source.region)
+        return Trace(
+            flow=self._flow,
+            attempts=tuple(attempt for attempt, _ in attempts),
+            controls=tuple(attempt for each in controls for attempt, _ in each),
+            routes=tuple(
+                TracedRoute(*host.node_key, reply=reply, route=route, rules=tuple(rules))
+                for host, result in started.items()
+                for reply, (route, rules) in zip((False, True), result["routes"], strict=True)
+                if route
+            ),
+            tunnelled=between_regions and self._plan.encapsulation is not Encapsulation.NONE,
+            pcap=encode_pcap(sorted((each.seconds, each.data) for _, own in attempts for each in own)),
+            gaps=tuple(self._gaps),
+        )
+
+    def _control_senders(self) -> Iterator[_Sender]:
+        """A fault may spare one protocol or direction. If the flow has only one node, any other is the peer."""
+        pods = sorted(first_on_each_node(self._probe_set), key=lambda pod: pod.node_key not in self._nodes)[:2]
+        if self._plan.underlay.probe_traffic and self._nodes.keys() <= {pod.node_key for pod in pods}:
+            for pod, peer in permutations(pods, 2):
+                probes = ("connect", peer.control), ("udp", (str(peer.address), peer.udp_port, peer.identity))
+                yield _Sender(pod, self._source.ports.stop, probes)
+
+    def _start_captures(self) -> dict[ProbePod, FlowRoutesResult]:
+        hosts = {pod.node_key: pod for pod in self._probe_set.on_hosts() if pod.node_key in self._nodes}
+        self._gaps += (Gap.of_node(*node, "capture", "no probe pod") for node in self._nodes if node not in hosts)
+        results = self._clusters.each(hosts.values(), lambda host: host.region, self._start_capture)
+        return dict(node_results(results, self._gaps, "capture"))
+
+    def _start_capture(self, cluster: Cluster, host: ProbePod) -> FlowRoutesResult:
+        flow = self._flow
+        protocol = socket.IPPROTO_TCP if flow.protocol is ProbeProtocol.TCP else socket.IPPROTO_UDP
+        client, server = (str(flow.source_address), self._source.first_port), (str(flow.target_address), flow.port)
+        toward = [str(pod.address) for pod in self._probe_set.on_hosts() if pod.node_key in self._nodes]
+        toward += (str(next(iter(cidr.hosts()))) for cidr in self._plan.node_cidrs)
+        routes = ops.flow_routes(
+            toward=toward if flow.target.node else [*toward, server[0]],
+            flows=[(protocol, *client, *server), (protocol, *server, *client)],
+        )
+        # After SNAT, only the target's address and port remain to recognize a probe by.
+        sockets = [(IPv4Address(sender.pod.address), sender.ports) for sender in self._senders]
+        capture = ops.capture(
+            name=self._name,
+            lifetime=CAPTURE_LIFETIME.total_seconds(),
+            toward=[],
+            all_interfaces=True,
+            filter=header_filter([*sockets, (flow.target_address, range(flow.port, flow.port + 1))]),
+            max_packets=MAX_PACKETS,
+        )
+        responses = run_probe(cluster, host, [routes, capture]).operations
+        ops.capture.result(responses[1])
+        return ops.flow_routes.result(responses[0])
+
+    def _stop_captures(self, started: dict[ProbePod, FlowRoutesResult]) -> list[Frame]:
+        def stop(cluster: Cluster, host: ProbePod) -> CaptureState:
+            state = run_without_control(cluster, host, ops.stop_capture(name=self._name))
+            if state["lost"]:
+                raise ProbeError(f"{state['lost']} packets dropped: capture buffer full")
+            return state
+
+        results = node_results(self._clusters.each(started, lambda host: host.region, stop), self._gaps, "capture")
+        with _DECODING:
+            return [frame for host, state in results for frame in _frames(host, state, started[host])]
+
+
+def _send(cluster: Cluster, sender: _Sender) -> list[ProbeOutcome]:
+    address = str(sender.pod.address)
+    batches = [
+        BatchSpec(kind=kind, targets=[target], source=address, source_port=port, timeout=TIMEOUT_S, tries=1)
+        for port, (kind, target) in zip(sender.ports, sender.probes, strict=True)
+    ]
+    result = run_without_control(cluster, sender.pod, ops.probe(batches=batches))
+    return [ProbeOutcome(column(batch, "outcome")[0]) for batch in result["batches"]]
+
+
+def _frames(host: ProbePod, state: CaptureState, devices: FlowRoutesResult) -> Iterator[Frame]:
+    for seconds, interface, outgoing, encoded in state["packets"]:
+        if headers := decode(data := b64decode(encoded)):
+            point = CapturePoint(*host.node_key, uplink=interface in devices["uplinks"], outgoing=outgoing)
+            at_edge = point.uplink or interface in devices["pod_interfaces"]
+            yield Frame(seconds, data, interface, point if at_edge else None, headers)
+
+
+def _attempts(
+    sender: _Sender, outcomes: Sequence[ProbeOutcome], frames: Sequence[Frame]
+) -> Iterator[tuple[TraceAttempt, list[Frame]]]:
+    """Yield each conclusive attempt with its frames. Those of other connections are discarded here."""
+    for port, outcome in zip(sender.ports, outcomes, strict=True):
+        requests, replies = find_exchange(frames, (str(sender.pod.address), port))
+        own = [*requests, *replies]
+        late = outcome is ProbeOutcome.DROPPED and _transit_seconds(sender.pod, own) > TIMEOUT_S / 2
+        if outcome is not ProbeOutcome.INCONCLUSIVE and not late:
+            yield TraceAttempt(outcome, tuple(each.as_fact(reply=each in replies) for each in own if each.point)), own
+
+
+def _transit_seconds(pod: ProbePod, frames: Sequence[Frame]) -> float:
+    """Return the time between an attempt's first and last point on the pod's node, without retransmissions."""
+    first_seen = {
+        frame.point: frame.seconds
+        for frame in reversed(frames)
+        if frame.point and (frame.point.region, frame.point.node) == pod.node_key
+    }
+    return max(first_seen.values(), default=0) - min(first_seen.values(), default=0)
