@@ -82,6 +82,7 @@ class TraceResult:
     """The analysis of a trace. `loss` is the most frequent one, which ended `lost` of the attempts."""
 
     flow: TracedFlow
+    hops: tuple[Hop, ...]
     points: tuple[PointResult, ...]
     loss: Loss | None
     lost: int
@@ -99,7 +100,7 @@ def analyse_trace(trace: Trace) -> TraceResult:
         PointResult(number, number in path.observable, tuple(each[number] for each in captured if number in each))
         for number in path.points
     )
-    return TraceResult(trace.flow, tuple(points), loss, lost, tuple(changes.values()))
+    return TraceResult(trace.flow, path.hops(0, FIRST_REPLY), tuple(points), loss, lost, tuple(changes.values()))
 
 
 def place_of(flow: TracedFlow, hop: Hop) -> Place | None:
@@ -123,6 +124,10 @@ class _Path:
         visible = _visible_points(trace)
         self.observable = {number for number, point in self.points.items() if point in visible} - self._bypassed()
 
+    def hops(self, first: int, last: int) -> tuple[Hop, ...]:
+        """Return the distinct hops in a part of `ROUND_TRIP`, as far as this flow has them."""
+        return tuple(dict.fromkeys(hop for hop in ROUND_TRIP[first : last + 1] if hop not in self._absent))
+
     def captured(self, attempt: TraceAttempt) -> dict[int, TracedPacket]:
         """Return the first packet at each point that has one, in the order of the path."""
         packets = {(each.point, each.reply): each for each in reversed(attempt.packets)}
@@ -140,16 +145,26 @@ class _Path:
         if packet and first <= departure + 2 and self._is_misrouted(packet, arrived=first == departure + 2):
             return Loss(LossKind.MISROUTED, (ROUND_TRIP[departure],), reply)
         kind = LossKind.DROPPED if dropped else LossKind.REJECTED
-        return Loss(kind, self._hops(first, last), None if dropped and first <= FIRST_REPLY <= last else reply)
+        return Loss(kind, self.hops(first, last), None if dropped and first <= FIRST_REPLY <= last else reply)
 
     def changes(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
         """Compare each packet of an attempt with itself at the previous point."""
+        yield from self._changes_in_pods(captured)
         for (start, earlier), (end, later) in pairwise(captured.items()):
             before, after = dict(earlier.fields), dict(later.fields)
             for name in before | after if earlier.reply == later.reply else ():
                 old, new = before.get(name, "none"), after.get(name, "none")
                 if old != new:
-                    yield FieldChange(name, old, new, self._hops(start + 1, end), later.reply)
+                    yield FieldChange(name, old, new, self.hops(start + 1, end), later.reply)
+
+    def _changes_in_pods(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
+        """A request must leave its pod for the target, and the reply must come from where the request went."""
+        flow, fields = self._trace.flow, {number: dict(packet.fields) for number, packet in captured.items()}
+        for part, intended in (("address", str(flow.target_address)), ("port", str(flow.port))):
+            delivered = fields.get(FIRST_REPLY - 1, {}).get(f"destination {part}")
+            for number, name, old in ((0, f"destination {part}", intended), (FIRST_REPLY, f"source {part}", delivered)):
+                if old and (new := fields.get(number, {}).get(name, old)) != old:
+                    yield FieldChange(name, old, new, (ROUND_TRIP[number],), reply=number == FIRST_REPLY)
 
     def _progress(self, attempt: TraceAttempt) -> int:
         """Return the number of points that an attempt is known to have passed."""
@@ -165,9 +180,6 @@ class _Path:
         """Return the points that an attempt passed without being captured, whatever the controls show."""
         attempts = self._trace.attempts
         return {number for each in attempts for number in range(self._progress(each)) - self.captured(each).keys()}
-
-    def _hops(self, first: int, last: int) -> tuple[Hop, ...]:
-        return tuple(dict.fromkeys(hop for hop in ROUND_TRIP[first : last + 1] if hop not in self._absent))
 
     def _is_misrouted(self, packet: TracedPacket, *, arrived: bool) -> bool:
         """Return whether a packet left its node unlike the flows that work or, without any, outside the tunnel."""

@@ -34,6 +34,7 @@ from meshproof.model.facts import (
     ReachabilityMatrix,
     Routing,
 )
+from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Outcome, Setting, conclude
@@ -51,9 +52,11 @@ from meshproof.reporting.model import (
     EnvironmentInfo,
     OutageEntry,
     RequirementEntry,
+    TraceEntry,
     count_verdicts,
 )
 from meshproof.reporting.outages import outages_data, survival_data
+from meshproof.reporting.traces.entries import write_traces
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.facts import facts_file
 from meshproof.storage.manifest import Manifest, Provenance
@@ -140,6 +143,9 @@ def _data(report: Report) -> dict[str, Any]:
     plan = (describe_file(run, run.fleet),) if fleet else ()
     outages = [OutageEntry.model_validate(each) for each in outages_data(fleet.plan, run)] if fleet else []
     stand_ins = dict(fleet.stand_ins) if fleet else {}
+    violated = {row.requirement.id for row in gate.results.rows if row.verdict is Outcome.VIOLATED}
+    traced = read_family(run, TRACES, Traces()) if violated else Traces()
+    traces = write_traces(run, traced, violated)
     return {
         "schema_version": 1,
         "summary": report.headline,
@@ -178,10 +184,12 @@ def _data(report: Report) -> dict[str, Any]:
         "environment": _environment(report.environment, fleet, run.facts),
         "counts": gate.results.counts,
         "areas": _areas(gate.results.rows),
-        "requirements": [_row(row, report, plan) for row in gate.results.rows],
+        "requirements": [_row(row, report, (*_trace_files(row, traces), *plan)) for row in gate.results.rows],
         "root_cause": _cause_data(gate.causes[0], report) if gate.causes else None,
         "other_causes": [_cause_data(cause, report) for cause in gate.causes[1:]],
         "contradictions": contradictions_of(run, fleet) if fleet and gate.results.root_cause else (),
+        "traces": traces,
+        "untraced": list(dict.fromkeys(gap.error for gap in traced.gaps)),
         "outages": outages,
         "survival": survival_data(fleet.plan, run) if fleet else [],
     }
@@ -224,7 +232,11 @@ def _areas(rows: Sequence[RequirementResult]) -> list[AreaTotals]:
     ]
 
 
-def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord]) -> RequirementEntry:
+def _trace_files(row: RequirementResult, traces: Sequence[TraceEntry]) -> list[EvidenceRecord]:
+    return [file for each in traces if row.requirement.id in each.requirements for file in each.files]
+
+
+def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord]) -> RequirementEntry:
     requirement, deciding = row.requirement, row.deciding_check
     return RequirementEntry(
         id=requirement.id,
@@ -251,7 +263,7 @@ def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord])
         unobserved=row.unobserved,
         bug=row.bug,
         tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),
-        evidence=(*row.evidence, *plan),
+        evidence=(*row.evidence, *shared),
     )
 
 

@@ -12,7 +12,9 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerialize
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.analysis.drift.model import Drift
+from meshproof.analysis.trace import FieldChange, Loss
 from meshproof.model.catalogue import Level, Method, Severity
+from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
@@ -260,6 +262,19 @@ class OutageEntry(_Model):
     ranges_unavailable: int | None = Field(default=None, description="The maximum in the surviving regions.")
 
 
+class TraceEntry(_Model):
+    """A failed flow that was sent again after the checks, while the nodes of both ends captured it."""
+
+    flow: TracedFlow
+    title: str
+    summary: str = Field(description="Where it was lost, in one sentence.")
+    loss: Loss | None = Field(description="Null if it no longer failed, or too rarely.")
+    changes: tuple[FieldChange, ...]
+    details: tuple[str, ...] = Field(description="A line for each capture point, then the changes and the policy.")
+    requirements: tuple[str, ...] = Field(description="The violated requirements in whose facts the flow failed.")
+    files: tuple[EvidenceRecord, ...] = Field(description="The figure, the text and the pcap file.")
+
+
 class Compliance(_Model):
     """The result of a meshproof run. Keys can be added without a change of schema_version."""
 
@@ -278,6 +293,8 @@ class Compliance(_Model):
         default=(), description="Faults that `root_cause` does not explain."
     )
     contradictions: tuple[Contradiction, ...]
+    traces: tuple[TraceEntry, ...] = ()
+    untraced: tuple[str, ...] = Field(default=(), description="Why failed flows were not traced.")
     outages: tuple[OutageEntry, ...]
     survival: tuple[SurvivalEntry, ...] = ()
     drift: Drift | None = Field(default=None, description="The changes since the baseline; null if there is none.")

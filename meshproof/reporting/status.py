@@ -53,6 +53,8 @@ def run_properties(compliance: Compliance) -> dict[str, str]:
         properties[entry.title] = f"{entry.answer.label}: {details}"
     for label, cause in compliance.causes.items():
         properties[label] = f"{cause.observed} ({cause.requirement})"
+    for number, trace in enumerate(compliance.traces, start=1):
+        properties[f"Trace {number}"] = f"{trace.title}: {trace.summary}"
     for number, each in enumerate(compliance.contradictions, start=1):
         properties[f"Contradiction {number}"] = f"{each.subject}: {each.control}, but {each.data}"
     for number, waiver in enumerate(compliance.waivers, start=1):

@@ -58,6 +58,7 @@ def format_summary(
     fields = [
         _Field("Gate", [_gate_note(compliance)]),
         *_diagnosis(compliance),
+        *_traces(compliance),
         *_coverage(compliance),
         _Field("Left behind", compliance.run.left_behind or ["nothing"] * (result == "INTERRUPTED"), 0, 0, "yellow"),
         _Field("Rerun", [rerun] if rerun and not compliance.passed else [], 0, 2),
@@ -167,6 +168,13 @@ def _other_causes(compliance: Compliance, width: int, markup: Callable[..., str]
     for heading, cause in list(compliance.causes.items())[1:SHOWN_ITEMS]:
         for field in _cause_fields(compliance, heading, cause):
             yield from (markup(label, **{field.colour: True}) + text for label, text in _render(field, width))
+
+
+def _traces(compliance: Compliance) -> Iterator[_Field]:
+    """Flows that end alike share a line."""
+    flows = grouped((each.summary, each.title) for each in compliance.traces)
+    yield _Field("Traced", [f"{summary} [{titles[0]}]" for summary, titles in flows.items()], 3, 1)
+    yield _Field("Not traced", compliance.untraced[:1], 2, 2)
 
 
 def _coverage(compliance: Compliance) -> Iterator[_Field]:

@@ -16,8 +16,9 @@ from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
 from meshproof.probes.observers.trace.tracer import trace_flow
 from meshproof.probes.runtime.agent_client import start_port_listeners
-from meshproof.reporting.trace import format_trace
-from tests.namespaces.test_tunnels import PLAN, SECOND, A, B, geneve, prepare_ends, wireguard  # noqa: F401 - fixtures
+from meshproof.reporting.traces.text import format_trace
+from tests.namespaces.mesh import LAB
+from tests.namespaces.test_tunnels import SECOND, A, B, geneve, prepare_ends, wireguard  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.needs_root
 
@@ -44,7 +45,7 @@ def trace(mesh):
 
         mesh.run(SOURCE_POD, ["ping", "-c", "1", "-w", "30", str(TARGET)])  # resolves the neighbours
         with mesh.applied(*steps):
-            return mesh.observe(observer, PLAN)
+            return mesh.observe(observer, LAB.plan)
 
     return run
 
@@ -62,6 +63,7 @@ LOSSES = {
     "controls too, router": (rule(SECOND.router, "ip protocol 4 drop"), DROPPED, [Hop.NETWORK], False),
     "controls too, source": (rule(A.netns, "drop"), DROPPED, [Hop.SOURCE_NODE], False),
     "controls too, target": (rule(B.netns, "drop"), DROPPED, [Hop.TARGET_NODE, Hop.TARGET_POD], None),
+    "one peer": (rule(B.netns, f"ip saddr {SOURCE} drop"), DROPPED, [Hop.TARGET_NODE], False),
     "no tunnel route": (ip_add(A.netns, "route", f"{TARGET} via 10.0.1.1"), MISROUTED, [Hop.SOURCE_NODE], False),
 }
 
@@ -97,9 +99,17 @@ def test_flow_is_followed_through_snat_without_payload(trace, protocol):
     assert {packet.lastlayer().name for packet in rdpcap(BytesIO(b64decode(facts.pcap)))} == {protocol.name}
 
 
-def test_changed_option(trace):
-    facts = trace(rule(B.netns, "tcp sport 8080 tcp option maxseg size set 900"))
-    assert f"  changed: MSS of the reply from 1440 to 900 on node {B.name}" in format_trace(facts)
+@pytest.mark.parametrize(
+    ("location", "text", "change"),
+    [
+        (B.netns, "tcp sport 8080 tcp option maxseg size set 900", "MSS of the reply from 1440 to 900 on node"),
+        (SOURCE_POD, "tcp dport 8080 tcp dport set 9", "destination port of the request from 8080 to 9 in pod"),
+        (TARGET_POD, "tcp sport 8080 tcp sport set 9", "source port of the reply from 8080 to 9 in pod"),
+    ],
+)
+def test_changed_field(trace, location, text, change):
+    (line,) = (each for each in format_trace(trace(rule(location, text, "postrouting"))) if "  changed" in each)
+    assert f"{change} {location.removeprefix('pod-')}" in line
 
 
 def test_node_without_capture_is_not_blamed(trace):

@@ -19,6 +19,7 @@ from meshproof.gathering.on_demand import probe_pods
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
+from meshproof.logs import ignore_errors
 from meshproof.model.catalogue import missing_capability_verdict
 from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability
@@ -33,7 +34,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.policy_checks import check_declared_flow
 from meshproof.provision.errors import ProvisionError
-from meshproof.reporting.trace import format_trace
+from meshproof.reporting.traces.text import format_trace
 
 _EXIT_CODES = {Outcome.MET: 0, Outcome.VIOLATED: 1, Outcome.INCONCLUSIVE: 11}
 _OBSERVATIONS = {Outcome.MET: "connected", Outcome.VIOLATED: "not connected"}
@@ -80,6 +81,10 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
     flows, policies = prober.probe(timedelta(0), cleanup), read_policies(clusters)
     predictor = PolicyPredictor(plan, policies, flows.participants)
     verdicts = list(FlowEvaluator(plan, flows, policies).verdicts(plan.flows[0]))
+    if may_trace(clusters.fleet) and any(each.layer and each.probe for each in verdicts):
+        unused = set(clusters.regions) - {pod.region for pod in probes_on(set()).pods}
+        with ignore_errors("starting a peer for control flows", ProbeError):
+            probes_on({(region, "") for region in sorted(unused)[:1]})
 
     def trace(_cluster: Cluster, verdict: FlowVerdict) -> Trace | None:
         if not (verdict.probe and (flow := traceable_flow(plan, verdict.probe))):

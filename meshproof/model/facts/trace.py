@@ -81,7 +81,7 @@ class Trace:
     """The captures of one flow.
 
     Attributes:
-        controls: flows between the probe pods of the same nodes, in both directions. They show what is observable.
+        controls: flows of the probe pods on the same nodes. They show what is observable.
         tunnelled: the plan has a tunnel between the two nodes.
         pcap: the packets of `attempts` on all interfaces, as a base64-encoded file.
         gaps: the nodes whose capture failed or was incomplete. None of their packets is included.

@@ -55,6 +55,7 @@ def render_html(run: FinishedRun) -> str:
         **dict(run.compliance),
         **_measurements(run),
         compliance=run.compliance,
+        trace_figures=[_embed(run, each.files[0].path) for each in run.compliance.traces],
         figure_length=FIGURE_LENGTH,
         header=header_fields(run.compliance),
         by_id={row.id: row for row in run.compliance.requirements},
@@ -63,6 +64,12 @@ def render_html(run: FinishedRun) -> str:
         script=script,
         script_hash=b64encode(sha256(script.encode()).digest()).decode(),
     )
+
+
+def _embed(run: FinishedRun, name: str) -> str:
+    """Return a file in base64; "" if it is missing, or outside the run folder."""
+    path = (run.folder / name).resolve()
+    return b64encode(path.read_bytes()).decode() if path.is_file() and path.is_relative_to(run.folder.resolve()) else ""
 
 
 def _measurements(run: FinishedRun) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from ipaddress import IPv4Address
-from itertools import permutations
+from itertools import permutations, product
 from threading import Lock
 
 from meshproof.analysis.policy.conformance.observed import ObservedFlow
@@ -78,11 +78,15 @@ def trace_flow(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source
 
 @dataclass(frozen=True)
 class _Sender:
-    """A pod that sends probes, given as (kind, target), from consecutive ports."""
+    """A pod that sends probes, given as (kind, target), from consecutive ports.
+
+    A control on an `other_path` says nothing about uplinks, because its tunnel and encryption may differ.
+    """
 
     pod: ProbePod
     first_port: int
     probes: tuple[tuple[str, Target], ...]
+    other_path: bool = False
 
     @property
     def ports(self) -> range:
@@ -131,12 +135,15 @@ class _Tracer:
         )
 
     def _control_senders(self) -> Iterator[_Sender]:
-        """A fault may spare one protocol or direction. If the flow has only one node, any other is the peer."""
-        pods = sorted(first_on_each_node(self._probe_set), key=lambda pod: pod.node_key not in self._nodes)[:2]
-        if self._plan.underlay.probe_traffic and self._nodes.keys() <= {pod.node_key for pod in pods}:
-            for pod, peer in permutations(pods, 2):
-                probes = ("connect", peer.control), ("udp", (str(peer.address), peer.udp_port, peer.identity))
-                yield _Sender(pod, self._source.ports.stop, probes)
+        """A fault may spare one protocol, one direction, or the path to a third node."""
+        pods = first_on_each_node(self._probe_set) if self._plan.underlay.probe_traffic else []
+        ends = [pod for pod in pods if pod.node_key in self._nodes]
+        regions = {region for region, _ in self._nodes}
+        third = sorted((pod for pod in pods if pod not in ends), key=lambda pod: pod.region in regions)[:1]
+        for number, (pod, peer) in enumerate((*permutations(ends, 2), *product(ends, third))):
+            probes = ("connect", peer.control), ("udp", (str(peer.address), peer.udp_port, peer.identity))
+            other_path = peer in third and len(self._nodes) > 1
+            yield _Sender(pod, self._source.ports.stop + number * len(probes), probes, other_path)
 
     def _start_captures(self) -> dict[ProbePod, FlowRoutesResult]:
         hosts = {pod.node_key: pod for pod in self._probe_set.on_hosts() if pod.node_key in self._nodes}
@@ -207,7 +214,8 @@ def _attempts(
         own = [*requests, *replies]
         late = outcome is ProbeOutcome.DROPPED and _transit_seconds(sender.pod, own) > TIMEOUT_S / 2
         if outcome is not ProbeOutcome.INCONCLUSIVE and not late:
-            yield TraceAttempt(outcome, tuple(each.as_fact(reply=each in replies) for each in own if each.point)), own
+            kept = (each for each in own if each.point and not (each.point.uplink and sender.other_path))
+            yield TraceAttempt(outcome, tuple(each.as_fact(reply=each in replies) for each in kept)), own
 
 
 def _transit_seconds(pod: ProbePod, frames: Sequence[Frame]) -> float:

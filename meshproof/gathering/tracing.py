@@ -1,0 +1,146 @@
+"""Trace a few of the failed flows after the checks of a failed run. No verdict depends on the result."""
+
+import threading
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from functools import cached_property
+from ipaddress import IPv4Address
+
+from meshproof.kube.cluster import Cluster
+from meshproof.logs import timed
+from meshproof.model.bugs import contain_errors
+from meshproof.model.facts import Gap, Policies
+from meshproof.model.facts.trace import TRACES, Trace, TracedFlow, Traces
+from meshproof.model.plan import PolicyRole
+from meshproof.model.subjects import Location, Place
+from meshproof.probes.observers.observer import families
+from meshproof.probes.observers.trace.failures import FailedFlow, FailureFinder
+from meshproof.probes.observers.trace.tracer import NEEDS_CAPTURE, may_trace, trace_flow
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.deploy import ipv4_of
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.workloads import running_pods
+from meshproof.storage.facts import facts_file, read_facts, write_facts
+from meshproof.storage.run_folder import Run
+
+MAX_TRACES = 3
+TIME_LIMIT = timedelta(seconds=8)
+
+
+@dataclass(frozen=True)
+class ViolatedCheck:
+    """A check that fails the gate, with the fact families that it read and the locations of its violations."""
+
+    requirement: str
+    families: Collection[str]
+    locations: Collection[Location]
+
+    def concerns(self, flow: TracedFlow) -> bool:
+        """Return whether a violation is in a region of the flow, or has no place."""
+        return not self._regions or not self._regions.isdisjoint((flow.source.region, flow.target.region))
+
+    @cached_property
+    def _regions(self) -> set[str]:
+        return {place.region for each in self.locations for place in (*each.places, *each.targets)}
+
+
+def trace_failures(run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]) -> None:
+    """Write the traces that finish within `TIME_LIMIT`, and cancel `clusters` if any does not. Raises OSError."""
+    tracing = _Tracing(run, clusters, probe_set, checks)
+    thread = threading.Thread(target=tracing.run, name=TRACES, daemon=True)
+    thread.start()
+    try:
+        thread.join(TIME_LIMIT.total_seconds())
+    finally:
+        if thread.is_alive():
+            tracing.add_gap(f"tracing took more than {TIME_LIMIT.total_seconds():g} s")
+            clusters.cancel()
+    traces = tuple(filter(None, tracing.traces.values()))
+    if traces or tracing.gaps:
+        write_facts(facts_file(run.facts, TRACES), Traces(traces, tuple(tracing.gaps)))
+
+
+def choose_flows(flows: Iterable[TracedFlow]) -> list[TracedFlow]:
+    """Return up to `MAX_TRACES` flows that have as little in common as possible, so that they meet different faults."""
+
+    def features(flow: TracedFlow) -> tuple[object, ...]:
+        nodes = (flow.source.region, flow.source.node), (flow.target.region, flow.target.node)
+        return *nodes, flow.source_address, flow.target_address, flow.protocol, flow.port
+
+    remaining, used, chosen = {flow: features(flow) for flow in flows}, Counter[object](), list[TracedFlow]()
+    while remaining and len(chosen) < MAX_TRACES:
+        chosen.append(min(remaining, key=lambda flow: sum(used[each] for each in remaining[flow])))
+        used.update(remaining.pop(chosen[-1]))
+    return chosen
+
+
+class _Tracing:
+    """Fills in `traces` and `gaps`, which can be read at any time."""
+
+    def __init__(self, run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]) -> None:
+        self._run, self._clusters, self._probe_set, self._checks = run, clusters, probe_set, checks
+        self._probes = {(Place(*pod.node_key, pod.name), pod.address): pod for pod in probe_set.pods}
+        self._failures: dict[TracedFlow, FailedFlow] = {}
+        self._requirements: dict[TracedFlow, set[str]] = {}
+        self.traces: dict[TracedFlow, Trace | None] = {}
+        self.gaps: list[Gap] = []
+
+    def run(self) -> None:
+        """Find the failed flows, choose some, and trace those concurrently."""
+        with contain_errors("tracing"), timed("trace failed flows"):
+            self._find_failures()
+            if self._failures and may_trace(self._clusters.fleet):
+                self._trace_some()
+            elif self._failures:
+                self.add_gap(NEEDS_CAPTURE)
+
+    def add_gap(self, error: object) -> None:
+        """Record why flows are not traced."""
+        self.gaps.append(Gap.of("", TRACES, error))
+
+    def _find_failures(self) -> None:
+        policies = self._clusters.policies() or Policies((), ())
+        for family, read in FailureFinder(self._clusters.fleet.plan, policies, self._probe_set).readers.items():
+            checks, path = [x for x in self._checks if family in x.families], facts_file(self._run.facts, family)
+            for each in read(read_facts(path, families()[family].kind)) if checks and path.exists() else ():
+                if requirements := {check.requirement for check in checks if check.concerns(each.flow)}:
+                    self._failures.setdefault(each.flow, each)
+                    self._requirements.setdefault(each.flow, set()).update(requirements)
+
+    def _trace_some(self) -> None:
+        senders = {flow: pod for flow in self._failures if self._has_target(flow) and (pod := self._sender(flow))}
+        if not senders:
+            self.add_gap("the pods of the failed flows no longer exist; `meshproof probe` starts new ones")
+
+        def trace(_cluster: Cluster, flow: TracedFlow) -> None:
+            traced = trace_flow(self._clusters, self._probe_set, flow, senders[flow])
+            self.traces[flow] = replace(traced, policy=policy[flow], requirements=(*sorted(self._requirements[flow]),))
+
+        policy = {flow: self._failures[flow].policy() for flow in choose_flows(senders)}
+        self.traces = dict.fromkeys(policy)
+        for _, error in self._clusters.each(policy, lambda flow: flow.source.region, trace):
+            if error:
+                self.add_gap(error)
+
+    def _sender(self, flow: TracedFlow) -> ProbePod | None:
+        source = flow.source, flow.source_address
+        if source in self._probes:
+            return self._probes[source]
+        host = self._probe_set.entering(flow.source.region, flow.source.node)
+        return host.inside(flow.source.pod, flow.source_address) if host and source in self._workloads else None
+
+    def _has_target(self, flow: TracedFlow) -> bool:
+        target = flow.target, flow.target_address
+        return not flow.target.node or target in self._probes or target in self._workloads
+
+    @cached_property
+    def _workloads(self) -> set[tuple[Place, IPv4Address | None]]:
+        """The user's pods as they are now: an address in the facts may belong to another team's pod meanwhile."""
+        listed = self._clusters.observe_regions(lambda cluster: cluster.items("/api/v1/pods"), self.gaps, "pods")
+        return {
+            (Place(region, pod["spec"]["nodeName"], pod["metadata"]["name"]), ipv4_of(pod))
+            for region, pods in listed.items()
+            for pod in running_pods(pods, PolicyRole())
+        }

@@ -1,0 +1,43 @@
+"""Make the traces of a run entries of compliance.json, each with a figure, a text and a pcap file as evidence."""
+
+from base64 import b64decode
+from collections.abc import Collection
+from dataclasses import replace
+
+from meshproof.analysis.trace import Hop, analyse_trace
+from meshproof.model.bugs import contain_errors
+from meshproof.model.facts.trace import Trace, Traces
+from meshproof.reporting.model import TraceEntry
+from meshproof.reporting.traces.figure import draw_trace
+from meshproof.reporting.traces.text import format_trace, name_hop
+from meshproof.storage.evidence import Evidence
+from meshproof.storage.run_folder import Run
+
+
+def write_traces(run: Run, facts: Traces, violated: Collection[str]) -> list[TraceEntry]:
+    """Write the evidence of the traces that concern violated requirements. One that cannot be written is left out."""
+    entries = []
+    for number, trace in enumerate(facts.traces, start=1):
+        if requirements := tuple(each for each in trace.requirements if each in violated):
+            with contain_errors("reporting a trace"):
+                entries.append(_write_trace(run, f"trace-{number}", replace(trace, requirements=requirements)))
+    return entries
+
+
+def _write_trace(run: Run, name: str, trace: Trace) -> TraceEntry:
+    flow, result, evidence = trace.flow, analyse_trace(trace), Evidence(run, name)
+    title = f"{name_hop(flow, Hop.SOURCE_POD)} -> {name_hop(flow, Hop.TARGET_POD)}, {flow.protocol.name} {flow.port}"
+    summary, *lines = format_trace(trace)
+    evidence.data(f"{name}.svg", draw_trace(trace, result).encode())
+    evidence.text(f"{name}.txt", "\n".join((title, summary, *lines, "")))
+    evidence.data(f"{name}.pcap", b64decode(trace.pcap))
+    return TraceEntry(
+        flow=flow,
+        title=title,
+        summary=summary,
+        loss=result.loss,
+        changes=result.changes,
+        details=tuple(map(str.strip, lines)),
+        requirements=trace.requirements,
+        files=tuple(evidence.records),
+    )

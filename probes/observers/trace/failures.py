@@ -1,0 +1,96 @@
+"""Find the flows that had to work and did not in the facts of a run."""
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import IPv4Address
+from typing import Any
+
+from meshproof.analysis.flows import FlowEvaluator
+from meshproof.analysis.policy.conformance.observed import ObservedFlow, intent_of, is_intended, resolve_trials
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.model.facts import (
+    Enforcement,
+    PacketLoss,
+    Participant,
+    Policies,
+    ProbeOutcome,
+    ProbeProtocol,
+    ReachabilityMatrix,
+)
+from meshproof.model.facts.flows import Flows
+from meshproof.model.facts.trace import TracedFlow
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import Place
+from meshproof.probes.observers.trace.tracer import traceable_flow
+from meshproof.probes.runtime.probe_pods import ProbeSet, first_on_each_node
+
+MIN_LOSS = 0.2
+"""A trace has too few probes to locate a lower rate of loss."""
+
+_FAILED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcome.REFUSED)
+
+
+@dataclass(frozen=True)
+class FailedFlow:
+    """A flow, and a function that returns its `Trace.policy`."""
+
+    flow: TracedFlow
+    policy: Callable[[], str] = str
+
+
+class FailureFinder:
+    """Has a reader for each fact family with probes that a trace can repeat, in `readers`."""
+
+    def __init__(self, plan: Plan, policies: Policies, probe_set: ProbeSet) -> None:
+        self._plan, self._policies = plan, policies
+        self._pods = {pod.node_key: pod for pod in first_on_each_node(probe_set)}
+        self.readers: dict[str, Callable[[Any], Iterator[FailedFlow]]] = {
+            "flows": self._declared,
+            "enforcement": self._allowed,
+            "reachability": self._unreachable,
+            "loss": self._lossy,
+        }
+
+    def _declared(self, facts: Flows) -> Iterator[FailedFlow]:
+        evaluator = FlowEvaluator(self._plan, facts, self._policies)
+        verdicts = (verdict for flow in self._plan.flows for verdict in evaluator.verdicts(flow))
+        return self._with_policy(facts.participants, (each.probe for each in verdicts if each.layer and each.probe))
+
+    def _allowed(self, facts: Enforcement) -> Iterator[FailedFlow]:
+        probes, intent = resolve_trials(facts.participants, facts.trials), intent_of(self._plan)
+        return self._with_policy(facts.participants, (x for x in probes if x.direct and is_intended(intent, x)))
+
+    def _with_policy(self, ends: tuple[Participant, ...], probes: Iterable[ObservedFlow]) -> Iterator[FailedFlow]:
+        predictor = PolicyPredictor(self._plan, self._policies, ends)
+        for probe in probes:
+            if probe.trial.outcome in _FAILED and (flow := traceable_flow(self._plan, probe)):
+                yield FailedFlow(flow, partial(predictor.describe, probe))
+
+    def _unreachable(self, facts: ReachabilityMatrix) -> Iterator[FailedFlow]:
+        nodes = [None if end.on_host else (end.region, end.node) for end in facts.endpoints]
+        failed = (each for each in facts.probes if each.outcome in _FAILED and each.protocol is not ProbeProtocol.ICMP)
+        for source, target, protocol in dict.fromkeys((nodes[x.source], nodes[x.target], x.protocol) for x in failed):
+            if source and target and source != target:
+                yield from self._between(source, target, protocol)
+
+    def _lossy(self, facts: PacketLoss) -> Iterator[FailedFlow]:
+        for each in (sample for sample in facts.samples if not sample.pair.on_host):
+            if each.flows - each.delivered + each.delayed > MIN_LOSS * each.flows:
+                yield from self._between(each.pair.source, each.pair.target, ProbeProtocol.TCP)
+            if each.lost_datagrams > MIN_LOSS * each.datagrams:
+                yield from self._between(each.pair.source, each.pair.target, ProbeProtocol.UDP)
+
+    def _between(self, source: NodeKey, target: NodeKey, protocol: ProbeProtocol) -> Iterator[FailedFlow]:
+        """Yield the flow between the current probe pods of two nodes. Those in the facts may have been replaced."""
+        if (client := self._pods.get(source)) and (server := self._pods.get(target)):
+            flow = TracedFlow(
+                source=Place(*source, client.name),
+                source_address=IPv4Address(client.address),
+                target=Place(*target, server.name),
+                target_address=IPv4Address(server.address),
+                protocol=protocol,
+                port=server.tcp_port if protocol is ProbeProtocol.TCP else server.udp_port,
+            )
+            yield FailedFlow(flow)

@@ -1,0 +1,40 @@
+"""Points that a datapath hides. tests/namespaces/test_trace.py has the faults that the kernel can show."""
+
+from ipaddress import IPv4Address
+
+import pytest
+
+from meshproof.analysis.trace import analyse_trace
+from meshproof.model.facts import ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket
+from meshproof.model.subjects import Place
+
+ENDS = Place("r", "a", "client"), IPv4Address("10.0.0.1"), Place("r", "b", "<server>"), IPv4Address("10.0.0.2")
+FLOW = TracedFlow(*ENDS, ProbeProtocol.TCP, 80)
+
+
+def attempt(points, outcome=ProbeOutcome.DROPPED):
+    """`points` has a digit for each point that captured it."""
+    places = {n: CapturePoint("r", "aabbbbaa"[n], n in (1, 2, 5, 6), bool(n % 2)) for n in map(int, points)}
+    return TraceAttempt(outcome, tuple(TracedPacket(point, "eth0", reply=n >= 4) for n, point in places.items()))
+
+
+@pytest.mark.parametrize(
+    ("captured", "control", "hops"),
+    [
+        pytest.param("012", "01234567", "target-node", id="everything is observable"),
+        pytest.param("012", "012456", "target-node target-pod", id="eBPF redirect into the pod"),
+        pytest.param("0124", "012456", "target-node", id="eBPF redirect, reply"),
+        pytest.param("0", "0347", "source-node network target-node", id="WireGuard"),
+        pytest.param("0", "023467", "source-node network target-node", id="IPsec"),
+        pytest.param("", "1256", "source-pod source-node", id="no pod interface"),
+        pytest.param("", "", "source-pod source-node network target-node target-pod", id="nothing"),
+    ],
+)
+def test_hidden_point_is_never_blamed(captured, control, hops):
+    result = analyse_trace(Trace(FLOW, (attempt(captured),) * 2, (attempt(control, ProbeOutcome.OPEN),)))
+    assert list(result.loss.hops) == hops.split()
+
+
+def test_one_lost_packet_is_no_loss():
+    assert analyse_trace(Trace(FLOW, (attempt("0"), attempt("01234567", ProbeOutcome.OPEN)))).loss is None

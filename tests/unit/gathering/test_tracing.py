@@ -1,0 +1,93 @@
+"""The traces of a failed run, on the facts of the demo."""
+
+import json
+import shutil
+import subprocess
+import sys
+import threading
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from meshproof.cli.commands.run import RECORDING
+from meshproof.gathering import tracing
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import ProbeOutcome, ReachabilityMatrix
+from meshproof.model.facts.trace import TRACES, Trace, Traces
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.reporting.loader import load_run, read_optional
+from meshproof.storage.facts import facts_file, read_facts, write_facts
+from meshproof.storage.manifest import MANIFEST
+from tests.paths import ROOT
+from tests.unit.analysis.test_trace import FLOW, attempt
+
+
+@pytest.fixture
+def facts(tmp_path):
+    ignored = shutil.ignore_patterns(MANIFEST, f"{TRACES}.*")
+    return shutil.copytree(RECORDING, tmp_path / "recording", ignore=ignored) / "facts"
+
+
+@pytest.fixture
+def trace_with(facts, monkeypatch):
+    def run(tracer, *, without=None, family="reachability", cancel=None):
+        fleet = read_facts(RECORDING / "fleet.json", Fleet)
+        clusters = Clusters(replace(fleet, capabilities=fleet.capabilities - {without}), "run")
+        clusters.cluster, clusters.cancel = lambda _region: None, cancel
+        ends = read_facts(facts_file(facts, "reachability"), ReachabilityMatrix).endpoints
+        pods = tuple(ProbePod(end.region, end.node, "", end.name, end.on_host, end.address) for end in ends)
+        monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source: tracer(flow))
+        monkeypatch.setattr(tracing, "TIME_LIMIT", timedelta(minutes=0 if cancel else 5))
+        checks = [tracing.ViolatedCheck("NET-POD-002", [family], ())]
+        tracing.trace_failures(SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks)
+        return read_optional(facts_file(facts, TRACES), Traces)
+
+    return run
+
+
+def test_a_failed_trace_costs_no_other(trace_with):
+    errors = iter([ProbeError("exec failed")])
+
+    def tracer(flow):
+        for error in errors:
+            raise error
+        return Trace(flow, ())
+
+    result = trace_with(tracer)
+    assert [each.requirements for each in result.traces] == [("NET-POD-002",)] * (tracing.MAX_TRACES - 1)
+    assert [gap.error for gap in result.gaps] == ["exec failed"]
+
+
+def test_a_stuck_trace_is_cancelled(trace_with, monkeypatch):
+    cancelled = threading.Event()
+    monkeypatch.setattr(tracing._Tracing, "run", lambda _self: cancelled.wait())
+    assert "took more than" in trace_with(None, cancel=cancelled.set).gaps[0].error
+    assert cancelled.is_set()
+
+
+def test_other_violations_are_not_traced(trace_with):
+    assert trace_with(lambda flow: Trace(flow, ()), family="tls") is None
+
+
+def test_says_what_capture_would_add(trace_with):
+    assert "probes.capture would show" in trace_with(None, without=Capability.PACKET_CAPTURE).gaps[0].error
+
+
+@pytest.mark.usefixtures("fast_python")
+def test_replay_reports_the_traces_of_its_requirements(facts, tmp_path):
+    trace = Trace(FLOW, (attempt("012"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),))
+    traces = tuple(replace(trace, requirements=(each,)) for each in ("NET-POD-002", "NET-POD-015"))
+    write_facts(facts_file(facts, TRACES), Traces(traces))
+    options = ["--requirement=NET-POD-002", f"--reports={tmp_path}"]
+    command = [sys.executable, "-m", "meshproof", "replay", str(facts.parent), *options]
+    assert "request dropped on node r/b" in subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout
+    run = load_run(tmp_path / "latest")
+    (entry,) = run.compliance.traces
+    for name in ("compliance.html", entry.files[0].path):
+        assert "r/&lt;server&gt;" in (run.folder / name).read_text()
+    results = (json.loads(path.read_text()) for path in run.folder.glob("allure-results/*-result.json"))
+    assert {"trace-1.svg", "trace-1.pcap"} <= {x["name"] for each in results for x in each.get("attachments", ())}
