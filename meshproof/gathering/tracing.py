@@ -13,6 +13,7 @@ from meshproof.logs import timed
 from meshproof.model.bugs import contain_errors
 from meshproof.model.facts import Gap, Policies
 from meshproof.model.facts.trace import TRACES, Trace, TracedFlow, Traces
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import PolicyRole
 from meshproof.model.subjects import Location, Place
 from meshproof.probes.observers.observer import families
@@ -102,9 +103,12 @@ class _Tracing:
 
     def _find_failures(self) -> None:
         policies = self._clusters.policies() or Policies((), ())
-        for family, read in FailureFinder(self._clusters.fleet.plan, policies, self._probe_set).readers.items():
-            checks, path = [x for x in self._checks if family in x.families], facts_file(self._run.facts, family)
-            for each in read(read_facts(path, families()[family].kind)) if checks and path.exists() else ():
+        readers = FailureFinder(self._clusters.fleet.plan, policies, self._probe_set).readers
+        # Many checks also need the reachability matrix, but only to rule out a partition.
+        by_family = grouped((next((x for x in readers if x in check.families), ""), check) for check in self._checks)
+        for family in (x for x in readers if x in by_family and facts_file(self._run.facts, x).exists()):
+            checks = by_family[family]
+            for each in readers[family](read_facts(facts_file(self._run.facts, family), families()[family].kind)):
                 if requirements := {check.requirement for check in checks if check.concerns(each.flow)}:
                     self._failures.setdefault(each.flow, each)
                     self._requirements.setdefault(each.flow, set()).update(requirements)

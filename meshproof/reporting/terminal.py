@@ -172,8 +172,8 @@ def _other_causes(compliance: Compliance, width: int, markup: Callable[..., str]
 
 def _traces(compliance: Compliance) -> Iterator[_Field]:
     """Flows that end alike share a line."""
-    flows = grouped((each.summary, each.title) for each in compliance.traces)
-    yield _Field("Traced", [f"{summary} [{titles[0]}]" for summary, titles in flows.items()], 3, 1)
+    flows = grouped((each.summary, f"{each.flow.protocol.name} {each.flow.port}") for each in compliance.traces)
+    yield _Field("Traced", [f"{', '.join(dict.fromkeys(ports))}: {text}" for text, ports in flows.items()], 3, 1)
     yield _Field("Not traced", compliance.untraced[:1], 2, 2)
 
 

@@ -41,7 +41,7 @@ class FailedFlow:
 
 
 class FailureFinder:
-    """Has a reader for each fact family with probes that a trace can repeat, in `readers`."""
+    """Has `readers` for the fact families with probes that a trace can repeat, the most specific first."""
 
     def __init__(self, plan: Plan, policies: Policies, probe_set: ProbeSet) -> None:
         self._plan, self._policies = plan, policies
@@ -49,8 +49,8 @@ class FailureFinder:
         self.readers: dict[str, Callable[[Any], Iterator[FailedFlow]]] = {
             "flows": self._declared,
             "enforcement": self._allowed,
-            "reachability": self._unreachable,
             "loss": self._lossy,
+            "reachability": self._unreachable,
         }
 
     def _declared(self, facts: Flows) -> Iterator[FailedFlow]:
