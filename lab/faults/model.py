@@ -218,6 +218,7 @@ class Fault:
         place: if set, the requirement must name this node, link or direction, and no other. "*" stands for the
             generated part of a pod's name.
         options: additional options for the run.
+        hop: if set, what a trace must name: a node, "REGION/POD" or "network".
         parts: the independent faults that it consists of; see `together`.
     """
 
@@ -231,6 +232,7 @@ class Fault:
     database: bool = False
     place: str = ""
     options: tuple[str, ...] = ()
+    hop: str = ""
     parts: tuple["Fault", ...] = ()
 
     @property

@@ -4,11 +4,13 @@ Both files are rewritten after every trial, so that an interrupted run can be re
 """
 
 import json
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from meshproof.lab.tools.placement import WRONG
 from meshproof.storage.files import write_json, write_text
 
 HEADINGS = ("fault", "requirement", "detected", "found by", "layer", "diagnosed", "follows", "false alarms", "s")
@@ -34,6 +36,7 @@ class FaultTrial:
         places: the subjects of the violations of its requirement.
         events: whether the run had random events.
         batch: the other faults that were planted during the same run.
+        placement: the result of `judge_placement`, for a fault that has a `hop`.
     """
 
     name: str
@@ -55,11 +58,12 @@ class FaultTrial:
     places: list[str] = field(default_factory=list)
     events: bool = False
     batch: list[str] = field(default_factory=list)
+    placement: str = ""
 
     @property
     def passed(self) -> bool:
-        """Whether the fault was detected without a false alarm or an error."""
-        return self.detected and not self.unexpected and not self.error
+        """Whether the fault was detected without a false alarm, an error or a wrong hop."""
+        return self.detected and not self.unexpected and not self.error and self.placement != WRONG
 
     @property
     def layer_correct(self) -> bool:
@@ -76,7 +80,7 @@ class FaultTrial:
         """The result in one line."""
         alarms = f", false alarms: {', '.join(self.unexpected)}" if self.unexpected else ""
         error = f", {' '.join(self.error.split())}" if self.error else ""
-        return f"{'detected' if self.detected else 'MISSED'}{alarms}{error}"
+        return f"{'detected' if self.detected else 'MISSED'}{self.placement and ' '}{self.placement}{alarms}{error}"
 
 
 @dataclass
@@ -157,9 +161,11 @@ def read_proof(path: Path) -> tuple[list[FaultTrial], dict[str, dict[str, str]]]
 
 def summarize(data: Mapping[str, Any]) -> str:
     """Return the totals of `proof.json` in one line."""
+    placements = Counter(filter(None, (each.get("placement") for each in data["faults"])))
+    placed = "".join(f"{count} {placement}, " for placement, count in placements.items())
     return (
         f"{len(data['faults'])} faults tried, {len(data['not_tried'])} not tried, "
-        f"detection rate {data['detection_rate']:.0%}, "
+        f"detection rate {data['detection_rate']:.0%}, {placed}"
         f"{data['false_alarms']} false alarms, correct layer for {data['layers_right']:.0%}, {data['seconds']} s"
     )
 

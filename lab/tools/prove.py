@@ -11,6 +11,7 @@ otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 
 import argparse
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -31,11 +32,13 @@ from meshproof.lab import launcher, state
 from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
 from meshproof.lab.faults.control import LabControl, wait_for
+from meshproof.lab.faults.generated import PREFIX, generate
 from meshproof.lab.faults.model import Fault, FaultError, PlantedFault, together
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
 from meshproof.lab.runtime.stages import Stage
+from meshproof.lab.tools.placement import judge_placement
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
 from meshproof.lab.tools.trial_batches import one_per_requirement, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
@@ -48,6 +51,7 @@ from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.model.waivers import apply_waivers
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
+from meshproof.reporting.model import TraceEntry
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
 from meshproof.storage.serialization import from_json
 
@@ -142,6 +146,11 @@ class SuiteRun:
             expected, found = fault.place or " or ".join(sorted(fault.regions)), self.places(fault.requirement)
             print(f"{fault.name}: expected the place {expected}, found {'; '.join(found)}", flush=True)
         return placed
+
+    def placement(self, fault: Fault) -> str:
+        """Return how well the traces locate a fault; "" unless each of its parts has a `hop`."""
+        hops = [each.hop for each in fault.parts or (fault,)]
+        return judge_placement(hops, map(TraceEntry.model_validate, self.report["traces"])) if all(hops) else ""
 
     @property
     def causes(self) -> list[dict[str, Any]]:
@@ -346,6 +355,7 @@ class TrialLab:
             detected=found and (told_apart or not fault.parts),
             causes=[cause["requirement"] for cause in run.causes],
             places=run.places(fault.requirement),
+            placement="" if trial.batch else run.placement(fault),
             verdicts=run.failing,
             red=run.checks(Outcome.VIOLATED),
             unexpected=sorted(set(run.failing) - {fault.requirement} - fault.follows),
@@ -458,6 +468,7 @@ def _parser() -> argparse.ArgumentParser:
     where.add_argument("--profile", action="append", choices=sorted(CATALOGUES), help="only this profile; repeatable")
     where.add_argument("--lab", metavar="NAME", help="use this running lab instead of starting any")
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault, or A+B at once; repeatable")
+    parser.add_argument("--seeds", type=int, nargs=2, metavar=("FIRST", "LAST"), help="only these generated faults")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
     parser.add_argument("--each-requirement", action="store_true", help="only one fault for each requirement")
     parser.add_argument("--batch", type=int, default=1, metavar="N", help="up to N independent faults per narrow run")
@@ -477,6 +488,7 @@ def _select_faults(options: argparse.Namespace) -> Faults:
     else:
         selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
     if options.fault:
+        selected += _generated(options)
         selected += list(_combinations(options.fault, selected))
         if unknown := sorted(set(options.fault) - {fault.name for _, fault in selected}):
             hint = f"--lab {options.lab} --list" if options.lab else "--list"
@@ -487,6 +499,20 @@ def _select_faults(options: argparse.Namespace) -> Faults:
     if options.sample and options.sample < len(selected):
         selected = [selected[i * len(selected) // options.sample] for i in range(options.sample)]
     return {(profile, fault.name): fault for profile, fault in selected}
+
+
+def _seeds(names: Iterable[str] | None) -> list[int]:
+    return [int(seed) for name in names or () for seed in re.findall(rf"{PREFIX}(\d+)", name)]
+
+
+def _generated(options: argparse.Namespace) -> Iterator[tuple[str, Fault]]:
+    """Yield (profile, fault) for each "seed-N" in --fault. Raises ValueError if the running lab cannot have it."""
+    for seed in _seeds(options.fault):
+        labs = [TOPOLOGIES[profile](LAB_NAME, database=True) for profile in options.profile or CATALOGUES]
+        for lab in [LabAccess(state.find_lab(options.lab)).topology] if options.lab else labs:
+            if (fault := generate(lab, seed)).database and not lab.database:
+                raise ValueError(f"{fault.name} needs a lab with --database")
+            yield lab.profile, fault
 
 
 def _combinations(names: Iterable[str], available: Sequence[tuple[str, Fault]]) -> Iterator[tuple[str, Fault]]:
@@ -508,7 +534,10 @@ def _interrupt(*_: object) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
     options = _parser().parse_args(arguments)
-    options.narrow |= options.batch > 1
+    if options.seeds:
+        seeds = range(min(options.seeds), max(options.seeds) + 1)
+        options.fault = [*(options.fault or ()), *(f"{PREFIX}{seed}" for seed in seeds)]
+    options.narrow |= options.batch > 1 or bool(_seeds(options.fault))  # a generated fault has no `follows`
     try:
         faults = _select_faults(options)
         record = ProofRecord(options.reports, list(faults))

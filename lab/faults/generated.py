@@ -1,0 +1,176 @@
+"""Generate a fault from a seed: a class of traffic between two nodes, a direction, a place and an action."""
+
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from random import Random
+
+from meshproof.analysis.trace import Hop
+from meshproof.lab.faults.model import Control, Fault, NftFilter, Step
+from meshproof.lab.faults.steps.cloud import router_location
+from meshproof.lab.faults.steps.database_client import pod_location
+from meshproof.lab.faults.steps.node import RunProcess, chain, ip_add, node_location, python
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
+from meshproof.model.layer import Layer
+
+PREFIX = "seed-"
+DATABASE_PORT = 8080
+"""A declared port on which the lab's database does not depend."""
+
+CLIENT_PORTS = "32768-60999"
+PROBE_PORTS = "20000-25999"
+"""The listeners of the probe pods, and no Service."""
+
+_ECHO = """
+import socket, sys
+tcp, udp = socket.create_server(("", int(sys.argv[1])), backlog=4096), socket.socket(type=socket.SOCK_DGRAM)
+udp.bind(tcp.getsockname())
+while True:
+    udp.sendto(*udp.recvfrom(1))
+"""
+_COUNT_FAILURES = """
+import socket, sys
+from concurrent.futures import ThreadPoolExecutor
+protocol, address, port = sys.argv[1:]
+def exchange():
+    with socket.socket(type=socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM) as sock:
+        sock.settimeout(0.9)
+        sock.connect((address, int(port)))
+        if protocol == "udp":
+            sock.send(b"x"), sock.recv(1)
+with ThreadPoolExecutor(4) as pool:
+    print(sum(bool(each.exception()) for each in [pool.submit(exchange) for _ in range(4)]))
+"""
+
+
+def generate(lab: LabTopology, seed: int) -> Fault:
+    """Return the fault "seed-N". It depends on the seed and the lab's profile."""
+    random = Random(f"{lab.profile}/{seed}")  # noqa: S311 - it must be reproducible
+    regions, action = random.sample(lab.regions, 2), random.choice(("drop", "reject", "lose", "misroute", "rewrite"))
+    # Loss is measured only between probe pods, and those do not exist yet when a fault is planted.
+    database = action != "lose" and random.choice((True, False))
+    reply = random.choice((True, False))
+    hops = list(Hop) if database else [Hop.SOURCE_NODE, Hop.NETWORK, Hop.TARGET_NODE]
+    if database and action == "misroute":  # a pod routes only what it sends
+        hops.remove(Hop.SOURCE_POD if reply else Hop.TARGET_POD)
+    source, target = (region.nodes[-1] if database else random.choice(region.nodes) for region in regions)
+    return _Choice(
+        lab=lab,
+        seed=seed,
+        source=source,
+        target=target,
+        router=random.choice(regions),
+        protocol="tcp" if database else random.choice(("tcp", "udp")),
+        database=database,
+        reply=reply,
+        hop=random.choice(hops),
+        action=action,
+    ).fault()
+
+
+@dataclass(frozen=True)
+class _Choice:
+    """What a seed has chosen. The traffic is that of the `database` pods, or else that to `PROBE_PORTS`."""
+
+    lab: LabTopology
+    seed: int
+    source: LabNode
+    target: LabNode
+    router: LabRegion
+    protocol: str
+    database: bool
+    reply: bool
+    hop: Hop
+    action: str
+
+    def fault(self) -> Fault:
+        """Return the fault, with a listener for its confirmation."""
+        echo = RunProcess(self._pod(self.target), lambda _control: python(_ECHO, str(self._port)))
+        flow = f"{self.protocol} {self._ports} from {self.source.name} to {self.target.name}"
+        place = f"{self._node.region}/{self._location.rpartition('/')[2]}" if self._in_pod else self._node.name
+        return Fault(
+            name=f"{PREFIX}{self.seed}",
+            summary=f"{self.action} at {self._location}: {'replies' if self.reply else 'requests'} of {flow}",
+            layer=Layer.FIB if self.action == "misroute" else Layer.POLICY,
+            requirement="NET-POL-005" if self.database else "NET-POD-015" if self.action == "lose" else "NET-POD-002",
+            steps=(*(() if self.database else (echo,)), *self._steps()),
+            confirm=self._confirm,
+            database=self.database,
+            hop=Hop.NETWORK.value if self.hop is Hop.NETWORK else place,
+        )
+
+    @property
+    def _port(self) -> int:
+        return DATABASE_PORT if self.database else 21000 + self.seed % 4000
+
+    @property
+    def _ports(self) -> str:
+        return str(DATABASE_PORT) if self.database else PROBE_PORTS
+
+    @property
+    def _node(self) -> LabNode:
+        return self.source if self.hop in (Hop.SOURCE_POD, Hop.SOURCE_NODE) else self.target
+
+    @property
+    def _in_pod(self) -> bool:
+        return self.hop in (Hop.SOURCE_POD, Hop.TARGET_POD)
+
+    @property
+    def _location(self) -> str:
+        if self.hop is Hop.NETWORK:
+            return router_location(self.router)
+        return self._pod(self._node) if self._in_pod else node_location(self._node)
+
+    def _pod(self, node: LabNode) -> str:
+        database = self.lab.plan.database if self.database else None
+        return pod_location(database, node.region) if database else f"{node.region}/demo-{node.number}-1"
+
+    def _steps(self) -> Iterator[Step]:
+        sender, receiver = (self.target, self.source) if self.reply else (self.source, self.target)
+        if self.action != "misroute" or self.hop is Hop.NETWORK:
+            hook = "forward" if not self._in_pod else "output" if self._node == sender else "input"
+            yield NftFilter(self._location, chain(hook, self._nft_rule(sender, receiver)))
+            return
+        table, gateway = 1000 + self.seed, self.lab.region(self._node.region).gateway
+        sport, dport = (self._ports, CLIENT_PORTS) if self.reply else (CLIENT_PORTS, self._ports)
+        selectors = f"from {sender.block} to {receiver.block} ipproto {self.protocol} sport {sport} dport {dport}"
+        next_hop = "dev lo" if self._in_pod else f"via {gateway}"
+        yield ip_add(self._location, "route", f"default {next_hop} table {table}")
+        yield ip_add(self._location, "rule", f"{selectors} lookup {table}")
+
+    def _nft_rule(self, sender: LabNode, receiver: LabNode) -> str:
+        """Match by offset, which also works inside the tunnel."""
+        tunnel = tunnel_of(self.lab) if self.hop is Hop.NETWORK else None
+        start = 0 if tunnel is None else 50 if tunnel.port else 20
+
+        def field(offset: int, size: int) -> str:
+            return f"@nh,{8 * (start + offset)},{8 * size}"
+
+        server_port, client_port = (field(20, 2), field(22, 2))[:: 1 if self.reply else -1]
+        matches = (
+            tunnel.nft_match if tunnel else "meta nfproto ipv4",
+            f"{field(9, 1)} {socket.IPPROTO_TCP if self.protocol == 'tcp' else socket.IPPROTO_UDP}",
+            f"{field(12, 4)} {_as_range(sender.block)} {field(16, 4)} {_as_range(receiver.block)}",
+            f"{server_port} {self._ports} {client_port} {CLIENT_PORTS}",
+        )
+        statements = {
+            "drop": "drop",
+            "reject": "reject with icmpx admin-prohibited",
+            "lose": "numgen random mod 2 0 drop",
+            "misroute": f"ip daddr set {receiver.address + 100}",
+            "rewrite": f"@th,{8 * (start + (0 if self.reply else 2))},16 set 9",  # @nh may write only the IP header
+        }
+        return " ".join((*matches, statements[self.action]))
+
+    def _confirm(self, control: Control) -> bool:
+        """The listener answers its own pod, but not always the source."""
+        client, server = self._pod(self.source), self._pod(self.target)
+        address = control.run(server, ["hostname", "-I"]).out.split()[0]
+        count = python(_COUNT_FAILURES, self.protocol, address, str(self._port))
+        return int(control.run(server, count).out) == 0 and int(control.run(client, count).out) >= 2
+
+
+def _as_range(block: IPv4Network) -> str:
+    return f"{int(block[0])}-{int(block[-1])}"
