@@ -977,6 +977,10 @@ class Plan(Section, kw_only=True):
         """The node CIDRs of all regions."""
         return tuple(cidr for region in self.regions for cidr in region.node_cidrs)
 
+    def may_share_pod_subnets(self, *regions: RegionPlan) -> bool:
+        """Return whether the VPC allocates each pod address of these regions, and no CNI routes by their CIDRs."""
+        return self.cni is Cni.NATIVE and all(region.allocates_per_pod for region in regions)
+
     @property
     def pod_cidrs(self) -> tuple[IPv4Network, ...]:
         """The pod CIDRs of all regions."""

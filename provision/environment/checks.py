@@ -393,7 +393,9 @@ def _check_duplicates(environment: Environment) -> Iterator[Problem]:
     contexts = [f"{environment.kubeconfig_of(region)} {environment.context_of(region)}" for region in regions]
     display_values = [environment.context_of(region) for region in regions]
     yield from _check_unique("context", contexts, regions, "a unique context", display_values)
-    yield from _check_unique("cluster_id", [region.cluster_id for region in regions], regions, "a unique cluster id")
+    # A route reflector's cluster id does not leave its AS (RFC 4456, section 8).
+    ids = [(region.as_number, region.cluster_id) if region.cluster_id else None for region in regions]
+    yield from _check_unique("cluster_id", ids, regions, "a unique cluster id", [str(r.cluster_id) for r in regions])
     declared = {region.cluster_name for region in regions}
     names = [region.cluster_name or (region.name if region.name in declared else None) for region in regions]
     yield from _check_unique("cluster_name", names, regions, "a unique name")
@@ -425,15 +427,16 @@ def _check_overlaps(environment: Environment) -> Iterator[Problem]:
     for (a_at, a_region, a), (b_at, b_region, b) in combinations(_planned_cidrs(environment), 2):
         if a_region is b_region and b_at[-1] == "pod_cidr" and _pods_share_vpc(environment, a_region):
             continue
-        shared_nodes = a_region is not b_region and a_at[-1] == b_at[-1] == "node_cidr"
-        if shared_nodes and not _selects_by_node_cidr(environment):
+        subnets = {"node_cidr", "pod_cidr"} if environment.may_share_pod_subnets(a_region, b_region) else {"node_cidr"}
+        shared_subnet = a_region is not b_region and {a_at[-1], b_at[-1]} <= subnets
+        if shared_subnet and not _selects_by_node_cidr(environment):
             continue
         both_services = a_at[-1] == b_at[-1] == "service_cidr"
         if a.overlaps(b) and not (both_services and not environment.services_routed):
             same_vpc = a == b and a_at[-1] == b_at[-1] == "network"
             hint = "; if clusters share a VPC, omit network, or set underlay.global_vpc if all do" if same_vpc else ""
-            if shared_nodes:
-                hint = f"; clusters cannot share a node subnet with {_selects_by_node_cidr(environment)}"
+            if shared_subnet:
+                hint = f"; clusters cannot share a subnet with {_selects_by_node_cidr(environment)}"
             yield Problem(
                 b_at,
                 f"overlaps {a_at[-1]} {a} of {'the same region' if a_region is b_region else a_region.name}",

@@ -58,7 +58,7 @@ requirements:
       met: >-
         CIDRs of different kinds or clusters are disjoint. Without `cni.services_routed`, an overlap of service CIDRs
         only produces a remark. A region's node and pod CIDRs may overlap if the VPC allocates pod addresses.
-        Clusters may share a node subnet.
+        Clusters may share a node subnet and, with `cni.kind: native` and `block_size: 32`, a pod subnet.
       violated: Two CIDRs of different kinds or clusters overlap, and no exception applies.
       inconclusive: A cluster's pools, blocks or configuration could not be read, or it has no enabled pool.
     remedy: >-

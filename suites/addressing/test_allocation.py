@@ -170,6 +170,8 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
         one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
         if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
             continue  # the VPC allocates both, so they cannot collide
+        if "service CIDR" not in (kind, other_kind) and plan.may_share_pod_subnets(*map(plan.region, (region, other))):
+            continue  # NET-ADDR-010 verifies that the pods' addresses differ
         if kind == other_kind == "service CIDR" and not plan.services_routed:
             found.warnings.append(f"the service CIDRs of {region} and {other}: {cidr} and {nested} overlap")
             continue

@@ -174,8 +174,9 @@ requirements:
         Reads the database's headless Service in every region, and the UDP responses for pods that have an IP but are
         not Ready.
       met: >-
-        The Service has `clusterIP: None` and `publishNotReadyAddresses: true`, and no such pod's name returns NXDOMAIN.
-      violated: The Service is missing or lacks either setting, or such a name returns NXDOMAIN.
+        The Service has `publishNotReadyAddresses: true`, and no such pod's name returns NXDOMAIN. A ClusterIP produces
+        a remark; NET-DNS-006 measures whether the names resolve.
+      violated: The Service is missing or lacks that setting, or such a name returns NXDOMAIN.
       inconclusive: A cluster's Services could not be listed.
     remedy: >-
       Check `database.service` in the environment file. If the file is correct, make the Service headless and set

@@ -133,6 +133,9 @@ class _ExpectedRecords:
 
     def compare_headless_service(self, response: DnsResponse) -> Iterator[Deviation]:
         listed = set(response.addresses)
+        service = self.services.get((response.region, self.database.service_in(response.region)))
+        if service and listed == {service.address}:  # NET-DNS-009 remarks that it is not headless
+            return
         if self.plan.uses_clusterset:
             for other in self.plan.others(response.region):
                 if headless_name(self.plan, other.name) == response.name:
@@ -287,12 +290,12 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     violations = [
         Finding(
             f"Service {each.namespace}/{each.name} of " + RegionRef(each.region),
-            "publishNotReadyAddresses: true" if each.headless else "to be headless (clusterIP: None)",
-            "publishNotReadyAddresses is not set" if each.headless else f"clusterIP is {each.address}",
+            "publishNotReadyAddresses: true",
+            "publishNotReadyAddresses is not set",
             "a cold start deadlocks: pods become Ready only after resolving their peers",
         )
         for each in services
-        if not (each.headless and each.publish_not_ready)
+        if not each.publish_not_ready
     ]
     not_ready = {_pod_fqdn(plan, member): member for member in dns.members if not member.ready and member.address}
     for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
@@ -315,6 +318,12 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
         measured=format_counts(f"publishNotReadyAddresses={each.publish_not_ready}" for each in services),
         violations=violations,
         gaps=gap_findings(dns.gaps, "services"),
+        warnings=[
+            f"Service {each.namespace}/{each.name} of {each.region} is not headless: CoreDNS publishes the names of "
+            "its pods, but Kubernetes does not require that of a DNS server"
+            for each in services
+            if not each.headless
+        ],
     )
 
 

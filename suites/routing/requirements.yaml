@@ -268,6 +268,7 @@ requirements:
       met: >-
         Each remote CIDR is covered by IPPools with `disabled: true`, `natOutgoing: false`, and the encapsulation of the
         remote cluster's pod pool. `Always` and `CrossSubnet` are equivalent unless the regions share a node subnet.
+        A pool without blocks counts as disabled if it has `nodeSelector: "!all()"` or `assignmentMode: Manual`.
         Another disabled pool, such as one that exempts a range from SNAT, produces a remark.
       violated: >-
         Such a pool is missing or has other settings, or an encapsulated disabled pool overlaps a node subnet.

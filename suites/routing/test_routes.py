@@ -968,7 +968,11 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
         for other in plan.others(node.region)
         for cidr in ((other.service_cidr,) if services else other.pod_cidrs)
     ]
-    problems = ((node, (cidr, problem)) for node, cidr in required for problem in _not_forwarded(tables[node], cidr))
+    problems = (
+        (node, (cidr, problem))
+        for node, cidr in required
+        for problem in _not_forwarded(tables[node], cidr, plan.region(node[0]))
+    )
     return conclude(
         expected=f"every node has a route to the {kind} CIDRs of the other regions",
         examined=len(required),
@@ -987,8 +991,9 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
     )
 
 
-def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
-    """Describe the routes that keep all or part of `cidr` from reaching a gateway."""
+def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network, local: RegionPlan) -> Iterator[str]:
+    """Describe the routes that keep all or part of `cidr` from reaching a gateway. A shared subnet needs none."""
+    shared = overlaps((*local.node_cidrs, *local.pod_cidrs), cidr)
     best = {route.prefix: route for route in sorted(routes, key=lambda route: -(route.metric or 0))}
     covering = max((prefix for prefix in best if cidr.subnet_of(prefix)), key=lambda net: net.prefixlen, default=None)
     if covering is None:
@@ -996,7 +1001,10 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
     for prefix, route in best.items():
         if (prefix == covering or prefix.subnet_of(cidr)) and not any(gateway for gateway, _ in route.gateways):
             devices = format_list(device for _, device in route.gateways)
-            yield f"{prefix} is on-link at {devices}" if devices else f"{route.kind} {prefix}"
+            if not devices:
+                yield f"{route.kind} {prefix}"
+            elif not shared:
+                yield f"{prefix} is on-link at {devices}"
 
 
 @requirement("NET-ROUTE-008", needs=["native-routing", "cloud-network"], supplementary=True)

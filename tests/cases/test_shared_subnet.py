@@ -45,7 +45,7 @@ def test_the_file_is_valid():
     ],
 )
 def test_settings_that_select_machines_by_subnet_are_rejected(section, key, value):
-    with pytest.raises(ProvisionError, match=f"cannot share a node subnet with {section}.{key}"):
+    with pytest.raises(ProvisionError, match=f"cannot share a subnet with {section}.{key}"):
         plan_of(environment(**{section: {key: value}}))
 
 

@@ -1,15 +1,17 @@
 """Read the node, pod and service CIDRs, and estimate those that the Kubernetes API does not expose."""
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from ipaddress import IPv4Network, collapse_addresses
 from itertools import pairwise, permutations
 from statistics import mode
 
 from meshproof.cli.draft.document import estimated, observed
-from meshproof.cli.draft.survey import Survey
+from meshproof.cli.draft.survey import REGION_LABEL, Survey
 from meshproof.kube.errors import ApiError
 from meshproof.logs import ignore_errors
 from meshproof.model.cidr import ADDRESS_BITS, cluster_ipv4, covers, overlaps
+from meshproof.model.plan import Cni
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
 
@@ -42,6 +44,11 @@ def has_ipv6_pods(survey: Survey) -> bool:
     return any(ipv6_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
 
 
+def pod_addresses(survey: Survey) -> list[IPv4Network]:
+    """Return the IPv4 addresses in use on the pod network."""
+    return ipv4_cidrs(ipv4_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
+
+
 def read_addresses(survey: Survey) -> None:
     """Record the InternalIPs, the ClusterIPs and, if it is exposed, the service CIDR."""
     survey.used[NODES] = _node_addresses(survey)
@@ -58,7 +65,7 @@ def read_addresses(survey: Survey) -> None:
 def read_node_blocks(survey: Survey) -> None:
     """Record the Nodes' pod CIDRs or, if most pods do not use them, the addresses that the VPC allocated."""
     blocks = ipv4_cidrs(cidr for node in survey.nodes for cidr in node["spec"].get("podCIDRs") or ())
-    addresses = ipv4_cidrs(ipv4_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
+    addresses = pod_addresses(survey)
     if 2 * sum(covers(blocks, address) for address in addresses) >= len(addresses):
         record_blocks(survey, blocks, "the Nodes' spec.podCIDRs")
         if sizes := {block.prefixlen for block in blocks if block.prefixlen != survey.region["block_size"].value}:
@@ -78,6 +85,16 @@ def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> Non
             record_cidrs(survey, PODS, flag, "--cluster-cidr")
 
 
+def omit_remote_pools(surveys: Sequence[Survey]) -> None:
+    """Leave out of the pod CIDR an unused pool that has another cluster's addresses. A run reports that pool."""
+    for survey, other in permutations(surveys, 2):
+        if PODS not in survey.region:
+            continue
+        local, remote = pod_addresses(survey), [*pod_addresses(other), *other.used.get(SERVICES, ())]
+        if own := [cidr for cidr in survey.used[PODS] if overlaps(local, cidr) or not overlaps(remote, cidr)]:
+            survey.used[PODS], survey.region[PODS] = own, replace(survey.region[PODS], value=_value(own))
+
+
 def estimate_cidrs(surveys: Sequence[Survey]) -> None:
     """Estimate each unknown CIDR. Estimates are wide, because the next pod or node may get any address of a subnet."""
     for key, basis in _BASIS.items():
@@ -90,14 +107,19 @@ def estimate_cidrs(surveys: Sequence[Survey]) -> None:
             survey.problems += (
                 f"{key} may overlap that of {other.context}, because their {basis} interleave; enter the real CIDRs"
                 for other in surveys
-                if _interleaved(survey.used[key], other.used.get(key, ()))
-                and not (key == NODES and _share_node_subnet(survey, other))
+                if _interleaved(survey.used[key], other.used.get(key, ())) and key not in _shared_subnets(survey, other)
             )
 
 
-def compare_node_addresses(surveys: Sequence[Survey]) -> None:
-    """Report InternalIPs that several clusters use. Validation cannot, because clusters may share a node subnet."""
+def compare_addresses(surveys: Sequence[Survey]) -> None:
+    """Report addresses that several clusters use. Validation cannot, because clusters may share subnets."""
     for survey, other in permutations(surveys, 2):
+        if _allocates_per_pod(survey) and PODS not in _shared_subnets(survey, other):
+            survey.problems += (
+                f"{PODS} overlaps {PODS} {cidr} of {other.context}, but their Nodes do not share a subnet"
+                for cidr in other.used.get(PODS, ())
+                if overlaps(survey.used[PODS], cidr)
+            )
         if common := set(_node_addresses(survey)).intersection(_node_addresses(other)):
             survey.problems.append(
                 f"a node of {other.context} also has the InternalIP {min(common)[0]}; node addresses must be distinct"
@@ -112,11 +134,21 @@ def _allocates_per_pod(survey: Survey) -> bool:
     return "block_size" in survey.region and survey.region["block_size"].value == ADDRESS_BITS
 
 
+def _shared_subnets(survey: Survey, other: Survey) -> set[str]:
+    """Return the keys of the CIDRs that two clusters are taken to have in common."""
+    if not _share_node_subnet(survey, other):
+        return set()
+    pair = (survey, other)
+    # A subnet is in one cloud region. In two, similar addresses mean VPCs with the same CIDR.
+    one_region = survey.node_values(REGION_LABEL) & other.node_values(REGION_LABEL)
+    if one_region and all(_allocates_per_pod(each) and each.cni["kind"].value == Cni.NATIVE.value for each in pair):
+        return {NODES, PODS}
+    if any(_allocates_per_pod(each) and overlaps(each.used.get(PODS, ()), *_node_addresses(each)) for each in pair):
+        return set()
+    return {NODES}
+
+
 def _share_node_subnet(survey: Survey, other: Survey) -> bool:
-    """Where pods get addresses of the nodes' subnets, sharing those would make the pod CIDRs overlap."""
-    for each in (survey, other):
-        if _allocates_per_pod(each) and overlaps(each.used.get(PODS, ()), *_node_addresses(each)):
-            return False
     own, others = (
         sorted({address.supernet(new_prefix=USUAL_SUBNET) for address in _node_addresses(each)})
         for each in (survey, other)
@@ -142,7 +174,7 @@ def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Ne
         for other in surveys
         for kind, cidrs in other.used.items()
         if not (other is survey and kind in own)
-        and not (kind == key == NODES and _share_node_subnet(survey, other))
+        and not {kind, key} <= _shared_subnets(survey, other)
         and not (kind == key == SERVICES and overlaps(cidrs, survey.used[key][0]))
         for cidr in cidrs
     ]

@@ -3,12 +3,21 @@
 from http import HTTPStatus
 from statistics import mode
 
-from meshproof.cli.draft.cidrs import NODES, PODS, SERVICES, ipv4_cidrs, read_node_blocks, record_blocks, record_cidrs
+from meshproof.cli.draft.cidrs import (
+    NODES,
+    PODS,
+    SERVICES,
+    ipv4_cidrs,
+    pod_addresses,
+    read_node_blocks,
+    record_blocks,
+    record_cidrs,
+)
 from meshproof.cli.draft.document import MISSING, assumed, observed
 from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
-from meshproof.model.cidr import ADDRESS_BITS, covers
+from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
 from meshproof.model.plan import REFLECTOR_LABEL, BgpTopology, Cni
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.calico.configuration import read_configuration
@@ -99,7 +108,8 @@ def _read_pools(survey: Survey) -> None:
     ]
     source = "enabled IPPools"
     record_cidrs(survey, PODS, [item["spec"]["cidr"] for item in enabled], source)
-    if pool := next(filter(None, (read_pool("", item) for item in enabled)), None):
+    pools, addresses = filter(None, (read_pool("", item) for item in enabled)), pod_addresses(survey)
+    if pool := max(pools, key=lambda each: overlaps(addresses, each.cidr), default=None):
         survey.region["block_size"] = observed(pool.block_size, source)
         survey.cni["encapsulation"] = observed(pool.encapsulation, source)
         survey.cni["cross_subnet"] = observed(pool.encapsulation_mode == "cross-subnet", source)

@@ -8,12 +8,19 @@ from functools import partial
 from pathlib import Path
 
 from meshproof.analysis.cni_state import ETCD_ROLE
-from meshproof.cli.draft.cidrs import IPV6_PODS, compare_node_addresses, estimate_cidrs, has_ipv6_pods, read_addresses
+from meshproof.cli.draft.cidrs import (
+    IPV6_PODS,
+    compare_addresses,
+    estimate_cidrs,
+    has_ipv6_pods,
+    omit_remote_pools,
+    read_addresses,
+)
 from meshproof.cli.draft.cni import read_cni
 from meshproof.cli.draft.database import database_section, locality_region, policy_section, read_database
 from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
-from meshproof.cli.draft.survey import K3S_ARGUMENTS, Survey
+from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability
@@ -22,7 +29,6 @@ from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
 from meshproof.provision.errors import ProvisionError
 
-REGION_LABEL = "topology.kubernetes.io/region"
 CLOUDS = {"aws": "aws", "azure": "azure", "gce": "gcp"}
 """`underlay.cloud` by the scheme of a Node's providerID."""
 
@@ -95,8 +101,9 @@ def draft_environment(
     """
     surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     _require_one_cni(surveys)
+    omit_remote_pools(surveys)
     estimate_cidrs(surveys)
-    compare_node_addresses(surveys)
+    compare_addresses(surveys)
     relate_dns(surveys)
     _relate_ipv6(surveys)
     _compare_localities(surveys)

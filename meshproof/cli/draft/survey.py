@@ -17,6 +17,7 @@ from meshproof.kube.redaction import redact
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 
 K3S_ARGUMENTS = "k3s.io/node-args"
+REGION_LABEL = "topology.kubernetes.io/region"
 _COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-proxy")
 
 

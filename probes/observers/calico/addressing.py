@@ -1,5 +1,6 @@
 """Read IP pools and IPAM blocks from Calico's custom resources."""
 
+from collections.abc import Sequence
 from ipaddress import IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -29,29 +30,39 @@ def _observe(cluster: Cluster) -> Addressing:
             objects[plural] = calico_objects(cluster, group, plural)
         except ProbeError as error:
             gaps.append(Gap.of(cluster.region, plural, error))
-    pools = [pool for item in objects.get("ippools", ()) if (pool := read_pool(cluster.region, item))]
     blocks = read_blocks(cluster.region, objects.get("ipamblocks", []), objects.get("blockaffinities"))
+    pools = [pool for item in objects.get("ippools", ()) if (pool := read_pool(cluster.region, item, blocks))]
     return Addressing(tuple(pools), blocks, tuple(gaps))
 
 
-def read_pool(region: str, item: KubeObject) -> AddressPool | None:
-    """Parse an IPPool and apply Calico's defaults; None for IPv6."""
+def _is_manual(pool: KubeObject) -> bool:
+    """Return whether a pod gets an address of the pool only if an annotation asks for one."""
+    return pool.get("assignmentMode") == "Manual" or "".join((pool.get("nodeSelector") or "").split()) == "!all()"
+
+
+def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -> AddressPool | None:
+    """Parse an IPPool and apply Calico's defaults; None for IPv6.
+
+    If the cluster's `blocks` are given, a manual pool that has none of them counts as disabled.
+    """
     spec = item["spec"]
     if ":" in spec["cidr"]:
         return None
     # Only Calico's API server rejects a pool with both; a custom resource can have them.
     modes = {kind: mode for kind in ("ipip", "vxlan") if (mode := spec.get(f"{kind}Mode") or "Never") != "Never"}
     encapsulation, mode = "+".join(modes) or "none", next(iter(modes.values()), "Never")
+    cidr, load_balancer = IPv4Network(spec["cidr"]), spec.get("allowedUses") == ["LoadBalancer"]
+    idle = blocks and _is_manual(spec) and not load_balancer and not any(cidr.overlaps(each.cidr) for each in blocks)
     return AddressPool(
         region=region,
         name=item["metadata"]["name"],
-        cidr=IPv4Network(spec["cidr"]),
-        disabled=bool(spec.get("disabled")),
+        cidr=cidr,
+        disabled=bool(spec.get("disabled") or idle),
         nat_outgoing=bool(spec.get("natOutgoing")),
         encapsulation=encapsulation,
         encapsulation_mode=MODES.get(mode, mode),
         block_size=spec.get("blockSize") or DEFAULT_BLOCK_SIZE,
-        load_balancer=spec.get("allowedUses") == ["LoadBalancer"],
+        load_balancer=load_balancer,
         export_disabled=bool(spec.get("disableBGPExport")),
     )
 

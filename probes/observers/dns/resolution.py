@@ -566,8 +566,8 @@ def _database_queries(
     plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
 ) -> Iterator[DnsQuery]:
     database, zone = database_of(plan), zone_of(plan, owner)
-    headless = (each for each in facts.services if (each.region, each.name) == (owner, database.service_in(owner)))
-    port_name = next((name for service in headless for name, _ in service.ports if name), None)
+    services = (each for each in facts.services if (each.region, each.name) == (owner, database.service_in(owner)))
+    port_name = next((name for service in services if service.headless for name, _ in service.ports if name), None)
     for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
         query = partial(local, owner=owner, protocol=protocol)
         for pod in _pod_names(plan, owner, facts.members):

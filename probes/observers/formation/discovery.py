@@ -22,13 +22,17 @@ from meshproof.model.plan import DatabasePlan, Engine
 
 
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
-    """Yield a plan, for this region only, per headless Service of CockroachDB or Patroni pods. Raises ApiError.
+    """Yield a plan, for this region only, per governing Service of CockroachDB or Patroni pods. Raises ApiError.
 
     What is not found keeps its default. Secrets are not read, and sizes stay undeclared.
     """
     services, pods = cluster.items("/api/v1/services"), cluster.items("/api/v1/pods")
-    for service in (each for each in services if each["spec"].get("clusterIP") == "None"):
+    subdomains = {(pod["metadata"]["namespace"], pod["spec"].get("subdomain")) for pod in pods}
+    for service in services:
         metadata = service["metadata"]
+        # CoreDNS also publishes the names of pods under a Service that has a ClusterIP.
+        if service["spec"].get("clusterIP") != "None" and (metadata["namespace"], metadata["name"]) not in subdomains:
+            continue
         plan = DatabasePlan(namespaces=((cluster.region, metadata["namespace"]),), service=metadata["name"])
         members = select_database_pods(cluster, plan, [pod for pod in pods if service_selects(service, pod)])
         if not members or not (engine := _engine(container := database_container(members[0]["spec"], plan))):

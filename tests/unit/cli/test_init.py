@@ -190,6 +190,29 @@ def computed_locality(cluster, value, mappings="[]"):
         }
 
 
+def governing_service_with_cluster_ip(cluster):
+    database(cluster)
+    cluster.get("/api/v1/namespaces/db/services/crdb")["spec"]["clusterIP"] = "172.20.7.8"
+
+
+def enabled_remote_pool(cluster):
+    calico(cluster)
+    cluster.objects["ippools"].reverse()
+    cluster.objects["ippools"][0]["spec"]["disabled"] = False
+    cluster.dns_pod["status"]["podIP"] = f"192.168.{cluster.number}.9"
+
+
+def one_reflector_id(cluster):
+    calico(cluster)
+    cluster.add("bgpconfigurations", "default", spec={"asNumber": 65000 + cluster.number})
+    cluster.objects["nodes"][0]["metadata"]["annotations"] = {"projectcalico.org/RouteReflectorClusterID": "1.0.0.1"}
+
+
+def shared_vpc_subnets(cluster):
+    equal_vpc_cidrs(cluster)
+    cluster.objects["nodes"][0]["metadata"]["labels"]["topology.kubernetes.io/region"] = "north"
+
+
 def operator(cluster):
     database(cluster, owner="CrdbNode")
     cluster.pod("ops/operator", owner=("ReplicaSet", "cockroach-operator-5d6c4"))
@@ -210,6 +233,10 @@ def operator(cluster):
         (calico, "bgp: full-mesh, typha: false, cross_subnet: true, as_number: 64512, pod_cidr: 192.168.1.0/24"),
         (lambda cluster: calico(cluster, "vxlan"), "kind: calico-bgp, bgp: none, as_number: null"),
         (lambda cluster: calico(cluster, "none"), "kind: native"),
+        (enabled_remote_pool, "pod_cidr: 192.168.1.0/24, encapsulation: vxlan"),
+        (one_reflector_id, "cluster_id: 1.0.0.1"),
+        (shared_vpc_subnets, "node_cidr: 192.168.0.0/16, pod_cidr: 192.168.0.0/16"),
+        (governing_service_with_cluster_ip, "service: crdb, public_service: crdb-public"),
         (calico_vxlan_port, "tunnel_port: 8472"),
         (lambda cluster: cilium_tunnel(cluster, "4789"), "encapsulation: vxlan, tunnel_port: 4789"),
         (lambda cluster: cilium_tunnel(cluster, "0"), "encapsulation: vxlan, tunnel_port: null"),

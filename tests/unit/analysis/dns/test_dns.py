@@ -487,8 +487,15 @@ def test_low_ndots_warns(lab, plan, dns):
 def test_pods_must_be_published_before_they_are_ready(lab, plan, dns):
     broken = change(dns, "services", lambda service: service.headless, publish_not_ready=False)
     assert test_resolution.test_not_ready_pods_are_published(plan, broken).outcome is VIOLATED
-    broken = change(dns, "services", lambda service: service.headless, headless=False)
-    assert test_resolution.test_not_ready_pods_are_published(plan, broken).outcome is VIOLATED
+
+
+def test_a_cluster_ip_on_the_governing_service_is_a_remark(plan, dns):
+    address = IPv4Address("192.0.2.9")
+    dns = change(dns, "services", lambda service: service.headless, headless=False, address=address)
+    dns = change(dns, "responses", lambda each: each.purpose is QueryPurpose.DATABASE_MEMBERS, addresses=(address,))
+    verdict = test_resolution.test_not_ready_pods_are_published(plan, dns)
+    assert (verdict.outcome, test_resolution.test_database_names_resolve(plan, dns).outcome) == (MET, MET)
+    assert "is not headless" in verdict.warnings[0]
 
 
 def test_unready_pod_must_resolve(lab, plan, dns):

@@ -21,6 +21,7 @@ from meshproof.model.facts import (
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.native import read_addressing, read_datapath
+from meshproof.probes.observers.observer import merge_facts
 from meshproof.suites.addressing import test_allocation
 from meshproof.suites.reachability.test_matrix import test_native_routing_has_no_extra_hops
 from meshproof.suites.routing.test_routes import check_node_routes, test_vpc_routes_pod_cidrs_to_nodes
@@ -129,3 +130,26 @@ def test_an_overlay_device_is_foreign_and_a_bridge_is_not():
     assert read_datapath("r", "n", links).encapsulation == "none"
     overlay = read_datapath("r", "n", [*links, NetworkDevice("r", "n", "flannel.1", "vxlan", 1450, True)])
     assert (overlay.encapsulation, overlay.foreign_devices) == ("vxlan", ("flannel.1",))
+
+
+def test_pods_of_several_clusters_may_share_a_subnet():
+    subnet = (network("10.0.0.0/8"),)
+    plan = replace(
+        PLAN, regions=tuple(replace(r, block_size=32, node_cidrs=subnet, pod_cidrs=subnet) for r in PLAN.regions)
+    )
+
+    def addressing(*hosts):
+        pod = {"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "n"}}
+        pods = [pod | {"status": {"podIP": f"10.0.1.{host}"}} for host in hosts]
+        parts = (read_addressing(region, [node()], [pod]) for region, pod in zip(plan.regions, pods, strict=True))
+        return merge_facts(Addressing, parts)
+
+    distinct, equal = addressing(71, 72, 73), addressing(71, 72, 71)
+    assert test_allocation.test_all_cidrs_are_disjoint(plan, distinct, WORLD.configuration).outcome is Outcome.MET
+    assert test_allocation.test_blocks_have_one_owner(plan, distinct).outcome is Outcome.MET
+    assert test_allocation.test_blocks_have_one_owner(plan, equal).outcome is Outcome.VIOLATED
+    for extra, outcome in (
+        (route("10.0.1.0/24", "unicast", (None, "eth0")), Outcome.MET),
+        (route("10.0.1.72/32", "blackhole"), Outcome.VIOLATED),
+    ):
+        assert check_node_routes(plan, WORLD.inventory, Forwarding((*DEFAULTS, extra), ())).outcome is outcome

@@ -646,3 +646,17 @@ def test_reads_the_bgp_filters_in_use_if_it_can(served, make_mesh, make_cluster)
         api[f"{CRD}/bgpfilters"] = [named("edge", {"importV4": [{"action": "Reject"}]}), named("unused", {})]
     facts = observe_configuration(make_mesh(make_cluster("us-east-1", api)), EMPTY)
     assert ([each.name for each in facts.filters], facts.gaps) == (["edge"] * served, ())
+
+
+@pytest.mark.parametrize(
+    ("setting", "block", "disabled"),
+    [
+        ({"nodeSelector": "!all()"}, "10.8.0.0/26", True),
+        ({"assignmentMode": "Manual"}, "10.8.0.0/26", True),
+        ({"nodeSelector": "!all()"}, "10.9.0.0/26", False),
+        ({"nodeSelector": "all()"}, "10.8.0.0/26", False),
+    ],
+)
+def test_an_unused_manual_pool_counts_as_disabled(setting, block, disabled):
+    pool = {"metadata": {"name": "remote"}, "spec": {"cidr": "10.9.0.0/16", **setting}}
+    assert read_pool("east", pool, read_blocks("east", [{"spec": {"cidr": block}}], None)).disabled is disabled

@@ -202,7 +202,7 @@ ERROR_CASES = [
     ErrorCase("zero duration", "30s", "0s" + HERE, "budgets.convergence", "0s", "more than zero"),
     # Names and choices
     ErrorCase("region twice", "name: us-east-2", "name: us-east-1" + HERE, "regions[1].name", "us-east-1", "a unique name"),
-    ErrorCase("cluster id twice", "244.0.0.2", "244.0.0.1" + HERE, "regions[1].cluster_id", "244.0.0.1", "a unique cluster id"),
+    ErrorCase("cluster id twice in an AS", "64513\n    cluster_id: 244.0.0.2", "64512\n    cluster_id: 244.0.0.1" + HERE, "regions[1].cluster_id", "244.0.0.1", "a unique cluster id"),
     ErrorCase("context twice", "context: us-east-2", "context: us-east-1" + HERE, "regions[1].context", "us-east-1", "a unique context"),
     ErrorCase("region name in capitals", "name: us-east-2", "name: US_East" + HERE, "regions[1].name", "US_East", "lowercase letters"),
     ErrorCase("name is a date", "name: prod", "name: 2026-11-22" + HERE, "name", "2026-11-22", 'quote it: "2026-11-22"'),
