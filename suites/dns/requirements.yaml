@@ -92,7 +92,9 @@ requirements:
         with `cni.services_routed`, their ClusterIPs. A probe pod queries each upstream directly over UDP, or TCP with
         `force_tcp`. The node of each DNS pod sends 24 more queries. Not
         applicable with `regions[].clusterset_id`.
-      met: Every upstream is one of those addresses and returns NOERROR or NXDOMAIN.
+      met: >-
+        Every upstream is one of those addresses and returns NOERROR or NXDOMAIN. The address of a DNS pod beside one
+        of them produces a remark.
       violated: >-
         An upstream is another address, is a resolv.conf file, does not respond or returns another code; or
         it fails as in NET-DNS-012.
@@ -326,12 +328,12 @@ requirements:
     severity: critical
     ground: proven
     confirm: corefile
-    needs: [shared-dns, disruption]
+    needs: [shared-dns]
     method:
       observation: >-
         Checks whether the ConfigMap with each remote zone's `forward` belongs to k3s, which resets it when a server
-        starts, or to the add-on manager, which resets it periodically. Deletes all DNS pods of the first region and
-        polls the remote zones from there.
+        starts, or to the add-on manager, which resets it periodically. With disruption, also deletes all DNS pods of
+        the first region and polls the remote zones from there.
       met: >-
         Neither controller owns the ConfigMap. The new pods are Ready, and remote zones return NOERROR or NXDOMAIN,
         within `budgets.dns_change`.

@@ -317,10 +317,14 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         if _uses_intermediary(dns, region.name, other.name, rule.forward):
             found.gaps.append(Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward)))
             continue
+        pods = {server.address for server in dns.servers if server.region == other.name}
         for target in rule.forward.targets:
             found.examined += 1
             path = subject + f" to {_format_target(target)}"
-            if usable and target not in usable and not _may_be_load_balancer(dns, other.name, target[0]):
+            if target not in usable and target[0] in pods and usable.intersection(rule.forward.targets):
+                found.warnings.append(f"{path}: {_describe_wrong_upstream(dns, target)}")
+                found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
+            elif usable and target not in usable and not _may_be_load_balancer(dns, other.name, target[0]):
                 expected = f"a DNS address of {other.name}: {format_list(map(_format_target, sorted(usable)))}"
                 found.violations.append(Finding(path, expected, _describe_wrong_upstream(dns, target)))
             else:
@@ -588,6 +592,8 @@ def _describe_wrong_upstream(dns: Dns, target: tuple[IPv4Address, int]) -> str:
     ports = sorted({frontend.port for frontend in dns.frontends if frontend.address == address})
     if ports:
         return f"DNS is served on port {format_list(ports)}, not {port}"
+    if any(server.address == address for server in dns.servers):
+        return "the address of a DNS pod, which changes when the pod is replaced"
     return "not a DNS address of any cluster"
 
 

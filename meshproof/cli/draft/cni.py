@@ -195,7 +195,9 @@ def _read_cilium(survey: Survey) -> bool:
     survey.region["cluster_name"] = observed(config.get("cluster-name") or "default", CILIUM_CONFIG)
     own = f"{survey.region['cluster_name'].value}.mesh.cilium.io"  # all clusters may be given the same list
     survey.remotes["Cilium's hostAliases"] = {
-        name for name in host_aliases(agents[0]) if name.endswith(".mesh.cilium.io") and name != own
+        name
+        for name, addresses in host_aliases(agents[0]).items()
+        if name.endswith(".mesh.cilium.io") and name != own and not overlaps(survey.used[NODES], *ipv4_cidrs(addresses))
     }
     _read_cilium_ipam(survey, config)
     return True

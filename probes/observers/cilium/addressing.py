@@ -60,8 +60,8 @@ def read_addressing(cluster: Cluster) -> Addressing:
 
 
 def ipam_mode(config: dict[str, str]) -> str:
-    """Return the IPAM mode in cilium-config."""
-    return config.get("ipam") or CLUSTER_POOL
+    """Return the IPAM mode in cilium-config. Releases before the cluster pool name none, and use the Nodes' CIDRs."""
+    return config.get("ipam") or (CLUSTER_POOL if POOL_KEY in config or not config else "kubernetes")
 
 
 def read_pools(region: str, config: dict[str, str], blocks: Iterable[IpamBlock] = ()) -> tuple[AddressPool, ...]:

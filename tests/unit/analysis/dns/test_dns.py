@@ -5,8 +5,10 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
 from meshproof.model.facts.gap import Repetition
+from meshproof.model.fleet import Capability
 from meshproof.model.plan import Budgets, DnsPlan
 from meshproof.model.verdict import Outcome
 from meshproof.suites.dns import test_config, test_resolution
@@ -203,6 +205,22 @@ def test_unhealthy_servers(lab, plan, dns):
         broken = change(dns, "servers", lambda server: server.pod == pod, **values)
         assert test_config.test_servers_accept_corefile(plan, broken).outcome is VIOLATED
     assert test_config.test_servers_accept_corefile(plan, replace(dns, servers=dns.servers[2:])).outcome is VIOLATED
+
+
+@pytest.mark.parametrize(("with_service", "outcome"), [(True, MET), (False, VIOLATED)])
+def test_dns_pod_as_upstream(lab, plan, dns, with_service, outcome):
+    a, _, c = lab.regions
+    pod = next(server.address for server in dns.servers if server.region == c.name)
+    stable = " ".join(f"{address}:{port}" for address, port in targets_of(lab, c))
+    dns = rewrite(dns, a.name, lambda text: text.replace(stable, f"{pod} {stable if with_service else ''}"))
+    answers = (replace(each, server=pod, port=53) for each in dns.responses if each.direct)
+    verdict = test_config.test_upstreams_respond(plan, replace(dns, responses=(*dns.responses, *answers)))
+    assert verdict.outcome is outcome
+    assert "changes when the pod is replaced" in " ".join([verdict.observed, *verdict.warnings])
+
+
+def test_a_reverted_config_map_is_found_without_disruption():
+    assert Capability.DISRUPTION not in load_catalogue().get("NET-DNS-016").needs
 
 
 def test_stale_upstream(lab, plan, dns):

@@ -655,3 +655,8 @@ def test_scenario_detects_backend_and_failures(cilium_mesh, probe_cluster):
     fails, remark = service.loses_connections(pod)(cluster, pod)
     assert fails
     assert remark.startswith("1 of 1: ")
+
+
+def test_without_ipam_settings_the_blocks_are_the_pools():
+    blocks = read_blocks(EAST, [{"metadata": {"name": "n"}, "spec": {"ipam": {"podCIDRs": ["10.9.0.0/24"]}}}], [])
+    assert [str(pool.cidr) for pool in read_pools(EAST, {"tunnel": "vxlan"}, blocks)] == ["10.9.0.0/24"]
