@@ -66,7 +66,7 @@ NET-DNS-012: met
 NET-DNS-013: met
 NET-DNS-014: not-tested
 NET-DNS-015: not-covered
-NET-DNS-016: not-tested
+NET-DNS-016: not-covered
 NET-DNS-017: not-tested
 NET-FLOW-001: not-applicable
 NET-FLOW-002: not-applicable
