@@ -742,6 +742,7 @@ class PolicyPlan(Section):
         example={"database": "app=cockroachdb", "client": "app=cockroachdb-client"},
     )
     all_flows: tuple[AllowedFlow, ...] = setting("the allowed flows", default=(), name="allow")
+    ingress_only: bool = setting("the egress of database pods need not be restricted", default=False)
     region_label: LabelKey = setting(
         "the key of the region label on database pods; empty for none", default="geography"
     )

@@ -19,6 +19,7 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.read import ApiObject, snapshot_from, snapshot_of
 from meshproof.analysis.policy.remainder.allowed import find_validation_error
+from meshproof.analysis.policy.remainder.search import restricted_directions
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.routing.settings import calico_setting
@@ -56,17 +57,21 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
         selecting = [(policy, selected_directions(snapshot, policy, pod)) for policy in local]
         found.gaps += _invalid_policies(snapshot, region.name, selecting)
         covered = {direction for _, directions in selecting for direction in directions}
-        missing = [direction for direction in Direction if direction not in covered]
+        missing = [direction for direction in restricted_directions(plan) if direction not in covered]
         if missing:
             found.add(_explain_missing_policy(plan, policies, snapshot, region.name, local, missing))
     return conclude(
-        expected="every cluster has ingress and egress policy that selects its database pods",
+        expected=f"every cluster has {_directions(plan)} policy that selects its database pods",
         examined=len(plan.regions) - len(unread) if policies.objects or not found.gaps else 0,
         what="clusters",
         measured=format_groups(((policy.cluster, policy.name) for policy in snapshot.policies), "evaluated"),
         violations=found.violations,
         gaps=found.gaps,
     )
+
+
+def _directions(plan: Plan) -> str:
+    return format_list(each.value for each in restricted_directions(plan))
 
 
 def _invalid_policies(
@@ -95,7 +100,7 @@ def _explain_missing_policy(
     uncovered = format_list(direction.value for direction in missing)
     violation = Finding(
         ClusterRef(region),
-        f"ingress and egress policy that selects the database pods of {region}",
+        f"{_directions(plan)} policy that selects the database pods of {region}",
         _describe_mismatch(plan, snapshot, local, region)
         or f"none of {len(local)} policies selects the database pods for {uncovered}",
         "policies are not replicated between clusters" if not local and not snapshot.ignored else None,

@@ -2,7 +2,7 @@
 
 from collections.abc import Hashable, Iterator
 
-from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, not_applicable, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.access_table import render_access_table
 from meshproof.analysis.policy.conformance.closed_world import remainder_findings
@@ -140,6 +140,8 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
 @requirement("NET-POL-013", needs=["policy"])
 def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
+    if intent_of(plan).ingress_only:
+        return not_applicable("restricted egress", "the file sets policy.ingress_only")
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
     required: dict[Hashable, str] = {
         (region.name, PeerKind.NO_ROLE): PathRef(f"{DATABASE} pods of " + RegionRef(region.name), "pods without a role")

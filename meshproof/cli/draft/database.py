@@ -172,7 +172,17 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
         roles["dcs"] = observed(dcs, "the etcd pods of Patroni")
         allow.append(_flow(DATABASE, "dcs", [ETCD_PORT], same_region=True))
     label = observed(region_label, "the label of database pods that has their region, if any")
-    return {"roles": roles, "allow": allow, "region_label": label}, bool(selected) or set() in subjects
+    section = {"roles": roles, "allow": allow, "region_label": label}
+    if policies and not any(map(_has_egress, policies)):
+        section["ingress_only"] = observed(True, "no policy restricts egress")
+    return section, bool(selected) or set() in subjects
+
+
+def _has_egress(policy: KubeObject) -> bool:
+    return any(
+        spec.get("egress") or spec.get("egressDeny") or "Egress" in (spec.get("policyTypes") or spec.get("types") or ())
+        for spec in (policy.get("spec") or {}, *(policy.get("specs") or ()))
+    )
 
 
 def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:

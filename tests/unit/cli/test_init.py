@@ -301,6 +301,18 @@ def test_finds_calico_policy_in_either_group(clusters, groups, resource):
     assert "policy" in init()
 
 
+@pytest.mark.parametrize(
+    ("spec", "ingress_only"), [({}, True), ({"policyTypes": ["Egress"]}, None), ({"egress": [{}]}, None)]
+)
+def test_egress_is_required_if_any_cluster_restricts_it(clusters, spec, ingress_only):
+    for cluster in clusters:
+        database(cluster)
+        cluster.add(
+            "networkpolicies", "db/database", spec={"podSelector": {}} | (spec if cluster is clusters[0] else {})
+        )
+    assert init()["policy"].get("ingress_only") is ingress_only
+
+
 @pytest.mark.parametrize("stored_by_calico", [False, True])
 def test_recovers_the_section_from_which_the_add_on_made_its_policy(clusters, stored_by_calico):
     roles = {"database": "app.kubernetes.io/name=cockroachdb", "client": {"label": "app=shop", "namespace": "shop"}}

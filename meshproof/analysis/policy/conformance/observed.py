@@ -182,6 +182,8 @@ def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
     declared = trial.protocol == "TCP" and trial.port in intent.ports(
         (role_of(source), source.region), (role_of(target), target.region)
     )
+    if intent.ingress_only and not declared and role_of(target) != DATABASE:
+        return None
     if trial.mode is ProbeMode.NODE_PORT and declared:
         return None  # SNAT gives it a node's address, and the intent covers only pods
     if not declared and trial.protocol == "TCP" and any(_may_cover(each, flow) for each in intent.external):

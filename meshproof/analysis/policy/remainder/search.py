@@ -96,6 +96,11 @@ class Remainder:
     unknown: tuple[RemainderGap, ...] = ()
 
 
+def restricted_directions(plan: Plan) -> tuple[Direction, ...]:
+    """Return the directions in which the undeclared flows of database pods must be denied."""
+    return (Direction.INGRESS,) if plan.policy and plan.policy.ingress_only else tuple(Direction)
+
+
 def compute_remainder(
     plan: Plan, snapshot: PolicySnapshot, database: Sequence[Endpoint], transient: Iterable[IpAddress] = ()
 ) -> Remainder:
@@ -110,7 +115,7 @@ def compute_remainder(
     assert plan.policy is not None
     evaluator, search = Evaluator(snapshot), _Search(plan, PeerClasses(plan, snapshot, transient), database)
     for pod in database:
-        for direction in Direction:
+        for direction in restricted_directions(plan):
             chains = build_chains(evaluator, pod, direction)
             for reason in describe_unmodelled(evaluator, pod, direction, chains):
                 search.unknown.append(RemainderGap(pod.cluster, direction, reason, may_deny=True))

@@ -1,0 +1,31 @@
+"""A policy without egress rules, as in the vendor's chart, meets a file that declares `policy.ingress_only`."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.suites.policy import test_coverage as coverage
+from meshproof.suites.policy import test_denied as denied
+from tests.unit.analysis.policy.conformance import policy_world as world
+
+
+@pytest.mark.parametrize(
+    ("declared", "direction", "outcomes"),
+    [
+        (True, "Ingress", "met met not-applicable met"),
+        (False, "Ingress", "violated met violated violated"),
+        (True, "Egress", "violated violated not-applicable violated"),
+    ],
+)
+def test_policy_in_one_direction(declared, direction, outcomes):
+    plan = replace(world.PLAN, policy=replace(world.INTENT, ingress_only=declared))
+    objects = (world.policy_object(each, world.policy_spec(each) | {"types": [direction]}) for each in world.REGIONS)
+    policies = replace(world.policies(), objects=tuple(objects))
+    probes = world.with_passed(world.enforcement(), world.role(world.EAST), world.no_role(world.WEST))
+    verdicts = (
+        denied.check_undeclared_ports(plan, policies, probes),
+        denied.test_undeclared_ingress_is_denied(plan, policies, probes),
+        denied.test_undeclared_egress_is_denied(plan, policies, probes),
+        coverage.test_every_cluster_has_its_policy(plan, policies),
+    )
+    assert [each.outcome.value for each in verdicts] == outcomes.split()
