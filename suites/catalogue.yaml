@@ -25,6 +25,7 @@ questions:
       NET-POD-015: packets between pods are lost
       NET-POD-022: traffic to the database's ports is lost or late
       NET-POD-023: a node discards or diverts database traffic
+      NET-POL-005: database pods do not reach a peer or a dependency
     stand_ins: [calico, cilium]
   mtu:
     title: MTU and encapsulation
@@ -37,6 +38,7 @@ questions:
       NET-MTU-004: packets are not in the planned tunnel
       NET-MTU-006: the encapsulation differs from the plan
       NET-MTU-012: packets are not encrypted as planned
+      NET-POD-022: large packets to or from the database are lost
     stand_ins: [calico, cilium, encapsulation]
   dns:
     title: Cross-cluster DNS

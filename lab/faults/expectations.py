@@ -97,6 +97,7 @@ HARM_SHOWN_BY = {
     "NET-DNS-004": "single-dns-server-fails-on-restart",
     "NET-DNS-006": "remote-zone-missing own-zone-forwarded",
     "NET-DNS-011": "dns-ttl-too-long",
+    "NET-MTU-001": "pod-mtu-too-large mtu-lowered-on-a-hop frag-needed-filtered",
     "NET-MTU-006": "tunnel-protocols-differ",
     "NET-POD-002": """
         remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
@@ -107,6 +108,11 @@ HARM_SHOWN_BY = {
     "NET-POD-009": "no-default-route",
     "NET-POD-019": "throttled-tunnel uplink-shaped downlink-shaped large-tcp-segments-dropped",
     "NET-POD-021": "conntrack-timeout-short conntrack-table-nearly-full",
+    "NET-POD-022": """
+        large-packets-to-sql-port large-packets-from-sql-port medium-packets-to-sql-port large-client-hello-dropped
+        database-veth-too-small loss-on-http-port sql-port-blocked-on-one-client-node sql-service-dropped-on-one-node
+        sql-service-backend-dead-on-one-node
+    """,
     "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
     "NET-ROUTE-003": "reflector-unlabelled",
     "NET-ROUTE-006": "kvstore-not-deployed",

@@ -390,6 +390,10 @@ class CniSettings(Section):
     )
 
 
+GCP_MTU = 1460
+"""The default MTU of a VPC on Google Cloud."""
+
+
 class UnderlayPlan(Section):
     """The VPC network between the nodes."""
 
@@ -416,6 +420,11 @@ class UnderlayPlan(Section):
     cloud_facts: Literal["aws", "azure"] | FilePath | None = setting(
         "the source of VPC, route, peering and security group facts: aws, azure, or a file", default=None, example="aws"
     )
+
+    @property
+    def is_path_mtu_assumed(self) -> bool:
+        """Whether `path_mtu` is its default, or what `init` drafts for Google Cloud."""
+        return self.path_mtu in (UnderlayPlan.path_mtu, GCP_MTU)
 
 
 class DnsPlan(Section):

@@ -78,6 +78,7 @@ class Finding:
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
             default, the requirement's `level` and `overruled_by` decide.
         contradicted_by: for a timeout, the requirements that measure the same path. If all are met, it is a gap.
+        refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
     """
 
     subject: str
@@ -91,6 +92,7 @@ class Finding:
     symptom_of: str = ""
     advisory: bool | None = None
     contradicted_by: tuple[str, ...] = ()
+    refutes: tuple[str, ...] | None = None
 
     def __post_init__(self) -> None:
         if self.setting:
@@ -159,7 +161,7 @@ def conclude(
     Args:
         expected: the required state in one sentence.
         examined: the number of objects examined.
-        violations: observed deviations from the plan.
+        violations: observed deviations from the plan. Advisories are reported last.
         gaps: required facts that are missing.
         reference_gaps: gaps in reference data, such as the node list. These void all violations: "belongs to no node"
             proves nothing if a cluster's nodes could not be listed.
@@ -169,7 +171,7 @@ def conclude(
         remedy: the corrective action, if it depends on the facts; defaults to the remedy in the catalogue.
         warnings: remarks that do not affect the outcome.
     """
-    violated, missing = tuple(violations), tuple(gaps)
+    violated, missing = tuple(sorted(violations, key=lambda each: bool(each.advisory))), tuple(gaps)
     if unread := tuple(reference_gaps):
         violated, missing = (), tuple(dict.fromkeys((*unread, *missing)))
     if violated:

@@ -6,7 +6,7 @@ from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.model.catalogue import Question
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Plan
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.aggregation import RequirementResult, RunResults
 from meshproof.reporting.gate import count_advisories, is_advisory
 from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry
@@ -39,11 +39,11 @@ def _answer(
     essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
     advisories = [row for row in rows if is_advisory(row, results)]
     violated = [row for row in rows if row.verdict is Outcome.VIOLATED and row not in advisories]
-    refuting = [row for row in violated if row.requirement.id in question.refuted_by]
+    refuting = [row for row in violated if _refutes(row, question)]
     decisive = {*question.refuted_by, *question.essential}
     waived = [row for row in rows if row.verdict is Outcome.WAIVED and row.requirement.id in decisive]
     met = [row for row in essential if row.verdict is Outcome.MET]
-    undecided = [row for row in essential if row.verdict in _UNDECIDED]
+    undecided = [row for row in essential if row not in refuting and _is_undecided(row, question)]
     fix = _fix(violated[0], results) if violated else ""
     if refuting:
         answer, step = Answer.NO, fix
@@ -78,11 +78,29 @@ def _answer(
     )
 
 
+def _refutes(row: RequirementResult, question: Question) -> bool:
+    has_findings = any(check.violations for check in row.checks)
+    return row.requirement.id in question.refuted_by and (not has_findings or bool(_refutations(row, question)))
+
+
+def _refutations(row: RequirementResult, question: Question) -> list[Finding]:
+    findings = (each.finding for check in row.checks for each in check.violations if not each.finding.advisory)
+    return [each for each in findings if each.refutes is None or question.name in each.refutes]
+
+
+def _is_undecided(row: RequirementResult, question: Question) -> bool:
+    """A violation that leaves the sentence true must not hide the gaps that could make it false."""
+    if row.verdict is Outcome.VIOLATED and row.requirement.id in question.refuted_by:
+        return any(check.has_gaps for check in row.checks)
+    return row.verdict in _UNDECIDED
+
+
 def _figure(question: Question, row: RequirementResult, outages: Sequence[OutageEntry]) -> str:
     """Return a short statement, followed by details in parentheses that a narrow report can omit."""
     if row.verdict is not Outcome.MET:
         check = row.deciding_check
-        observed = check.findings[0].observed if check and check.findings else row.reason
+        findings = _refutations(row, question) or (check.findings if check else ())
+        observed = findings[0].observed if findings else row.reason
         statement = question.refuted_by.get(row.requirement.id, f"{row.requirement.id} is violated")
         return f"{statement} ({observed})"
     budgeted = [impact for outage in outages for impact in outage.service if impact.budget_s is not None]

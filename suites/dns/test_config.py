@@ -99,8 +99,20 @@ def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> F
     elif match.zone == zone or domain_owner(plan, match.zone or ".") == owner:
         found.violations.append(Finding(subject, expected, _describe_handling(match)))
     else:
-        found.violations.append(Finding(subject, expected, "no server block", _describe_handling(match)))
+        advisory = False if _fails_after_restart(plan, dns, client, owner, match) else None
+        found.violations.append(
+            Finding(subject, expected, "no server block", _describe_handling(match), advisory=advisory)
+        )
     return found
+
+
+def _fails_after_restart(plan: Plan, dns: Dns, client: str, owner: str, match: QueryHandling) -> bool:
+    """Return whether the Corefile denies the zone, while servers without `reload` may still run an earlier one."""
+    is_coredns = not any(each.kube_dns_domain for each in dns.configurations if each.region == client)
+    reloads = any(block.all("reload") for block in server_corefiles(dns)[client].blocks)
+    is_local = match.authority is not None and match.authority.name == "kubernetes" and not match.forward
+    is_denied = is_local and _is_only_remote(namespace_of(plan, owner), client, dict(dns.namespaces))
+    return is_coredns and is_denied and not reloads
 
 
 def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForward) -> Findings:

@@ -70,7 +70,7 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
     queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
     violations += (
-        Finding(ClusterRef(region), "a Service for SQL clients", f"Service {public(region)} not found")
+        Finding(ClusterRef(region), "a Service for SQL clients", f"Service {public(region)} not found", refutes=())
         for region in sorted(queried - {each.region for each in dns.services if each.name == public(each.region)})
     )
     delays, unconfirmed = _check_lookups(plan, dns)
@@ -244,7 +244,8 @@ def _check_fqdn(plan: Plan, subject: str, member: DatabasePodDns) -> Findings:
         found.gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
     elif member.full_name not in (planned, aliased):
         reason = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
-        found.violations.append(Finding(subject, f"`hostname -f` to print {planned}", member.full_name, reason))
+        expected = f"`hostname -f` to print {planned}"
+        found.violations.append(Finding(subject, expected, member.full_name, reason, refutes=()))
     return found
 
 

@@ -8,6 +8,9 @@ requirements:
     title: The pod MTU plus the overhead fits the declared and measured path MTUs, or unencapsulated TCP adapts to them.
     severity: normal
     ground: measured
+    risk: >-
+      Full-size packets arrive, but as fragments if `underlay.path_mtu` is right. If the path carries more, raise that
+      key.
     confirm: interfaces
     needs: [probe-traffic]
     method:

@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, requirement
@@ -100,6 +100,14 @@ def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: "_NodePaths
             yield f"WireGuard's padding causes full packets to be fragmented unless its device's MTU is at most {room}"
 
 
+def _exceeds_only_assumption(plan: Plan, path: PathMtu, underlay: PathMtu | None) -> bool:
+    """Return whether full-size packets arrive, and exceed neither a measured PMTU nor one that the user chose."""
+    size = path.effective_mtu or 0
+    measured = underlay.largest if underlay else None
+    fits = measured is None or size + plan.overhead <= measured - measured % _alignment(plan)
+    return fits and (path.largest or 0) >= size and plan.underlay.is_path_mtu_assumed
+
+
 @requirement("NET-MTU-001")
 def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
     """Verify that the pod MTU plus the encapsulation overhead fits the underlay PMTU (NET-MTU-001)."""
@@ -108,6 +116,7 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
     overhead = plan.overhead
     protocols = plan.encapsulation.value + (f", {plan.cni_settings.encryption.value}" if plan.encrypted else "")
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
+    only_assumed = True
     gaps = [*gap_findings(mtu.gaps, "paths"), *_unprobed_pairs(plan, pod_paths)]
     for path in pod_paths:
         if path.effective_mtu is None:
@@ -117,13 +126,14 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
         if path.effective_mtu > limit.pod_mtu and not _adapts_to_path(plan, path):
             expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
             deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].append(path)
+            only_assumed &= _exceeds_only_assumption(plan, path, underlay.between(path.source, path.target))
     return conclude(
         expected=f"the pod MTU plus {overhead} bytes of overhead ({protocols}) fits the underlay PMTU",
         examined=sum(path.effective_mtu is not None for path in pod_paths),
         what=_describe_paths(pod_paths),
         measured=f"largest pod MTU {max((path.effective_mtu or 0 for path in pod_paths), default=0)}, "
         f"overhead {overhead}",
-        violations=_merge_deviations(deviations, pod_paths),
+        violations=(replace(each, advisory=only_assumed) for each in _merge_deviations(deviations, pod_paths)),
         gaps=[*gaps, *underlay.unmeasured()],
         warnings=[
             *underlay.remarks(),

@@ -105,6 +105,7 @@ def _explain_missing_policy(
         or f"none of {len(local)} policies selects the database pods for {uncovered}",
         "policies are not replicated between clusters" if not local and not snapshot.ignored else None,
         setting=_staged_policy(policies, snapshot, pod, missing),
+        refutes=None if Direction.INGRESS in missing else (),
     )
     return Findings(violations=[violation])
 

@@ -380,6 +380,7 @@ requirements:
     title: Every node exchanges full-size segments with the database's own ports, within the loss and RTT budgets.
     severity: normal
     ground: measured
+    risk: Queries that use this path are slow.
     needs: [database-workload]
     method:
       observation: >-

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -403,14 +404,15 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     failing, warnings = check_samples(plan, database_ports.samples)
     warnings += _learned_mtus(database_ports.exchanges)
     warnings += _small_responses(database_ports.exchanges)
-    violations = violations or failing  # a fault on the path to a pod also shows through the Service
+    if all(each.advisory for each in violations):  # a fault on the path to a pod also shows through the Service
+        violations += failing
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
     return conclude(
         expected=expected,
         examined=len(answered),
         what="connections",
         measured=f"{_describe_payloads(answered)}; {_describe_dials(database_ports.exchanges)}",
-        violations=violations,
+        violations=(each if each.layer is Layer.MTU else replace(each, refutes=("pods",)) for each in violations),
         gaps=[
             *gap_findings(database_ports.gaps),
             *_unfinished_dials(database_ports.exchanges),
@@ -583,7 +585,14 @@ def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Findin
                 slowest = max(rtt for pair, rtt in rtts if pair in place.pairs) / 1000
                 observed = f"{place.failures} connections to port {port} have an RTT of up to {slowest:.0f} ms"
                 cause = "a queue or detour on the path to this port or pod"
-                yield Finding(place.name, "the RTT of other ports and pods", observed, cause, Layer.POLICY)
+                declared = any(
+                    (rtt > budget and plan.budgets.declares("rtt"))
+                    or (rtt > limits[pair.regions] and plan.budgets.declares("rtt_spread"))
+                    for pair, rtt in rtts
+                    if pair in place.pairs
+                )
+                expected = "the RTT of other ports and pods"
+                yield Finding(place.name, expected, observed, cause, Layer.POLICY, advisory=not declared)
 
 
 @requirement("NET-POD-023")

@@ -376,7 +376,12 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
         for secret, stem in zip(secret_names(database, tls.secrets, region), (NODE, f"client.{ROOT}"), strict=True):
             entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
             location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)
-            violations += _secret_defects(location, entries, stem, needs_ca=not (mounts_ca or unread))
+            if entries:
+                violations += _secret_defects(location, entries, stem, needs_ca=not (mounts_ca or unread))
+            else:
+                declared = database.client_secret != DatabasePlan.client_secret
+                needed = stem == NODE or declared or _mounts_deleted_root_key(tls, region)
+                violations.append(Finding(location, "to exist", "not found", advisory=not needed))
             if not mounts_ca and CA_ENTRY not in entries:
                 gaps += unread
     return conclude(
@@ -389,6 +394,13 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
+def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
+    """Return whether pods have a root client key that no Secret holds. Their successors could not mount it."""
+    stored = {entry.private_key for entry in tls.secrets if entry.region == region}
+    keys = (file.key for file in tls.files if file.region == region and file.path.endswith(f"/client.{ROOT}.key"))
+    return not stored.issuperset(keys)
+
+
 def _secret_defects(
     location: str, entries: Mapping[str, SecretEntry], stem: str, *, needs_ca: bool
 ) -> Iterator[Finding]:
@@ -398,9 +410,7 @@ def _secret_defects(
     names = [CA_ENTRY, certificate, key]
     required = names if needs_ca else [certificate, key]
     missing = [name for name in required if name not in entries]
-    if not entries:
-        yield Finding(location, "to exist", "not found", advisory=stem != NODE)
-    elif missing:
+    if missing:
         yield Finding(location, f"entries {format_list(names)}", f"{format_list(missing)} missing")
     elif not _is_key_pair(entries[certificate], entries[key]):
         yield Finding(location, "a matching key pair", f"{key} does not match {certificate}")

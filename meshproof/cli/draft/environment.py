@@ -24,7 +24,7 @@ from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability
-from meshproof.model.plan import RegionPlan, UnderlayPlan
+from meshproof.model.plan import GCP_MTU, RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
 from meshproof.provision.errors import ProvisionError
@@ -32,7 +32,6 @@ from meshproof.provision.errors import ProvisionError
 CLOUDS = {"aws": "aws", "azure": "azure", "gce": "gcp"}
 """`underlay.cloud` by the scheme of a Node's providerID."""
 
-GCP_MTU = 1460
 
 _CONTEXT_PREFIX = re.compile(r"^(arn:.*:cluster/|gke_.*_|.*@)")
 """The account, project or user that aws, gcloud, eksctl and kubeadm put before the cluster's name."""

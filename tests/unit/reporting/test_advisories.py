@@ -10,7 +10,7 @@ from meshproof.lab.faults import CATALOGUES
 from meshproof.model.catalogue import Ground, Level, Severity
 from meshproof.model.plan import GateScope
 from meshproof.model.subjects import Location
-from meshproof.model.verdict import Finding, Outcome
+from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
@@ -18,7 +18,7 @@ from meshproof.reporting.markdown import render_markdown
 from meshproof.reporting.terminal import format_summary
 from meshproof.storage.selection import SelectedCheck
 from tests.unit.reporting.html_samples import finished_run
-from tests.unit.reporting.test_answers import CATALOGUE, results, row
+from tests.unit.reporting.test_answers import CATALOGUE, answer, results, row
 
 HARMLESS = {
     "redundancy or hardening is missing": """
@@ -34,7 +34,7 @@ HARMLESS = {
     "pods connect and names resolve": """
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
-        slow-tunnel delay-on-one-node delay-between-regions old-typha
+        slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port old-typha
     """,
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
@@ -44,10 +44,12 @@ def exit_code(*changed, level="must"):
     return Gate(results(*changed), level, GateScope(), (), date.min).exit_code
 
 
-def violated(identifier, *advisory, **fields):
+def violated(identifier, *advisory, refutes=None, **fields):
     """Return a violated requirement with one finding for each flag."""
     result = row(identifier, Outcome.VIOLATED)
-    findings = tuple(LocatedFinding(Finding("a", "b", "c", advisory=each), Location()) for each in advisory)
+    findings = tuple(
+        LocatedFinding(Finding("a", "b", "c", advisory=each, refutes=refutes), Location()) for each in advisory
+    )
     return replace(result, checks=(replace(result.checks[0], violations=findings, **fields),))
 
 
@@ -136,3 +138,31 @@ def test_reports_state_the_risk_of_filtered_ping(tmp_path):
 def test_the_root_cause_is_what_fails_the_gate(tmp_path):
     compliance = finished_run(tmp_path, {"NET-UNDR-001": "two VPCs", "SEC-TLS-013": "no password"}).compliance
     assert compliance.root_cause.requirement == "SEC-TLS-013"
+
+
+def test_a_verdict_states_the_finding_that_fails_the_gate():
+    findings = Finding("a", "", "at risk", advisory=True), Finding("b", "", "broken")
+    assert conclude(expected="", examined=2, violations=findings).observed == "b: broken (and 1 more)"
+
+
+@pytest.mark.parametrize(
+    ("question", "changed", "expected"),
+    [
+        ("ports", violated("NET-POL-007", None), "no"),
+        ("ports", violated("NET-POL-007", None, refutes=()), "yes"),
+        ("ports", violated("NET-POL-007", None, refutes=(), has_gaps=True), "partly"),
+        ("pods", violated("NET-POL-005", None), "no"),
+        ("pods", violated("NET-POD-022", None, refutes=("pods",)), "no"),
+        ("mtu", violated("NET-POD-022", None, refutes=("pods",)), "yes"),
+        ("mtu", violated("NET-POD-022", None), "no"),
+    ],
+)
+def test_the_findings_decide_an_answer(question, changed, expected):
+    assert answer(question, changed).answer.value == expected
+
+
+@pytest.mark.parametrize("advisory", [None, True])
+def test_every_no_fails_the_default_gate(advisory):
+    for question in CATALOGUE.questions:
+        for changed in (violated(each, advisory) for each in question.refuted_by):
+            assert (answer(question.name, changed).answer.value == "no") == (exit_code(changed) == 1) == (not advisory)

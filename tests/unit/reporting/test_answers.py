@@ -105,10 +105,6 @@ def test_violations_that_leave_the_sentence_true_are_counted(name, violated, not
     assert (found.answer, found.notes, found.step) == (Answer.YES, (note,), step)
 
 
-def test_every_no_fails_the_default_gate():
-    assert not [each for question in QUESTIONS.values() for each in question.refuted_by if CATALOGUE.get(each).risk]
-
-
 def test_survival_has_the_worst_rto_and_names_the_stand_in():
     impacts = [
         SimpleNamespace(rto_s=rto, budget_s=budget, kept=True, resumed=True)

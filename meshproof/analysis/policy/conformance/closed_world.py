@@ -53,7 +53,8 @@ def remainder_findings(
             plan, excess, unread, enforcement
         )
         if certain or (probe and probe.arrived):
-            violations.append(_finding(snapshot, excess, probe))
+            is_accepted = excess.direction is Direction.INGRESS or (probe and probe.arrived)
+            violations.append(replace(_finding(snapshot, excess, probe), refutes=None if is_accepted else ()))
         elif not any(gap.region == excess.pod.cluster for gap in policies.gaps_in("objects")):
             gaps.append(_finding(snapshot, excess, probe))
     if snapshot.engine is Engine.KUBERNETES and not violations:

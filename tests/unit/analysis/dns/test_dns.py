@@ -68,6 +68,13 @@ def test_missing_zone(lab, plan, dns):
     assert "kubernetes plugin of server block '.' serves the zone locally" in verdict.cause
 
 
+@pytest.mark.parametrize(("directive", "advisory"), [("", False), ("reload", None)])
+def test_names_that_still_resolve_do_not_overrule_a_corefile_without_reload(lab, plan, dns, directive, advisory):
+    a, _, c = regions(lab)
+    broken = rewrite(dns, a, lambda text: text[: text.index(f"{c}.svc")].replace("{", "{\n" + directive, 1))
+    assert [each.advisory for each in test_config.test_remote_zones_are_forwarded(plan, broken).findings] == [advisory]
+
+
 def test_leaked_zone_reports_line(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(

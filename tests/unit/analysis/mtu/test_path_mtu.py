@@ -140,6 +140,21 @@ def test_low_planned_pmtu_names_its_key():
     assert "(underlay.path_mtu), though 8500 pass between nodes" in verdict.findings[0].cause
 
 
+@pytest.mark.parametrize(
+    ("planned", "facts", "advisory"),
+    [
+        pytest.param(1500, jumbo(8450), True, id="the path carries more than the default"),
+        pytest.param(1500, Mtu(tuple(filter(between_pods, jumbo(8450).paths))), True, id="without node probes"),
+        pytest.param(1500, jumbo(8451), False, id="fragmented"),
+        pytest.param(1500, Mtu(tuple(map(with_pmtu(1450), filter(between_pods, jumbo(8450).paths)))), False, id="lost"),
+        pytest.param(1400, jumbo(8450), False, id="declared"),
+    ],
+)
+def test_an_assumed_pmtu_yields_to_the_measurement(planned, facts, advisory):
+    verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", planned), facts)
+    assert {each.advisory for each in verdict.violations} == {advisory}
+
+
 def test_cloud_limit_applies_without_measurement():
     verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", 9001), mtu_facts(with_mtu(8951), between_pods))
     assert verdict.outcome is Outcome.VIOLATED

@@ -288,6 +288,13 @@ def test_delay_to_one_database_pod():
     assert result(test_database_ports_carry_full_size_segments(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
 
 
+@pytest.mark.parametrize(("written", "advisory"), [((), True), (("rtt",), True), (("rtt_spread",), False)])
+def test_delay_to_a_database_pod_fails_only_a_declared_budget(written, advisory):
+    plan = replace(PLAN, budgets=Budgets(written_defaults=written))
+    verdict = test_database_ports_carry_full_size_segments(plan, database_ports(lambda p: p.target == Y, rtt_us=16000))
+    assert [(each.advisory, each.refutes) for each in verdict.violations] == [(advisory, ("pods",))]
+
+
 def test_delay_to_the_only_database_pod_of_a_region():
     nodes = [(region, f"{region}-n{number}") for region in sorted({p.source[0] for p in PAIRS}) for number in (1, 2)]
     attempt, slow = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398), nodes[-1]

@@ -286,6 +286,12 @@ def test_pods_start_without_the_root_client_secret(secret, advisory):
     assert {each.advisory for each in test_node_and_client_secrets_exist(PLAN, tls).violations} == {advisory}
 
 
+def test_pods_do_not_start_without_a_root_client_secret_that_they_mount():
+    tls = without(conforming_tls(), "secrets", lambda entry: entry.secret == CLIENT_SECRET)
+    tls = change(tls, "files", lambda file: file.private_key, path="/c/client.root.key", key=ROOT.key)
+    assert {each.advisory for each in test_node_and_client_secrets_exist(PLAN, tls).violations} == {False}
+
+
 def test_the_key_must_be_that_of_the_leaf():
     tls = change(
         conforming_tls(), "secrets", lambda entry: entry.entry == "client.root.crt", certificates=(NODES[EAST], ROOT)

@@ -16,6 +16,7 @@ from meshproof.suites.policy.test_coverage import (
     test_every_cluster_has_its_policy,
     test_remote_endpoints_are_known,
 )
+from meshproof.suites.policy.test_denied import check_undeclared_ports
 from meshproof.suites.policy.test_rules import (
     test_every_selector_matches_something,
     test_policies_pass_dry_run,
@@ -29,6 +30,7 @@ from tests.unit.analysis.policy.conformance.policy_world import (
     WEST,
     address,
     change,
+    enforcement,
     policies,
     policy_object,
     policy_spec,
@@ -235,6 +237,8 @@ class TestCoverage:
         verdict = test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects))
         assert verdict.outcome is Outcome.VIOLATED
         assert "egress" in verdict.observed
+        ports = check_undeclared_ports(PLAN, replace(policies(), objects=objects), enforcement())
+        assert [{each.refutes for each in found.violations} for found in (verdict, ports)] == [{()}, {()}]
 
 
 def edited(change_spec):
