@@ -319,8 +319,10 @@ class Compliance(_Model):
 
     @property
     def cause_label(self) -> str:
-        """The heading of `root_cause`. A run that passed has no failure to explain, only advisories."""
-        return "Advisory" if self.passed else "Root cause"
+        """The heading of `root_cause`. An advisory is not the cause of a run that failed for another reason."""
+        violated = (row for row in self.requirements if row.verdict is Outcome.VIOLATED)
+        only_advisories = all(row.advisory and row.id not in self.gate.blocking for row in violated)
+        return "Advisory" if self.passed or only_advisories else "Root cause"
 
     @property
     def causes(self) -> dict[str, RootCauseEntry]:

@@ -135,6 +135,12 @@ def test_reports_state_the_risk_of_filtered_ping(tmp_path):
         assert "Only ping is filtered" in report
 
 
+def test_an_advisory_is_not_the_root_cause_of_an_undecided_run(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-UNDR-001": "two VPCs"}).compliance
+    gate = compliance.gate.model_copy(update={"result": "FAILED", "blocking": ("NET-POD-002",)})
+    assert compliance.model_copy(update={"gate": gate}).cause_label == "Advisory"
+
+
 def test_the_root_cause_is_what_fails_the_gate(tmp_path):
     compliance = finished_run(tmp_path, {"NET-UNDR-001": "two VPCs", "SEC-TLS-013": "no password"}).compliance
     assert compliance.root_cause.requirement == "SEC-TLS-013"
