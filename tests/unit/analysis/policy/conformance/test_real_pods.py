@@ -156,7 +156,7 @@ def test_peers_limited_to_the_database_namespaces_exclude_test_pods():
 
     test_pod = PARTICIPANTS[role(EAST)]
     assert not PolicyPredictor(PLAN, policies(), PARTICIPANTS).difference(test_pod)
-    assert "policy denies TCP" in PolicyPredictor(PLAN, edited(limit), PARTICIPANTS).difference(test_pod)
+    assert "does not select test pods" in PolicyPredictor(PLAN, edited(limit), PARTICIPANTS).difference(test_pod)
 
 
 @pytest.mark.parametrize(("namespace", "outcome"), [("web", Outcome.INCONCLUSIVE), ("missing", Outcome.VIOLATED)])
