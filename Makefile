@@ -110,7 +110,7 @@ sweep: ## Fail each API and exec request in turn and verify that no verdict flip
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.sweep $(ARGS)
 
 bench: ## Measure speed and memory side by side with the baseline commit (reports/bench.json)
-	@.ci/setup.sh --all
+	@.ci/setup.sh --bench
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.bench $(ARGS)
 
 lab-up: ## Start the lab NAME and leave it running

@@ -6,6 +6,7 @@
 #     .ci/setup.sh --dev        all Python packages, including those that check this project, but no programs
 #     .ci/setup.sh --test       all Python packages and, as far as possible, the programs of `make test`
 #     .ci/setup.sh --all        the same and, if a lab can start here, what the lab and its tests need
+#     .ci/setup.sh --bench      the same as --all, and the programs that `make bench` compares with
 #     .ci/setup.sh --kernel     all Python packages, and the programs of `make test-kernel`
 #
 # lab/runtime/programs.txt lists the programs. PYTHON selects the interpreter for .venv.
@@ -182,21 +183,22 @@ case ${1-} in
     make_venv
     install_requirements requirements.txt requirements-dev.txt
     ;;
---test | --all)
+--test | --all | --bench)
     users=test
-    if [ "$1" = --all ] && check_machine; then
+    if [ "$1" != --test ] && check_machine; then
         users='lab test test-lab'
     fi
     install_packages "$(missing_packages "$users" && missing_venv)"
     # Separately: Ubuntu has no such package, and that must not keep the others from being installed.
     install_packages "$(missing_packages browser)"
+    [ "$1" != --bench ] || install_packages "$(missing_packages bench)"
     require_programs "$users" || { [ "$users" = test ] && log "The tests that need them will be skipped."; }
     make_venv
     install_requirements requirements.txt requirements-dev.txt
     [ "$users" = test ] || build_node_image
     ;;
 *)
-    log "unknown option $1; expected --no-lab, --dev, --kernel, --test or --all"
+    log "unknown option $1; expected --no-lab, --dev, --kernel, --bench, --test or --all"
     exit 2
     ;;
 esac

@@ -109,17 +109,24 @@ class ProbeResult(TypedDict):
     seconds: float
 
 
-class PortScanRequest(TypedDict):
+class _PortScanRequest(TypedDict):
     address: str
     ports: Sequence[tuple[int, int]]
     timeout: float
     rate: int
 
 
+class PortScanRequest(_PortScanRequest, total=False):
+    control: tuple[str, int] | None
+
+
 class PortScanResult(TypedDict):
     reached: list[int]
     accepted: list[int]
     undecided: list[int]
+    timed_out: bool
+    controls: int
+    lost_controls: int
     seconds: float
 
 

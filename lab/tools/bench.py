@@ -11,6 +11,7 @@ import argparse
 import json
 import os
 import platform
+import shutil
 import signal
 import sys
 import tempfile
@@ -46,6 +47,7 @@ class Metric:
     limit: float | None = None
 
 
+SCAN_SAMPLES = 5
 SCALE_NODES = 500
 SCALE_PROFILES = {"calico": "aws-calico", "cilium": "azure-cilium"}
 NETWORK_AREAS = ("NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP")
@@ -95,6 +97,13 @@ METRICS = {
     "polling_logins": Metric("SQL logins in 15 s of waiting for an under-replicated database", limit=1),
     "polling_scrapes": Metric("scrapes of the metrics of its nine nodes in that time", limit=18),
     "polling_health_requests": Metric("requests to their health endpoints", limit=18),
+    "scan_s": Metric("the agent's scan of all TCP ports"),
+    "scan_cpu_s": Metric("its CPU time"),
+    "scan_syns": Metric("its SYNs: one for each port, and the controls", limit=66_000),
+    "scan_nmap_s": Metric("`nmap -sT` at the same rate"),
+    "scan_nmap_cpu_s": Metric("its CPU time"),
+    "scan_nmap_syns": Metric("its SYNs"),
+    "scan_cpu_share": Metric("the agent's CPU time divided by nmap's in the same sample", limit=0.5),
     "verify_s": Metric("`make verify`"),
     "test_s": Metric("`make test`", speedup=4),
     "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
@@ -229,6 +238,15 @@ class Bench:
         for checkout, samples in self._trees():
             yield samples, json.loads(checkout.run(checkout.python, "-c", script).output.splitlines()[-1])
 
+    def scan(self) -> Measurements:
+        """Scan all ports of a network namespace with the agent and with nmap, in turns."""
+        if not shutil.which("nmap"):
+            raise BenchError("nmap is not installed; on Debian, as root: apt-get install nmap")
+        unshare = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child")
+        for _ in range(SCAN_SAMPLES):
+            timing = CURRENT.run(*unshare, CURRENT.python, "-m", "meshproof.lab.tools.bench_scan")
+            yield self.after, json.loads(timing.output)
+
     def make(self, target: str) -> Measurements:
         """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
         for checkout, samples in self._trees():
@@ -249,6 +267,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "tenants": Bench.tenants,
     "policy": Bench.policy,
     "database": Bench.database,
+    "scan": Bench.scan,
     "verify": partial(Bench.make, target="verify"),
     "test": partial(Bench.make, target="test"),
     "kubeadm": Bench.kubeadm,

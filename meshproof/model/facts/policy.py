@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
+from math import prod
 
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts.gap import FactFamily, Gap
@@ -306,6 +307,10 @@ class FlowTrial:
     icmp: IcmpMessage | None = None
 
 
+MAX_SCAN_LOSS = 0.005
+"""The tolerated probability that a scan misses a port. One lost control of a full scan exceeds it."""
+
+
 class SweepWidth(str, Enum):
     """The value of `--port-scan`: how many TCP ports are scanned."""
 
@@ -327,10 +332,11 @@ class PortSweep:
         first: start of the port range, which includes `last`.
         ports: the sampled ports; empty if the entire range was scanned.
         reached: ports that responded. A TCP reset counts, since the SYN passed the policy.
-        undecided: ports with a probe error.
+        undecided: ports with a probe error or, if `timed_out`, for which no time was left.
         accepted: the TCP ports among `reached` that accepted the connection; None if that was not recorded.
         control: whether positive controls passed before and after; None if the declared ports are the control.
         limited_by: why a scan that could have covered all ports is a sample.
+        loss: (lost, sent) of the control SYNs during each pass over the ports; empty if there were none.
     """
 
     source: int
@@ -345,6 +351,13 @@ class PortSweep:
     accepted: tuple[int, ...] | None = None
     control: bool | None = None
     limited_by: str = ""
+    timed_out: bool = False
+    loss: tuple[tuple[int, int], ...] = ()
+
+    @property
+    def lossy(self) -> bool:
+        """Whether the controls suggest that an open port may have lost its SYN in every pass."""
+        return bool(self.loss) and prod(lost / sent for lost, sent in self.loss) > MAX_SCAN_LOSS
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,7 @@ A full scan is sent only from the target's own node, and only if the `ScanBudget
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import product
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
@@ -16,6 +17,7 @@ from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
 from meshproof.model.facts.policy import INGRESS_SCANS, SweepWidth
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE
+from meshproof.probes.messages import PortScanResult
 from meshproof.probes.observers.policy.flows import FlowSpec, await_flows, control_passed, probe_flows, quick_probe
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.port_scan import (
@@ -25,6 +27,7 @@ from meshproof.probes.observers.policy.port_scan import (
     TIMEOUT_S,
     SweepResults,
     port_ranges,
+    resume_scan,
     sample_ports,
     scan_timeout,
     tcp_sweep,
@@ -35,7 +38,9 @@ from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 
 LOCAL_TIMEOUT_S = 0.8
-"""Within a node, no link loses a SYN. Its retransmission after 1 s would only double the count of policy drops."""
+"""Within a node, controls show whether SYNs are lost. Retransmitting all after 1 s would double the policy drops."""
+
+MAX_PASSES = 3
 
 
 @dataclass(frozen=True)
@@ -67,7 +72,7 @@ def scan_ingress(
     await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
 
     def run(cluster: Cluster, source: int) -> list[PortSweep]:
-        return [_run_scan(clusters, cluster, matrix, scan) for scan in by_source[source]]
+        return [_run_scan(clusters, cluster, matrix, scan, budget) for scan in by_source[source]]
 
     sweeps: list[PortSweep] = []
     gaps = []
@@ -134,17 +139,36 @@ def _plan_scan(matrix: FlowMatrix, source: int, target: int, budget: ScanBudget,
     return _Scan(source, target, sample if limited_by else (), matrix.controls(source, target), limited_by)
 
 
-def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan) -> PortSweep:
-    """Raises ProbeError if the agent fails."""
+def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan, budget: ScanBudget) -> PortSweep:
+    """Scan the ports, and again while too many controls are lost. Raises ProbeError if the agent fails."""
+    sender, receiver = matrix.endpoints[scan.source].participant, matrix.endpoints[scan.target].participant
+    scan_ports = partial(_scan_ports, cluster, matrix, scan)
+    before = _controls_pass(clusters, matrix, scan.controls)
+    passes = []
+    while True:
+        passes.append(resume_scan(scan_ports(scan.ports), scan_ports))
+        sweep = tcp_sweep(scan.source, scan.target, scan.ports, *passes)
+        repeat = before and sweep.lossy and not sweep.undecided and len(passes) < MAX_PASSES
+        if not repeat or (not scan.ports and budget.reserve(sender, receiver, rate=RATE)):
+            break
+    control = before and _controls_pass(clusters, matrix, scan.controls)
+    return replace(sweep, control=control, limited_by=scan.limited_by)
+
+
+def _scan_ports(cluster: Cluster, matrix: FlowMatrix, scan: _Scan, ports: Sequence[int]) -> PortScanResult:
+    """Send one SYN to each port within a node if the source has a control of its own, and otherwise two."""
     pod = matrix.endpoints[scan.source].pod
     assert pod is not None
-    address = str(matrix.endpoints[scan.target].participant.ip)
-    timeout = LOCAL_TIMEOUT_S if matrix.share_node(scan.source, scan.target) else TIMEOUT_S
-    operation = ops.port_scan(address=address, ports=port_ranges(scan.ports), timeout=timeout, rate=RATE)
-    before = _controls_pass(clusters, matrix, scan.controls)
-    result = run_operation(cluster, pod, operation, within=scan_timeout(len(scan.ports) or MAX_PORT, RATE))
-    control = before and _controls_pass(clusters, matrix, scan.controls)
-    return replace(tcp_sweep(scan.source, scan.target, scan.ports, result), control=control, limited_by=scan.limited_by)
+    own = (each for each in scan.controls if each.source == scan.source and matrix.share_node(scan.source, scan.target))
+    control = next(((str(matrix.endpoints[each.target].participant.ip), each.port) for each in own), None)
+    operation = ops.port_scan(
+        address=str(matrix.endpoints[scan.target].participant.ip),
+        ports=port_ranges(ports),
+        timeout=LOCAL_TIMEOUT_S if control else TIMEOUT_S,
+        rate=RATE,
+        control=control,
+    )
+    return run_operation(cluster, pod, operation, within=scan_timeout(len(ports) or MAX_PORT, RATE))
 
 
 def _controls_pass(clusters: Clusters, matrix: FlowMatrix, controls: Sequence[FlowSpec]) -> bool:

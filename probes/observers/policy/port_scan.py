@@ -4,11 +4,13 @@ TCP needs no listener, since a closed port responds with a reset. UDP does, so o
 and only where listeners may be opened.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import reduce
 from random import Random
 
+from meshproof.analysis.policy.sets import IntervalSet
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, PeerKind, PortSweep, ProbeOutcome
@@ -20,7 +22,7 @@ from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import column, run_agent, start_port_listeners
+from meshproof.probes.runtime.agent_client import column, run_agent, run_operation, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.ops import Operation
 
@@ -33,6 +35,7 @@ RATE = 5_000
 TRACKED_RATE = 600
 """Ports per second of all full scans from one node to others. It may track each denied SYN for two minutes."""
 
+MAX_RESUMPTIONS = 2
 TCP_SAMPLE = 1_500
 UDP_SAMPLE = 96
 UDP_TRIES = 2
@@ -92,7 +95,7 @@ def sample_ports(clusters: Clusters, count: int) -> tuple[int, ...]:
 
 def port_ranges(sample: Sequence[int]) -> list[tuple[int, int]]:
     """Return the (first, last) ranges of a sample or, if it is empty, of all ports."""
-    return [(port, port) for port in sample] or [(1, MAX_PORT)]
+    return list(IntervalSet.of((port, port) for port in sample).intervals) or [(1, MAX_PORT)]
 
 
 def scan_timeout(ports: int, rate: int) -> timedelta:
@@ -100,8 +103,29 @@ def scan_timeout(ports: int, rate: int) -> timedelta:
     return timedelta(seconds=ports // rate) + TIMEOUT_MARGIN
 
 
-def tcp_sweep(source: int, target: int, sample: Sequence[int], result: PortScanResult) -> PortSweep:
-    """Convert the agent's result to a fact. `sample` is empty if all ports were scanned."""
+def resume_scan(result: PortScanResult, scan: Callable[[Sequence[int]], PortScanResult]) -> PortScanResult:
+    """Call `scan` for the ports without a result, and return the combined result. Raises ProbeError."""
+    for _ in range(MAX_RESUMPTIONS):
+        if result["undecided"]:
+            result = combine_scans(result, scan(result["undecided"]))
+    return result
+
+
+def combine_scans(earlier: PortScanResult, later: PortScanResult) -> PortScanResult:
+    """Add up two results. The later scan must include the ports that the earlier one left undecided."""
+    return {
+        **later,
+        "reached": sorted({*earlier["reached"], *later["reached"]}),
+        "accepted": sorted({*earlier["accepted"], *later["accepted"]}),
+        "controls": earlier["controls"] + later["controls"],
+        "lost_controls": earlier["lost_controls"] + later["lost_controls"],
+        "seconds": earlier["seconds"] + later["seconds"],
+    }
+
+
+def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScanResult) -> PortSweep:
+    """Convert the agent's results for the same ports to a fact. `sample` is empty if all ports were scanned."""
+    result = reduce(combine_scans, passes)
     return PortSweep(
         source=source,
         target=target,
@@ -113,6 +137,8 @@ def tcp_sweep(source: int, target: int, sample: Sequence[int], result: PortScanR
         seconds=result["seconds"],
         ports=tuple(sample),
         accepted=tuple(result["accepted"]),
+        timed_out=result["timed_out"],
+        loss=tuple((each["lost_controls"], each["controls"]) for each in passes if each["controls"]),
     )
 
 
@@ -169,7 +195,12 @@ def _sweep_pair(
     scan, probes = run_agent(
         cluster, pod.namespace, pod.name, operations, within=within, control=pod.self_check, enter=pod.enters
     ).operations
-    tcp_result = ops.port_scan.result(scan)
+
+    def scan_remainder(ports: Sequence[int]) -> PortScanResult:
+        operation = ops.port_scan(address=address, ports=port_ranges(ports), timeout=TIMEOUT_S, rate=rate)
+        return run_operation(cluster, pod, operation, within=scan_timeout(len(ports), rate))
+
+    tcp_result = resume_scan(ops.port_scan.result(scan), scan_remainder)
     udp_result = ops.probe.result(probes)
     if not allowed & set(tcp_result["reached"]):
         raise ProbeError(f"no declared port of {peer.participant.name} responded")

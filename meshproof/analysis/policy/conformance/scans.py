@@ -44,6 +44,12 @@ class Scan:
             return self.sweep.accepted
         return self.sweep.reached
 
+    @property
+    def origin(self) -> str:
+        """Where the scanning pod is, seen from the target. A port can be open to other sources only."""
+        is_local = (self.source.region, self.source.node) == (self.target.region, self.target.node)
+        return "from the same node" if is_local else "from another node"
+
     def flow(self, port: int, outcome: ProbeOutcome) -> ObservedFlow:
         """Return the probe of one port."""
         trial = FlowTrial(self.sweep.source, self.sweep.target, self.sweep.protocol, port, outcome)
@@ -100,9 +106,15 @@ def _incomplete(scan: Scan, predictor: PolicyPredictor) -> Iterator[Finding]:
     subject = PathRef(describe_participant(source), describe_participant(target) + f", {scan}")
     if sweep.undecided:
         observed = f"no result for {pluralize(len(sweep.undecided), 'port')}: {_format_ports(sweep.undecided)}"
+        if sweep.timed_out:
+            observed += f"; time ran out after {sweep.seconds:.0f} s"
+            observed += "" if sweep.ports else " (--port-scan sample needs less)"
         yield Finding(subject, "a result for every port", observed)
     if sweep.control is False:
         yield Finding(subject, "a conclusive scan", "a positive control was missing or failed")
+    elif sweep.lossy:
+        counts = ", then ".join(f"{lost} of {sent}" for lost, sent in sweep.loss)
+        yield Finding(subject, "a conclusive scan", f"{counts} control SYNs were lost during the scan")
     declared = intent_of(predictor.plan).ports((role_of(source), source.region), (role_of(target), target.region))
     if sweep.protocol == "TCP" and (missed := declared.intersection(scan.ports).difference(sweep.reached)):
         observed = f"{format_list(sorted(missed))} did not respond"
@@ -112,21 +124,24 @@ def _incomplete(scan: Scan, predictor: PolicyPredictor) -> Iterator[Finding]:
 def ingress_coverage(
     scans: Sequence[Scan], enforcement: Enforcement, predictor: PolicyPredictor
 ) -> tuple[str, list[str]]:
-    """Return the coverage of the real database pods ("all 65,535 TCP ports of 3 pods", or ""), and what it omits."""
+    """Return the coverage of the real database pods or "", and what it omits.
+
+    An example is "all 65,535 TCP ports of 3 pods from the same node".
+    """
     if not scans:
         return "", ["no port scan was made: ports that were not probed are judged by the policy objects"]
     remarks = []
-    covered = {pod: 0 for pod in enforcement.participants if (pod.kind, pod.role) == (PeerKind.MEMBER, DATABASE)}
+    covered = {pod: (0, "") for pod in enforcement.participants if (pod.kind, pod.role) == (PeerKind.MEMBER, DATABASE)}
     for scan in scans:
         unsent = _denied_at_source(scan, predictor)
-        covered[scan.target] = len(scan.ports) - len(unsent.union(scan.sweep.undecided))
+        covered[scan.target] = len(scan.ports) - len(unsent.union(scan.sweep.undecided)), scan.origin
         if unsent:
             remarks.append(f"policy denies the scanning pod in {scan.source.region} TCP {_format_ports(unsent)}")
     remarks += sampling_remarks(scans)
     if filtered := [describe_participant(scan.target) for scan in scans if scan.filter_resets]:
         remarks.append(f"a filter resets connections to {format_list(filtered)}, so only listening ports can be found")
     pods_by_count = grouped((count, (pod.region, pod.name)) for pod, count in covered.items())
-    phrases = [_describe_count(count, len(set(pods))) for count, pods in sorted(pods_by_count.items())]
+    phrases = [_describe_count(*count, len(set(pods))) for count, pods in sorted(pods_by_count.items())]
     return format_list(phrases), list(dict.fromkeys(remarks))
 
 
@@ -140,9 +155,9 @@ def sampling_remarks(scans: Iterable[Scan]) -> list[str]:
     ]
 
 
-def _describe_count(ports: int, pods: int) -> str:
+def _describe_count(ports: int, origin: str, pods: int) -> str:
     share = "all" if ports == LAST_PORT else f"{ports:,} of"
-    return f"{share} {LAST_PORT:,} TCP ports of {pluralize(pods, 'pod')}"
+    return f"{share} {LAST_PORT:,} TCP ports of {pluralize(pods, 'pod')} {origin}".strip()
 
 
 def _denied_at_source(scan: Scan, predictor: PolicyPredictor) -> set[int]:

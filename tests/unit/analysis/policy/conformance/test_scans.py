@@ -31,12 +31,13 @@ def ingress(facts, policies=None):
 @pytest.mark.parametrize(
     ("facts", "coverage", "remark"),
     [
-        (scanned(), "a scan of all 65,535 TCP ports of 3 pods conform", ""),
+        (scanned(), "a scan of all 65,535 TCP ports of 3 pods from another node conform", ""),
         (
             scanned(ports=(7, 9), limited_by="no room"),
-            " 2 of 65,535 TCP ports of 1 pod and all 65,535 TCP ports of 2 pods",
+            " 2 of 65,535 TCP ports of 1 pod from another node and all 65,535 TCP ports of 2 pods",
             "were sampled: no room",
         ),
+        (world.change(scanned(), "participants", lambda _: True, node="n"), "3 pods from the same node", ""),
         (world.enforcement(), "probes to selected ports conform", "no port scan"),
     ],
 )
@@ -68,6 +69,7 @@ def test_a_port_that_only_the_data_plane_opens_is_placed():
     "facts",
     [
         scanned(control=False),
+        scanned(loss=((60, 132),) * 3),
         scanned(undecided=(65535,)),
         replace(scanned(), gaps=(Gap(EAST, "port scans", "timed out", (INGRESS_SCANS,)),)),
     ],
@@ -105,3 +107,8 @@ def test_without_node_access_the_verdict_says_what_it_left_out():
     assert verdict.outcome is Outcome.MET
     assert "probes from pods and" in verdict.observed
     assert verdict.warnings == ("ingress from nodes was not probed: that needs a tier",)
+
+
+def test_a_scan_that_timed_out_says_so():
+    verdict = ingress(scanned(undecided=(65535,), timed_out=True, seconds=400))
+    assert "time ran out after 400 s (--port-scan sample" in verdict.findings[0].observed

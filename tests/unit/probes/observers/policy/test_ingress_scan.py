@@ -1,6 +1,7 @@
 """Every real database pod is scanned: in full only from its own node, and between positive controls."""
 
 from ipaddress import IPv4Address
+from itertools import chain, repeat
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -13,7 +14,7 @@ from meshproof.probes.observers.policy import ingress_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
-from tests.unit.probes.observers.policy.test_port_scan import POLICY
+from tests.unit.probes.observers.policy.test_port_scan import POLICY, scan_result
 
 
 def endpoint(kind, node, role="", **options):
@@ -32,15 +33,14 @@ MATRIX = FlowMatrix(POLICY, services_routed=False, endpoints=ENDPOINTS)
 
 @pytest.fixture
 def scan(monkeypatch):
-    def run(width, controls=(), second=DataPlane.NETFILTER):
+    def run(width, controls=(), second=DataPlane.NETFILTER, results=()):
         outcomes = iter(controls)
 
         def probe_flows(_clusters, endpoints, flows):
             assert not any(each.listener_name for each in endpoints), "this would reset the counters of other probes"
             return SimpleNamespace(trials=[SimpleNamespace(outcome=next(outcomes, ProbeOutcome.OPEN))] * len(flows))
 
-        result = {"reached": [], "accepted": [], "undecided": [], "seconds": 1.0}
-        monkeypatch.setattr(ingress_scan, "run_operation", Mock(return_value=result))
+        monkeypatch.setattr(ingress_scan, "run_operation", Mock(side_effect=chain(results, repeat(scan_result()))))
         monkeypatch.setattr(ingress_scan, "await_flows", Mock())
         monkeypatch.setattr(ingress_scan, "probe_flows", probe_flows)
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
@@ -75,3 +75,18 @@ def test_each_node_is_scanned_as_its_data_plane_allows(scan):
 
 def test_a_scanning_pod_adds_no_flow_to_the_matrix():
     assert not [flow for flow in MATRIX.flows() if 1 in (flow.source, flow.target)]
+
+
+def test_a_slow_scan_is_resumed_where_it_stopped(scan):
+    stopped = scan_result(reached=[7], undecided=[9, *range(48866, 65536)], timed_out=True)
+    sweep = scan(SweepWidth.INGRESS, results=[stopped, scan_result(reached=[50000])])[0]
+    assert ingress_scan.run_operation.call_args_list[1].args[2]["ports"] == [(9, 9), (48866, 65535)]
+    assert (sweep.reached, sweep.undecided, sweep.timed_out) == ((7, 50000), (), False)
+    assert scan(SweepWidth.INGRESS, results=[stopped] * 3)[0].timed_out
+
+
+@pytest.mark.parametrize(("losses", "lossy"), [([0], False), ([1, 0], False), ([5, 5], False), ([50, 50, 50], True)])
+def test_a_scan_that_loses_controls_is_repeated(scan, losses, lossy):
+    results = [scan_result(lost_controls=lost, reached=[port]) for port, lost in enumerate(losses, 1)]
+    sweep = scan(SweepWidth.INGRESS, results=results)[0]
+    assert ([lost for lost, _ in sweep.loss], len(sweep.reached), sweep.lossy) == (losses, len(losses), lossy)

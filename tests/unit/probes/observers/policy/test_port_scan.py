@@ -20,6 +20,11 @@ SQL = 26257
 POLICY = PolicyPlan((PolicyRole("database", "app=db"),), (AllowedFlow("database", "database", (SQL,)),))
 
 
+def scan_result(**changes):
+    ports = {"reached": [], "accepted": [], "undecided": []}
+    return {**ports, "timed_out": False, "controls": 100, "lost_controls": 0, "seconds": 1.0, **changes}
+
+
 def database_pod(region, address):
     pod = ProbePod(region, "n1", "meshproof", "db", on_host=False, address=IPv4Address(address))
     return FlowEndpoint(Participant(region, PeerKind.ROLE, pod.name, pod.address, "database"), pod)
@@ -33,7 +38,7 @@ def scan(monkeypatch):
         def run_agent(_cluster, _namespace, _pod, operations, **_):
             count = len(operations[1]["batches"][0]["targets"])
             batch = {"count": count, "columns": {"outcome": {"values": [outcome], "index": None}}}
-            tcp_result = {"reached": [SQL], "accepted": [SQL], "undecided": [], "seconds": 1.0}
+            tcp_result = scan_result(reached=[SQL], accepted=[SQL])
             return AgentRun((tcp_result, {"batches": [batch], "seconds": 1.0}), "", 0)
 
         monkeypatch.setattr(port_scan, "_listen_udp", lambda *_: listeners)
