@@ -26,7 +26,7 @@ FiveTuple = Tuple[int, str, int, str, int]
 BpfProgram = Sequence[Sequence[int]]
 """Classic BPF: code, jt, jf and k of each instruction."""
 
-ColumnName = Literal["outcome", "detail", "sends", "answer", "ttl", "offender", "icmp", "peer"]
+ColumnName = Literal["outcome", "detail", "sends", "syn_lost", "answer", "ttl", "offender", "icmp", "peer"]
 
 
 # Envelope
@@ -303,6 +303,9 @@ class TransferRound(TypedDict):
     rate: float
     steady: float
     ceiling: float
+    changed: int | None
+    sender: dict[str, int]
+    receiver: dict[str, int]
 
 
 class TransferResult(TypedDict):

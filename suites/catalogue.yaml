@@ -34,7 +34,7 @@ questions:
     refuted_by:
       NET-MTU-001: full-size packets exceed the path MTU
       NET-MTU-002: a path mishandles large packets
-      NET-MTU-003: a bulk transfer stalls or fails
+      NET-MTU-003: a bulk transfer stalls, fails or is changed
       NET-MTU-004: packets are not in the planned tunnel
       NET-MTU-006: the encapsulation differs from the plan
       NET-MTU-012: packets are not encrypted as planned

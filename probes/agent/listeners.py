@@ -8,6 +8,7 @@ import time
 from typing import Any
 
 from meshproof.probes.agent.background import Daemon, query_daemon, start_daemon
+from meshproof.probes.agent.integrity import CHUNK, count_changed, describe_handshake, offered_options
 from meshproof.probes.agent.sockets import BUFFER, family_of, hold_path
 from meshproof.probes.messages import DaemonRequest, DaemonState, ListenerState, ListenRequest, WaitMarksRequest
 
@@ -28,6 +29,7 @@ class Listeners(Daemon):
         super().__init__(spec)
         self.identity = spec["identity"].encode("ascii")
         self.seen: dict[str, dict[str, int]] = {"tcp": {}, "udp": {}, "sink": {}, "marked": {}}
+        self.offered = offered_options()
         self.waiters: list[tuple[socket.socket, str, int]] = []
         self.ports: dict[str, list[int]] = {}
         for kind, ports, socket_type, handler in (
@@ -93,25 +95,26 @@ class Listeners(Daemon):
                 return
 
     def on_sink(self, sock: socket.socket) -> None:
-        """Accept and greet the client of a bulk transfer."""
+        """Accept and greet the client of a bulk transfer, with a second line about the handshake."""
         try:
             connection, peer = sock.accept()
-            connection.send(self.greeting(peer))
+            connection.send(self.greeting(peer) + describe_handshake(connection, self.offered))
         except OSError:
             return
         self.count("sink", peer[0])
         connection.setblocking(False)
-        total = [0]
-        self.watch(connection, lambda mask: self.discard_input(connection, total))
+        counts = {"bytes": 0, "changed": 0}
+        self.watch(connection, lambda mask: self.compare_input(connection, counts))
 
-    def discard_input(self, connection: socket.socket, total: list[int]) -> None:
-        """Discard incoming data, and reply with the byte count at EOF."""
+    def compare_input(self, connection: socket.socket, counts: dict[str, int]) -> None:
+        """Read incoming data. At EOF, reply with the number of bytes, and of those that differ from a transfer's."""
         try:
             for _ in range(16):
-                data = connection.recv(1 << 18)
-                total[0] += len(data)
+                data = connection.recv(CHUNK)
+                counts["changed"] += count_changed(data, counts["bytes"])
+                counts["bytes"] += len(data)
                 if not data:
-                    connection.send(b"%d\n" % total[0])
+                    connection.send(b"%d %d\n" % (counts["bytes"], counts["changed"]))
                     self.disconnect(connection)
                     return
         except BlockingIOError:

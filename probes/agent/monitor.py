@@ -11,9 +11,8 @@ import time
 from meshproof.probes.agent.batch import EventLoop
 from meshproof.probes.agent.outcomes import OPEN
 from meshproof.probes.agent.probing import make_batch
-from meshproof.probes.agent.protocols import check_greeting
 from meshproof.probes.agent.sockets import CONTROL_TIMEOUT, connect, family_of
-from meshproof.probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_line, tcp_info
+from meshproof.probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_sink_greeting, tcp_info
 from meshproof.probes.messages import HoldRequest, HoldResult, WatchRequest, WatchResult
 
 ROUND_MARK = b"\x1eROUND "
@@ -104,9 +103,7 @@ def hold(operation: HoldRequest, deadline: float) -> HoldResult:
     """
     address, port, identity = operation["target"]
     with connect(address, port, CONTROL_TIMEOUT) as sock:
-        outcome, columns = check_greeting(read_line(sock), identity)
-        if outcome != OPEN:
-            raise OSError(columns["detail"])
+        read_sink_greeting(sock, identity)
         started = time.monotonic()
         stop = min(deadline, started + operation["seconds"])
         sock.setblocking(False)

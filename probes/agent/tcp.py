@@ -19,11 +19,12 @@ from meshproof.probes.agent.outcomes import (
     classify_icmp_error,
     read_error_queue,
 )
-from meshproof.probes.agent.protocols import Exchange
+from meshproof.probes.agent.protocols import ConnectOnly, Exchange
 from meshproof.probes.agent.sockets import enable_error_queue, family_of
 from meshproof.probes.messages import BatchSpec
 
 RECV_SIZE = 1 << 11  # small, because each recv allocates a buffer of this size
+MIN_SYN_TIMEOUT_US = 900_000  # the initial RTO of 1 s (RFC 6298), less the timers' error
 TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tcpi_total_retrans
 
 
@@ -137,6 +138,9 @@ class TcpBatch(Batch):
         elapsed = time.monotonic() - started
         if outcome == OPEN and self.exchange.resets:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
+        if isinstance(self.exchange, ConnectOnly):
+            # With timestamps, the RTT is that of the SYN that was answered. A long one means that it was only queued.
+            columns["syn_lost"] = retransmits > 0 and rtt < MIN_SYN_TIMEOUT_US
         # Prefer the kernel's RTT, which excludes scheduling delay.
         self.close_probe(
             fd, outcome, rtt=rtt / 1e6 if rtt and not retransmits else elapsed, sends=1 + retransmits, **columns

@@ -8,6 +8,13 @@ import struct
 import time
 
 from meshproof.probes.agent.flows import tcp_state
+from meshproof.probes.agent.integrity import (
+    HANDSHAKE_FIELDS,
+    describe_handshake,
+    offered_options,
+    parse_numbers,
+    payload,
+)
 from meshproof.probes.agent.linux import RESET_ON_CLOSE, SO_MAX_PACING_RATE
 from meshproof.probes.agent.outcomes import OPEN
 from meshproof.probes.agent.protocols import check_greeting
@@ -41,15 +48,15 @@ def transfer_once(operation: TransferRequest, deadline: float) -> TransferRound:
 
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the
     sink reports its count, acknowledged bytes are used: on a slow path, much of the data is still in the send buffer.
-    Also returns the fields of `ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt` and `mss`. An
-    `mss` in the operation limits the segment size, and a `max_rate` the bytes per second.
+    The number of `changed` bytes is then None.
+    Also returns the fields of `ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt`, `mss`, `sender` and `receiver`.
+    An `mss` in the operation limits the segment size, and a `max_rate` the bytes per second.
     """
     address, port, identity = operation["target"]
-    block = bytes(1 << 18)
+    block = payload(0, operation["bytes"])
     with connect(address, port, CONTROL_TIMEOUT, operation.get("mss", 0)) as sock:
-        outcome, columns = check_greeting(read_line(sock), identity)
-        if outcome != OPEN:
-            raise OSError(columns["detail"])
+        receiver = read_sink_greeting(sock, identity)
+        sender = parse_numbers(describe_handshake(sock, offered_options()), HANDSHAKE_FIELDS)
         progress = TransferProgress(sock, operation.get("stall_timeout"))
         started, sent = progress.last_ack, 0
         deadline = min(deadline, started + operation["seconds"])
@@ -66,18 +73,22 @@ def transfer_once(operation: TransferRequest, deadline: float) -> TransferRound:
                     break
                 reply += data
                 continue
-            sent += sock.send(block[: operation["bytes"] - sent])
-            if sent == operation["bytes"]:
+            sent += sock.send(block)
+            block = payload(sent, operation["bytes"] - sent)
+            if not block:
                 sock.shutdown(socket.SHUT_WR)
-                block = b""
         seconds = time.monotonic() - started
-        arrived = int(reply) if reply.endswith(b"\n") else progress.acked
+        counts = parse_numbers(reply, ("bytes", "changed"))
+        arrived = counts.get("bytes", progress.acked)
         state, mss = tcp_state(sock), sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
     # The kernel's busy time excludes the time that this process waited for a CPU.
     busy = min(seconds, state["busy_us"] / 1e6 + JIFFY) if state["busy_us"] else seconds
     steady = max(busy - (1 + (arrived // INITIAL_WINDOW).bit_length()) * state["min_rtt_us"] / 1e6, busy / 100)
     return {
         "bytes": arrived,
+        "changed": counts.get("changed"),
+        "sender": sender,
+        "receiver": receiver,
         "seconds": seconds,
         "retransmits": state["retransmits"],
         "stall": progress.longest_stall,
@@ -120,6 +131,15 @@ def tcp_info(sock: socket.socket, struct_format: str, offset: int) -> int:
     """Read one field of struct tcp_info (linux/tcp.h)."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256)
     return int(struct.unpack_from(struct_format, info, offset)[0])
+
+
+def read_sink_greeting(sock: socket.socket, identity: str) -> dict[str, int]:
+    """Return the sink's `HANDSHAKE_FIELDS`, if it sent them. Raises OSError if another server responds."""
+    greeting, _, handshake = read_line(sock).partition(b"\n")  # both lines come in one segment
+    outcome, columns = check_greeting(greeting, identity)
+    if outcome != OPEN:
+        raise OSError(columns["detail"])
+    return parse_numbers(handshake, HANDSHAKE_FIELDS)
 
 
 def read_line(sock: socket.socket) -> bytes:

@@ -1,7 +1,7 @@
 """Repeat requests to a Service or a replica from many source ports, because each flow takes only one backend."""
 
 import secrets
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -21,6 +21,7 @@ from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 3.0
+SYN_LOST = "connected only after a second, with a retransmitted SYN"
 
 FLOWS = {SampleKind.RESOLVER: 16, SampleKind.SERVER: 4, SampleKind.UPSTREAM: 4, SampleKind.DATABASE: 4}
 REQUESTS = 6
@@ -71,6 +72,7 @@ def sample_paths(
     The second round has twice the flows, and waits twice as long, to tell a lost request from a busy server.
     """
     samples = {path: path.sample for path in paths}
+    delayed = Counter[ServicePath]()
     for factor in (1, 2):
         flows = [path for path in paths for _ in range(FLOWS[path.sample.kind] * factor)]
         batches = [_batch(path, factor * TIMEOUT_S) for path in flows]
@@ -78,13 +80,14 @@ def sample_paths(
         errors: defaultdict[ServicePath, list[tuple[str, str]]] = defaultdict(list)
         for path, result in zip(flows, results, strict=True):
             errors[path] += _errors(path, result)
+            delayed[path] += column(result, "syn_lost").count(True)
         for path, each in errors.items():
             if not each:
                 raise ProbeError(f"the agent could not send a request to {path.sample.target}")
             rounds = (*samples[path].rounds, (sum(bool(error) for _, error in each), len(each)))
             samples[path] = replace(path.sample, rounds=rounds, error=samples[path].error or _summarize(each))
         paths = [path for path in paths if samples[path].failures]
-    return list(samples.values())
+    return [replace(sample, delayed=delayed[path]) for path, sample in samples.items()]
 
 
 def _batch(path: ServicePath, timeout: float) -> BatchSpec:
@@ -97,8 +100,11 @@ def _errors(path: ServicePath, result: BatchResult) -> list[tuple[str, str]]:
     """Return the form of each request that was sent, and its error or ""."""
     forms = cycle(QUERY_FORMS if path.batch == "dns-udp" else [""])
     errors = []
-    for outcome, answer, form in zip(column(result, "outcome"), column(result, "answer"), forms, strict=False):
-        if outcome == ProbeOutcome.OPEN.value:
+    columns = column(result, "outcome"), column(result, "answer"), column(result, "syn_lost")
+    for outcome, answer, syn_lost, form in zip(*columns, forms, strict=False):
+        if syn_lost:
+            errors.append((form, SYN_LOST))
+        elif outcome == ProbeOutcome.OPEN.value:
             valid = DEFINITIVE_RCODES if path.sample.zone or form == "AAAA" else ("NOERROR", "")
             code = (answer or "").partition(" ")[0]
             errors.append((form, "" if code in valid else code))

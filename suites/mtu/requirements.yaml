@@ -83,7 +83,7 @@ requirements:
     explains: [slow-pod-traffic]
 
   NET-MTU-003:
-    title: A bulk transfer between any two regions finishes in both directions, with no stall over the budget.
+    title: A bulk transfer between any two regions arrives unchanged in both directions, with no stall over the budget.
     severity: blocker
     ground: measured
     confirm: path-mtu
@@ -91,13 +91,14 @@ requirements:
     method:
       observation: >-
         Sends `bulk_bytes` over TCP between probe pods, once per ordered pair of regions, paced at
-        `budgets.throughput_mbps`. The timeout is twice the time that this takes, and at least 8 s.
+        `budgets.throughput_mbps`. The timeout is twice the time that this takes, and at least 8 s. The receiver
+        compares every byte with what was sent.
       met: Every transfer completes, with no interval between acknowledgements longer than `budgets.stall`.
-      violated: A transfer stalls for longer, or does not complete in time.
-      inconclusive: A transfer was not attempted or failed to start.
+      violated: A transfer stalls for longer, does not complete in time, or arrives with a changed byte.
+      inconclusive: A transfer was not attempted or failed to start, or its receiver did not report.
     remedy: >-
       For a stall, check NET-MTU-001 and NET-MTU-002 for a PMTU black hole. Otherwise, check the path for packet loss
-      and bandwidth limits.
+      and bandwidth limits. For changed bytes, check its middleboxes, and the offloads of both nodes (`ethtool -k`).
     layer: mtu
     per_path: true
     symptom_of: [pod-traffic-loss]

@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.refusals import explain_rejection
+from meshproof.analysis.reachability.integrity import corruption_finding, describe_compared
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -204,19 +205,20 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
 
 @requirement("NET-MTU-003")
 def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
-    """Verify that bulk transfers between all regions complete within the stall budget (NET-MTU-003)."""
+    """Verify that bulk transfers between all regions arrive unchanged, within the stall budget (NET-MTU-003)."""
     budget = plan.budgets.stall.total_seconds()
     names = {region.name for region in plan.regions}
     attempted = [transfer for transfer in mtu.transfers if {transfer.source.region, transfer.target.region} <= names]
     started = [transfer for transfer in attempted if transfer.seconds > 0]
+    compared = sum(transfer.sent for transfer in started if transfer.changed is not None)
     longest = max((transfer.longest_stall for transfer in started), default=0)
     seen = {(transfer.source.region, transfer.target.region) for transfer in attempted}
     return conclude(
         expected=f"{format_megabytes(plan.bulk_bytes)} transfers between "
-        f"all regions complete with no stall over {budget:g} s",
+        f"all regions arrive unchanged, with no stall over {budget:g} s",
         examined=len(started),
         what="cross-region bulk transfers",
-        measured=f"longest stall {longest:.2f} s, budget {budget:g} s",
+        measured=f"longest stall {longest:.2f} s, budget {budget:g} s" + describe_compared(compared),
         violations=[finding for transfer in started for finding in _transfer_findings(transfer, budget)],
         gaps=[
             *gap_findings(mtu.gaps, "transfers"),
@@ -227,7 +229,7 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
                     transfer.detail or "failed to start",
                 )
                 for transfer in attempted
-                if transfer.seconds <= 0
+                if transfer.seconds <= 0 or (transfer.detail and transfer.sent >= transfer.requested)
             ),
             *missing_pair_gaps(plan, seen, "a transfer", "not attempted"),
         ],
@@ -469,7 +471,9 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
     )
     retransmits = f", {pluralize(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
     subject = PathRef(RegionRef(transfer.source.region), RegionRef(transfer.target.region))
-    if transfer.longest_stall > budget:
+    if transfer.changed:
+        yield corruption_finding(subject, changed=transfer.changed, compared=transfer.sent, layer=Layer.ENCAPSULATION)
+    elif transfer.longest_stall > budget:
         yield Finding(
             subject,
             f"no stall over {budget:g} s",

@@ -314,7 +314,7 @@ requirements:
     explains: [NET-POD-019]
 
   NET-POD-019:
-    title: The pods of every node reach the throughput budget and the planned fraction of their peers' throughput.
+    title: Every node's pods transfer data unchanged, at the throughput budget and the planned fraction of their peers'.
     severity: normal
     ground: measured
     risk: Replicas on this node catch up more slowly than others.
@@ -323,13 +323,18 @@ requirements:
       observation: >-
         Sends 128 KiB over TCP for each node pair of NET-POD-015. If one has less than twice its limit, all pairs of the
         same regions send 448 KiB, and up to 8 times more if that is too slow. The best transfer counts, without
-        TCP slow start and the time that either process waited for a CPU.
+        TCP slow start and the time that either process waited for a CPU. The receiver compares every byte, and both
+        ends report the MSS, window scale, SACK and timestamps that they offered and got.
       met: >-
         Every pair reaches `budgets.throughput_mbps` and, between regions, `budgets.peer_throughput_ratio` of the median
-        of the pairs with the same source and target region.
-      violated: At least two further transfers of a pair are slower, even without the time spent waiting for the receiver.
+        of the pairs with the same source and target region. Rewritten TCP options then produce a remark.
+      violated: >-
+        At least two further transfers of a pair are slower, even without the time spent waiting for the receiver; a
+        rewritten window scale keeps a pair below its limit; or a byte arrives changed.
       inconclusive: A transfer failed, the receiver read too slowly, or `traffic_limit` allowed no repetition.
-    remedy: Check the reported node or link for traffic shaping (`tc qdisc`), its link speed and its bandwidth allowance.
+    remedy: >-
+      Check the reported node or link for traffic shaping (`tc qdisc`), its link speed and its bandwidth allowance. For
+      changed bytes or options, check its middleboxes, filters (`nft list ruleset`) and offloads (`ethtool -k`).
     layer: encapsulation  # underlay if the nodes are slow too; mtu if no full-size segment arrives
     per_path: true
     symptom_of: [slow-pod-traffic, pod-traffic-loss]
@@ -393,7 +398,8 @@ requirements:
       violated: >-
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
         another of its region can; significantly more than `budgets.loss` of the small packets are lost; or the lowest
-        RTT of several connections exceeds the limits of NET-POD-017; or two samples of connections to the Service fail.
+        RTT of several connections exceeds the limits of NET-POD-017; or two samples of connections to the Service fail
+        or lose their first SYN.
         Or only the large ClientHello fails, twice; four handshakes in a row exceed CockroachDB's dial timeout of 4 s;
         or a pod's own node reports a smaller MTU than the pod uses.
       inconclusive: >-

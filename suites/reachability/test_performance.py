@@ -6,6 +6,14 @@ from datetime import timedelta
 from statistics import median
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.reachability.integrity import (
+    Rewrite,
+    corrupting_places,
+    describe_compared,
+    rewrite_remarks,
+    rewrites,
+    window_limit,
+)
 from meshproof.analysis.reachability.localization import Place, localize
 from meshproof.analysis.reachability.performance import (
     RTT_SPREAD_RATIO,
@@ -23,8 +31,9 @@ from meshproof.model.facts import (
     PathPerformance,
     RegionPairPerformance,
     RttSample,
+    ThroughputSample,
 )
-from meshproof.model.formatting import missing_pair_gaps, pluralize
+from meshproof.model.formatting import format_list, missing_pair_gaps, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
@@ -167,31 +176,37 @@ def test_jitter_within_budget(plan: Plan, performance: PathPerformance) -> Verdi
 
 @requirement("NET-POD-019")
 def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify the throughput of every node pair against the budget and against its peers (NET-POD-019)."""
+    """Verify the payload of every node pair, and its throughput against the budget and its peers (NET-POD-019)."""
     budgets = plan.budgets
     samples = {sample.pair: sample for sample in performance.transfers if not sample.pair.on_host}
     limits = throughput_limits(budgets, samples.values())
     slow = set()
     undecided = set()
     for pair, sample in samples.items():
-        if sample.ceiling < limits[pair] and sample.transfers > 1:
+        if (sample.ceiling < limits[pair] and sample.transfers > 1) or window_limit(sample) < limits[pair]:
             slow.add(pair)
         elif sample.steady < limits[pair]:
             undecided.add(pair)
+    fast = [sample for pair, sample in samples.items() if pair not in slow and pair not in undecided]
     slow_places = localize({pair: (pair in slow, 1) for pair in samples if pair not in undecided})
     unclear = localize({pair: (pair in undecided, 1) for pair in samples})
     rates = group_by_regions((pair, sample.rate) for pair, sample in samples.items())
     return conclude(
         expected=f"each node pair carries at least {budgets.throughput_mbps} Mbit/s, and "
-        f"{budgets.peer_throughput_ratio:.0%} of the median of its peers",
+        f"{budgets.peer_throughput_ratio:.0%} of the median of its peers, unchanged",
         examined=len(samples),
         what="node pairs",
         measured="with slow start, "
         + "; ".join(
             f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
             for name, values in rates.items()
-        ),
-        violations=_throughput_findings(budgets, performance, slow_places, limits),
+        )
+        + describe_compared(sum(each.compared for each in performance.payloads if not each.pair.on_host)),
+        violations=[
+            *corrupting_places(performance.payloads),
+            *_throughput_findings(budgets, performance, slow_places, limits, fast),
+        ],
+        warnings=list(rewrite_remarks(fast)),
         gaps=[
             *gap_findings(performance.gaps, "throughput"),
             *(Finding(place.name, "throughput", "slow, but not shown to be the path") for place in unclear),
@@ -201,23 +216,37 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
 
 
 def _throughput_findings(
-    budgets: Budgets, performance: PathPerformance, places: Iterable[Place], limits: Mapping[NodePair, float]
+    budgets: Budgets,
+    performance: PathPerformance,
+    places: Iterable[Place],
+    limits: Mapping[NodePair, float],
+    fast: Sequence[ThroughputSample],
 ) -> Iterator[Finding]:
     """Describe each slow place. It is in the underlay if transfers between the nodes themselves are slow too."""
     samples = {sample.pair: sample for sample in performance.transfers}
     hosts = {replace(each.pair, on_host=False): each for each in performance.transfers if each.pair.on_host}
+    harmless = {rewrite for sample in fast for rewrite in rewrites(sample)}
     for place in places:
         found = [samples[pair] for pair in place.pairs]
         underlay = any(hosts[pair].ceiling < limits[pair] for pair in place.pairs if pair in hosts)
         stalled = all(sample.stalled for sample in found)
         # Nodes of different sizes have different bandwidths.
-        only_below_peers = all(sample.ceiling >= budgets.throughput for sample in found)
+        only_below_peers = all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
+        rate = median(min(sample.rate, window_limit(sample)) for sample in found)
+        suspects = [each.value for each in Rewrite if each not in harmless and all(each in rewrites(x) for x in found)]
+        if any(window_limit(sample) < limits[sample.pair] for sample in found):
+            cause, stalled = f"the path {Rewrite.WINDOW_SCALE.value}, which limits the data in flight", False
+        elif stalled:
+            cause = "full-size TCP segments are dropped"
+        else:
+            cause = "traffic shaping, a saturated link or packet loss"
+            cause += f"; unlike faster ones, this path {format_list(suspects)}" if suspects else ""
         yield Finding(
             place.name,
             f"at least {_mbit(min(limits[pair] for pair in place.pairs))}",
-            f"{_mbit(median(each.rate for each in found))} on {pluralize(len(found), 'node pair')} "
+            f"{_mbit(rate)} on {pluralize(len(found), 'node pair')} "
             f"(best of {min(each.transfers for each in found)} transfers each)",
-            "full-size TCP segments are dropped" if stalled else "traffic shaping, a saturated link or packet loss",
+            cause,
             Layer.MTU if stalled else path_layer(underlay),
             advisory=only_below_peers and not budgets.declares("peer_throughput_ratio"),
         )

@@ -99,7 +99,7 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
         Layer.ENCAPSULATION,
         f"any node -> {_name(control_plane)}",
         drop_on_node(control_plane, f"ip daddr {control_plane.block} meta l4proto tcp {_percent(4)}"),
-        follows=_THROUGHPUT,
+        follows=_THROUGHPUT | {"NET-POD-022"},
     )
     yield _filtered(
         "udp-loss-between-regions",

@@ -138,7 +138,7 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
     warnings: list[str] = []
     broken_servers: set[str] = set()
     for (region, kind, _), group in sorted(groups.items(), key=lambda item: item[0][1] is not SampleKind.SERVER):
-        if all(each.failures == each.trials for each in group):
+        if all(each.failures - each.delayed == each.trials for each in group):
             warnings.append(f"{region}: no positive control, so the nodes were not compared: {_describe(group[0])}")
             continue
         failing = [

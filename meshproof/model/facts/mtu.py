@@ -78,6 +78,7 @@ class BulkTransfer:
         seconds: duration; 0 if the transfer did not start.
         longest_stall: longest interval without an acknowledgement, in seconds.
         retransmits: retransmitted segments; None if unknown.
+        changed: received bytes that differ from those sent; None if the receiver did not report them.
     """
 
     source: ProbeEndpoint
@@ -88,6 +89,7 @@ class BulkTransfer:
     longest_stall: float
     retransmits: int | None = None
     detail: str = ""
+    changed: int | None = None
 
 
 @dataclass(frozen=True)

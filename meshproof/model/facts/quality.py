@@ -1,7 +1,7 @@
 """Facts about paths that work, but badly: loss, delay, throughput, idle connections and the paths to the database."""
 
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, IntEnum
 from ipaddress import IPv4Address
 from math import ceil
 
@@ -77,6 +77,41 @@ class RttSample:
     microseconds: tuple[int, ...]
 
 
+class TcpOption(IntEnum):
+    """The bits of tcpi_options (linux/tcp.h)."""
+
+    TIMESTAMPS = 1
+    SACK = 2
+    WINDOW_SCALE = 4
+
+
+@dataclass(frozen=True)
+class TcpEnd:
+    """One end's view of a TCP handshake.
+
+    Attributes:
+        offered: the `TcpOption`s that its sysctls enable; `agreed` has those that it uses on this connection.
+        own_scale: the shift of the windows that it sends; `peer_scale` is that of those it receives.
+        own_mss: the bytes of a segment that its interface, route and known path MTU allow; it sends with `mss`.
+    """
+
+    offered: int
+    agreed: int
+    own_scale: int
+    peer_scale: int
+    own_mss: int
+    mss: int
+
+
+@dataclass(frozen=True)
+class PayloadComparison:
+    """The bytes of all completed transfers of a pair, and how many of them differed from those that were sent."""
+
+    pair: NodePair
+    compared: int
+    changed: int
+
+
 @dataclass(frozen=True)
 class ThroughputSample:
     """The best of a pair's transfers, in bytes per second.
@@ -87,6 +122,7 @@ class ThroughputSample:
         ceiling: also without the time spent waiting for the receiver to read. The path itself is not faster.
         stalled: no transfer delivered a full-size segment.
         rtt: the lowest RTT of the fastest transfer, in seconds. `mss` and `size` are its segment and total bytes.
+        sender: its view of that transfer's handshake, or None if that is unknown; `receiver` likewise.
     """
 
     pair: NodePair
@@ -98,6 +134,8 @@ class ThroughputSample:
     rtt: float = 0.0
     mss: int = 0
     size: int = 0
+    sender: TcpEnd | None = None
+    receiver: TcpEnd | None = None
 
     @property
     def rounds(self) -> int:
@@ -273,7 +311,8 @@ class ServiceSample:
         target: for messages, such as "DNS pod coredns-0 on node-1".
         zone: the remote region whose zone was queried, or "".
         rounds: (failures, trials). A second round follows only a failure.
-        error: an RCODE or a `ProbeOutcome` of the first round, or "".
+        error: an RCODE, a `ProbeOutcome` or a lost SYN of the first round, or "".
+        delayed: the failures that are connections which succeeded, but only with a retransmitted SYN.
     """
 
     source: tuple[str, str]
@@ -282,6 +321,7 @@ class ServiceSample:
     zone: str = ""
     rounds: tuple[tuple[int, int], ...] = ()
     error: str = ""
+    delayed: int = 0
 
     @property
     def failures(self) -> int:

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts.gap import FactFamily, Gap
-from meshproof.model.facts.quality import RttSample, ServicePropagation, ThroughputSample
+from meshproof.model.facts.quality import PayloadComparison, RttSample, ServicePropagation, ThroughputSample
 from meshproof.model.sampling import (
     NodeSample,
 )
@@ -378,3 +378,4 @@ class PathPerformance(FactFamily):
     rtts: tuple[RttSample, ...] = ()
     transfers: tuple[ThroughputSample, ...] = ()
     sent_bytes: int = 0
+    payloads: tuple[PayloadComparison, ...] = ()

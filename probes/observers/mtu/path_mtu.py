@@ -139,4 +139,6 @@ def read_transfer(clusters: Clusters, spec: TransferSpec, response: TransferRoun
         seconds=response["seconds"],
         longest_stall=response["stall"],
         retransmits=response["retransmits"],
+        changed=response["changed"],
+        detail="the receiver did not report what arrived" if response["changed"] is None else "",
     )

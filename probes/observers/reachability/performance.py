@@ -1,6 +1,6 @@
 """Measure latency and throughput between the pods of every node and, as a baseline, between nodes."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -8,7 +8,16 @@ from statistics import median
 
 from meshproof.analysis.reachability.performance import delayed_pairs, throughput_limits
 from meshproof.model.changes import Dependency
-from meshproof.model.facts import Gap, NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
+from meshproof.model.facts import (
+    Gap,
+    NodePair,
+    PathPerformance,
+    PayloadComparison,
+    RegionPairPerformance,
+    RttSample,
+    TcpEnd,
+    ThroughputSample,
+)
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
 from meshproof.probes.messages import BatchSpec, TransferRound
@@ -83,7 +92,8 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     gaps = [replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps]
     absent = set(clusters.regions) - {region for region, _ in prober.nodes()}
     gaps += (Gap.of(region, "latency and throughput", probe_set.absence(region)) for region in sorted(absent))
-    return PathPerformance(tuple(summaries), tuple(gaps), tuple(rtts), tuple(samples), sent)
+    payloads = tuple(PayloadComparison(pair, n, transfers.changed[pair]) for pair, n in transfers.compared.items())
+    return PathPerformance(tuple(summaries), tuple(gaps), tuple(rtts), tuple(samples), sent, payloads)
 
 
 def _compared_pairs(planned: Iterable[NodePair]) -> dict[tuple[str, str], list[NodePair]]:
@@ -156,7 +166,7 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
 
 @dataclass
 class Transfers:
-    """Runs transfers, and keeps the bytes `sent` and the last error of each pair.
+    """Runs transfers. Keeps the bytes `sent` and, by pair, the last error and the bytes `compared` and `changed`.
 
     `rtts` has the lowest RTT in microseconds, which extends the time limit by slow start; None skips a pair. Nodes
     send with the `mss` that pods have between the same regions: larger segments would shorten slow start.
@@ -167,6 +177,8 @@ class Transfers:
     sent: int = 0
     errors: dict[NodePair, str] = field(default_factory=dict)
     mss: dict[tuple[str, str], int] = field(default_factory=dict)
+    compared: Counter[NodePair] = field(default_factory=Counter)
+    changed: Counter[NodePair] = field(default_factory=Counter)
 
     def run(
         self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
@@ -195,10 +207,17 @@ class Transfers:
                     self.errors[pair] = result["error"]
                 else:
                     rounds = ops.transfer.result(result)["rounds"]
-                    self.sent += sum(each["bytes"] for each in rounds)
+                    self._count_bytes(pair, rounds)
                     samples[pair] = read_transfer(pair, rounds)
                     self.mss.setdefault(pair.regions, samples[pair].mss)
         return samples
+
+    def _count_bytes(self, pair: NodePair, rounds: Sequence[TransferRound]) -> None:
+        for each in rounds:
+            self.sent += each["bytes"]
+            if each["changed"] is not None:
+                self.compared[pair] += each["bytes"]
+                self.changed[pair] += each["changed"]
 
 
 def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> ThroughputSample:
@@ -217,6 +236,8 @@ def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> Throughput
         rtt=fastest["rtt"],
         mss=fastest["mss"],
         size=fastest["bytes"],
+        sender=TcpEnd(**fastest["sender"]) if fastest.get("sender") else None,
+        receiver=TcpEnd(**fastest["receiver"]) if fastest.get("receiver") else None,
     )
 
 

@@ -24,10 +24,12 @@ from meshproof.model.facts import (
     PacketLoss,
     PathPerformance,
     PayloadAttempt,
+    PayloadComparison,
     PayloadExchange,
     RegionPairPerformance,
     RouteLookup,
     RttSample,
+    TcpEnd,
     ThroughputSample,
 )
 from meshproof.model.facts.quality import DataPlane
@@ -176,6 +178,36 @@ def test_throughput_is_violated_only_if_the_path_is_slow(rates, transfers, outco
         ThroughputSample(p, *rates, transfers) if p.source == X else ThroughputSample(p, *[4e7] * 3) for p in PAIRS
     )
     assert test_throughput_of_every_node(PLAN, PathPerformance((), transfers=tuple(samples))).outcome is outcome
+
+
+END = TcpEnd(offered=7, agreed=7, own_scale=7, peer_scale=7, own_mss=1400, mss=1400)
+CLAMPED, UNSCALED = replace(END, mss=1200), replace(END, agreed=3, own_scale=0, peer_scale=0)
+
+
+@pytest.mark.parametrize(
+    ("changes", "outcome", "text"),
+    [
+        ({"sender": CLAMPED}, MET, "lowers the MSS"),
+        ({"sender": CLAMPED, "steady": 1e5, "ceiling": 1e5}, VIOLATED, "lowers the MSS"),
+        ({"sender": UNSCALED, "receiver": UNSCALED}, MET, "window scale"),
+        ({"sender": UNSCALED, "receiver": UNSCALED, "rtt": 0.07}, VIOLATED, "window scale"),
+        ({"sender": UNSCALED, "receiver": UNSCALED, "steady": 1e5}, INCONCLUSIVE, ""),  # a busy receiver
+        ({"sender": UNSCALED, "steady": 1e5}, VIOLATED, "window scale"),
+    ],
+)
+def test_rewritten_options_are_judged_by_their_effect(changes, outcome, text):
+    healthy = (ThroughputSample(p, *[2e6] * 3, transfers=2, rtt=0.001, sender=END, receiver=END) for p in PAIRS)
+    samples = (replace(each, **changes) if each.pair.source == X else each for each in healthy)
+    verdict = test_throughput_of_every_node(PLAN, PathPerformance((), transfers=tuple(samples)))
+    assert verdict.outcome is outcome
+    assert text in (verdict.findings[0].cause if outcome is VIOLATED else "".join(verdict.warnings))
+
+
+def test_one_changed_byte_is_a_violation():
+    samples = tuple(ThroughputSample(p, *[4e7] * 3) for p in PAIRS)
+    payloads = tuple(PayloadComparison(p, 1 << 17, int(p.source == X)) for p in PAIRS)
+    verdict = test_throughput_of_every_node(PLAN, PathPerformance((), transfers=samples, payloads=payloads))
+    assert result(verdict) == (VIOLATED, [f"{X[1]} -> any node"])
 
 
 def test_busy_receiver_does_not_violate_the_throughput_ratio():

@@ -141,7 +141,7 @@ while True:
     total = 0
     while data := connection.recv(1 << 18):
         total += len(data)
-    connection.send(b"%d\\n" % total)
+    connection.send(b"%d 0\\n" % total)
 """
 DROP_AFTER_QUOTA = (
     "echo 'table inet t { chain forward { type filter hook forward priority 0; "

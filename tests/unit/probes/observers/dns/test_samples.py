@@ -150,3 +150,8 @@ def test_sample_names_the_form_of_query_that_fails(pod, refuses, form):
         path = ServicePath(ServiceSample((HERE, "n"), SERVER, "a"), "dns-udp", IPv4Address("127.0.0.1"), port, "a.test")
         (sample,) = sample_paths(lambda operation: pod.run(operation).operations[0], [path])
     assert sample.error == f"REFUSED, only for {form}"
+
+
+def test_lost_syns_on_every_node_need_no_other_control():
+    samples = [replace(each, delayed=48) for each in samples_of(SampleKind.DATABASE, "sql", DEAD, DEAD)]
+    assert [each.subject for each in check_samples(LAB.plan, samples)[0]] == [f"{HERE}: sql"]
