@@ -106,7 +106,9 @@ HARM_SHOWN_BY = {
     "NET-POD-004": "mesh-masqueraded",
     "NET-POD-006": "unencapsulated-with-source-dest-check",
     "NET-POD-009": "no-default-route",
-    "NET-POD-019": "throttled-tunnel uplink-shaped downlink-shaped large-tcp-segments-dropped",
+    "NET-POD-019": """
+        throttled-tunnel uplink-shaped downlink-shaped large-tcp-segments-dropped payload-changed-on-one-node
+    """,
     "NET-POD-021": "conntrack-timeout-short conntrack-table-nearly-full",
     "NET-POD-022": """
         large-packets-to-sql-port large-packets-from-sql-port medium-packets-to-sql-port large-client-hello-dropped

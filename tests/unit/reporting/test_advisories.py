@@ -34,7 +34,7 @@ HARMLESS = {
     "pods connect and names resolve": """
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
-        slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port old-typha
+        slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha
     """,
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
