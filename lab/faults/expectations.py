@@ -92,7 +92,6 @@ SAME_PATHS = (
 HARM_SHOWN_BY = {
     "NET-ADDR-002": "vpcs-overlap",
     "NET-ADDR-005": "remote-pool-enabled",
-    "NET-ADDR-013": "node-name-used-twice",
     "NET-DNS-001": "private-names-shared",
     "NET-DNS-004": "single-dns-server-fails-on-restart",
     "NET-DNS-006": "remote-zone-missing own-zone-forwarded",

@@ -47,7 +47,12 @@ def declared_roles(plan: Plan) -> list[PolicyRole]:
 
 def is_component(labels: Iterable[tuple[str, str]]) -> bool:
     """Return whether these are the labels of a pod of the CNI or of DNS. Any team can copy them."""
-    return any(key in _NAME_LABELS and value.startswith(_COMPONENTS) for key, value in labels)
+    return bool(component_of(labels))
+
+
+def component_of(labels: Iterable[tuple[str, str]]) -> str:
+    """Return the name by which `is_component` recognizes a pod, or ""."""
+    return min((value for key, value in labels if key in _NAME_LABELS and value.startswith(_COMPONENTS)), default="")
 
 
 def cni_plugin_of(pod: Pod) -> str | None:

@@ -23,8 +23,8 @@ from meshproof.model.bugs import as_inconclusive, contain_errors
 from meshproof.model.catalogue import Catalogue
 from meshproof.model.changes import Observation
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.fleet import Fleet
-from meshproof.probes.observers.observer import families, predecessors
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.probes.observers.observer import families, needs_of, predecessors
 from meshproof.storage.changes import ChangeLog
 from meshproof.storage.facts import GATHERING, facts_file, read_facts, read_failure, write_facts, write_failure
 from meshproof.storage.files import write_json
@@ -172,13 +172,19 @@ def require_connected_underlay(facts: FactCache) -> None:
 
 
 def needed_families(checks: Iterable[SelectedCheck], catalogue: Catalogue, fleet: Fleet) -> frozenset[str]:
-    """Return the families that the checks read, except for checks that the environment makes skip."""
-    return frozenset(
+    """Return the families that the checks and their coverage need, except for checks that are skipped."""
+    names = frozenset(
         family
         for check in checks
         if check.requirement is None or catalogue.get(check.requirement).skip_verdict(fleet, check.needs) is None
         for family in check.families
     )
+    return names | {"inventory"} if covers_nodes(names) else names
+
+
+def covers_nodes(fixtures: Collection[str]) -> bool:
+    """Return whether a check with these fixtures observes nodes, so that its verdict names the absent ones."""
+    return "inventory" in fixtures or not needs_of(fixtures).isdisjoint({Capability.PROBE_PODS, Capability.CNI_AGENTS})
 
 
 class Prefetch:

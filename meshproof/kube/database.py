@@ -53,6 +53,26 @@ def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
     )
 
 
+def may_be_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
+    """Return whether a pod of the database's namespace shows any sign, other than labels, of being part of it.
+
+    This holds for every pod of `select_database_pods`, whatever its state.
+    """
+    return pod["metadata"]["namespace"] == database.namespace(region) and not is_non_member(pod, database, region)
+
+
+def is_non_member(pod: KubeObject, database: DatabasePlan | None, region: str) -> bool:
+    """Return whether a pod is no database node, whatever its labels. Only its name, owner and spec decide that."""
+    return database is not None and not (is_member(pod, database, region) or _resembles_server(pod, database))
+
+
+def _resembles_server(pod: KubeObject, database: DatabasePlan) -> bool:
+    kind, _ = controller_of(pod)
+    has_operator = kind not in ("", *STATELESS_CONTROLLERS)
+    traits = (_database_traits(container, database) for container in pod["spec"].get("containers") or ())
+    return kind == STATEFUL_SET or any(starts or port or (name and has_operator) for starts, port, name in traits)
+
+
 def service_selects(service: KubeObject, pod: KubeObject) -> bool:
     """Return whether a Service has a selector that matches the pod."""
     selector, metadata = service["spec"].get("selector"), pod["metadata"]

@@ -65,15 +65,19 @@ def _first_region_with_several_nodes(plan: Plan) -> tuple[str, ...]:
     return tuple(region.name for region in plan.regions if region.node_count > 1)[:1]
 
 
+_NODES_ARE_READY = "NET-ADDR-013"
+"""The other requirements ignore an absent node, on which a pod can neither stop nor start."""
+
 DATABASE_CAN_REJOIN = (
     *("DB-FORM-007", "DB-FORM-008", "NET-DNS-006"),  # a restarted node finds the others
     *("DB-FORM-009", "DB-FORM-022", "SEC-TLS-012"),  # they accept its version, clock and certificate
     *("DB-FORM-010", "DB-FORM-017"),  # the others reach each other, and its pod fits a node
+    _NODES_ARE_READY,
 )
 """The `requires` of regional outages, and of the deletion of a database pod."""
 
-_DNS_CAN_START = ("NET-DNS-004",)
-_CNI_CAN_START = ("MESH-CP-001",)
+_DNS_CAN_START = ("NET-DNS-004", _NODES_ARE_READY)
+_CNI_CAN_START = ("MESH-CP-001", _NODES_ARE_READY)
 
 DELETE_DATABASE_POD = Disruption(
     fault="The first database pod is deleted, with a grace period of 1 s",

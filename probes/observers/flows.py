@@ -22,7 +22,7 @@ from meshproof.model.facts.flows import FlowAttempt, Flows, NodeRoute
 from meshproof.model.fleet import Capability
 from meshproof.model.flows import DeclaredFlow, FlowEnd
 from meshproof.model.formatting import NodeKey
-from meshproof.model.plan import CLIENT, PolicyRole
+from meshproof.model.plan import CLIENT, DATABASE, PolicyRole
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy import flows as sending
@@ -41,6 +41,7 @@ from meshproof.probes.runtime.workloads import (
     lasting_pods,
     look_alike_namespace,
     running_pods,
+    without_non_members,
 )
 
 TARGET_PODS = 3
@@ -353,7 +354,10 @@ class FlowProber:
         return items
 
     def _running(self, region: str, role: PolicyRole) -> list[KubeObject]:
-        running = running_pods(self._list(region, "pods"), role, host_network=True)
+        pods = self._list(region, "pods")
+        if role.name == DATABASE:
+            pods = without_non_members(pods, self._plan, region)
+        running = running_pods(pods, role, host_network=True)
         return lasting_pods(running, role, self._clusters) or running
 
     def _sources(self, region: str, role: PolicyRole) -> list[KubeObject]:

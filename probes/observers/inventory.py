@@ -1,18 +1,21 @@
 """List the nodes, pods and Services of every cluster through the Kubernetes API."""
 
 import socket
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
-from meshproof.analysis.scope import restrict_inventory
+from meshproof.analysis.scope import component_of, restrict_inventory
 from meshproof.analysis.underlay.nodes import CLUSTERMESH_SERVICE
+from meshproof.kube.absence import list_unfiltered, unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_cordoned, is_leaving, is_new
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
-from meshproof.model.plan import RegionPlan
+from meshproof.model.plan import Plan, RegionPlan
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
@@ -24,7 +27,7 @@ TERMINAL_PHASES = ("Succeeded", "Failed")
 KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io/", "io.cilium.")
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
-NO_ROOM, CORDONED = "no room for a probe pod", "cordoned"
+NO_ROOM, CORDONED, AUTOSCALING = "no room for a probe pod", "cordoned", "autoscaling"
 
 _RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("nodes", "pods", "services")]
 
@@ -37,33 +40,25 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
     requests = [(region, collection) for region in clusters.regions for collection in COLLECTIONS]
 
     def list_objects(cluster: Cluster, request: tuple[str, str]) -> list[KubeObject]:
-        return cluster.items(f"/api/v1/{request[1]}")
+        return list_unfiltered(cluster, f"/api/v1/{request[1]}")
 
     for (region, collection), response in clusters.each(requests, lambda request: request[0], list_objects):
         if isinstance(response, ProbeError):
             gaps.append(Gap.of(region, collection, response))
             response = []
         objects[region, collection] = response
-    pods = [(pod, read_pod(region, pod)) for region in clusters.regions for pod in objects[region, "pods"]]
-    nodes = [(item, read_node(region, item)) for region in clusters.regions for item in objects[region, "nodes"]]
-    database = clusters.fleet.plan.database
-    hosts = {(pod.region, pod.node) for item, pod in pods if database and is_member(item, database, pod.region)}
-    excluded = {
-        (node.region, node.name): ExcludedNode(
-            node,
-            reason,
-            runs_database=(node.region, node.name) in hosts,
-            full=reason in (NO_ROOM, CORDONED),
-        )
-        for item, node in nodes
-        if (reason := exclusion_reason(clusters.fleet.plan.region(node.region), item, probe_set))
-    }
+    nodes: list[Node | ExcludedNode] = []
+    for region in clusters.regions:
+        listed = objects[region, "nodes"], objects[region, "pods"]
+        is_complete = not any(gap.region == region for gap in gaps)
+        unavailable = unavailable_nodes(clusters.fleet.plan, region, *listed) if is_complete else {}
+        nodes += _select_nodes(clusters.fleet.plan, region, *listed, unavailable=unavailable, probe_set=probe_set)
+    excluded = {(each.node.region, each.node.name): each for each in nodes if isinstance(each, ExcludedNode)}
+    pods = (read_pod(region, pod) for region in clusters.regions for pod in objects[region, "pods"])
     inventory = Inventory(
-        nodes=tuple(node for _, node in nodes if (node.region, node.name) not in excluded),
+        nodes=tuple(node for node in nodes if isinstance(node, Node)),
         excluded_nodes=tuple(excluded.values()),
-        pods=tuple(
-            pod for _, pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded
-        ),
+        pods=tuple(pod for pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded),
         services=tuple(
             read_service(region, item, resolve=item["metadata"]["name"] == CLUSTERMESH_SERVICE)
             for region in clusters.regions
@@ -72,6 +67,44 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
         gaps=tuple(gaps),
     )
     return restrict_inventory(inventory, clusters.fleet.plan)
+
+
+def _select_nodes(
+    plan: Plan,
+    region: str,
+    nodes: Sequence[KubeObject],
+    pods: Sequence[KubeObject],
+    *,
+    unavailable: Mapping[str, str],
+    probe_set: ProbeSet,
+) -> Iterator[Node | ExcludedNode]:
+    """Yield a cluster's nodes, and the deleted ones whose pods remain. `unavailable` is from `unavailable_nodes`."""
+    hosts = {pod["spec"].get("nodeName") for pod in pods if plan.database and is_member(pod, plan.database, region)}
+    absent = {name for name, needed in unavailable.items() if not needed}
+    for item in nodes:
+        node = replace(read_node(region, item), needed_because=unavailable.get(item["metadata"]["name"], ""))
+        reason = exclusion_reason(plan.region(region), item, probe_set)
+        is_full = reason in (NO_ROOM, CORDONED)
+        if node.name in absent:
+            yield _absent_node(node, pods, explanation=None if is_full else reason)
+        elif not reason or (reason == AUTOSCALING and node.needed_because):
+            yield node
+        else:
+            yield ExcludedNode(node, reason, runs_database=node.name in hosts, full=is_full)
+    for name in sorted(absent.difference(item["metadata"]["name"] for item in nodes)):
+        yield _absent_node(Node(region, name, None, ready=False), pods, explanation="deleted")
+
+
+def _absent_node(node: Node, pods: Sequence[KubeObject], *, explanation: str | None) -> ExcludedNode:
+    own = (read_pod(node.region, pod) for pod in pods if pod["spec"].get("nodeName") == node.name)
+    unready = (pod for pod in own if not (pod.ready or pod.terminating or pod.phase in TERMINAL_PHASES))
+    return ExcludedNode(
+        node,
+        explanation or ("not Ready, and being removed" if node.leaving else "not Ready"),
+        absent=True,
+        unexpected=not explanation,
+        unready_components=tuple(filter(None, (component_of(pod.labels) for pod in unready))),
+    )
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
@@ -86,7 +119,7 @@ def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) 
     if region.max_node_count:
         deployed = datetime.fromisoformat(probe_set.expires) - probe_set.ttl if probe_set.expires else datetime.now(UTC)
         if is_leaving(node) or is_new(node, deployed):
-            return "autoscaling"
+            return AUTOSCALING
     return CORDONED if probe_set.pods and is_cordoned(node) and is_ready(node) else None
 
 
@@ -109,6 +142,7 @@ def read_node(region: str, node: KubeObject) -> Node:
         ),
         conditions=tuple(sorted(conditions.items())),
         external_ip=next((IPv4Address(address) for kind, address in addresses if kind == "ExternalIP"), None),
+        leaving=is_leaving(node),
     )
 
 

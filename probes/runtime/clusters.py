@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from typing import TypeVar
 
 from meshproof.analysis.scope import mesh_namespaces
+from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
@@ -94,7 +95,7 @@ class Clusters:
             if region not in self._clients:
                 handle = self.fleet.cluster(region)
                 namespaces = {self.fleet.probe_namespace, *mesh_namespaces(self.fleet.plan, region)}
-                self._clients[region] = Cluster(handle, namespaces)
+                self._clients[region] = ObservedCluster(handle, namespaces, self.fleet.plan)
                 self._clients[region].policy.deadline = self.deadline
                 self._clients[region].before_delete = self.before_delete
                 if self.known_to_respond:

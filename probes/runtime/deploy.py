@@ -19,6 +19,7 @@ from threading import Lock
 from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
+from meshproof.kube.absence import absent_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import list_database_pods
 from meshproof.kube.errors import ApiError, NodeFull, PodGone, ProbeError, suppress_status
@@ -358,7 +359,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
 
 @dataclass(frozen=True)
 class PreparedCluster:
-    """The nodes that get probe pods, a gap for each that is not Ready, and the result of `nodes_to_enter`."""
+    """The nodes that get probe pods, a gap for each that is needed but not Ready, and `nodes_to_enter`."""
 
     nodes: tuple[str, ...]
     gaps: tuple[Gap, ...]
@@ -385,7 +386,8 @@ def prepare_cluster(fleet: Fleet, cluster: Cluster, needed: Callable[[], Collect
         vacated = cordoned.difference(needed())
         nodes = [name for name in nodes if name not in vacated]
     to_enter = nodes_to_enter(fleet, cluster)
-    gaps = (unready_node_gap(region.name, name) for name in sorted(unready))
+    absent = absent_nodes(cluster, fleet.plan) if unready else ()
+    gaps = (unready_node_gap(region.name, name) for name in sorted(unready) if name not in absent)
     return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), ensure_namespace(fleet, cluster), to_enter)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Container, Iterable
 from datetime import datetime
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import STATEFUL_SET, controller_of, list_database_pods
+from meshproof.kube.database import STATEFUL_SET, controller_of, is_non_member, list_database_pods
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, Plan, PolicyPlan, PolicyRole
@@ -30,6 +30,28 @@ def running_pods(pods: Iterable[KubeObject], role: PolicyRole, *, host_network: 
     if role.name == DATABASE:
         return running
     return sorted(running, key=lambda pod: pod["metadata"].get("creationTimestamp") or "")
+
+
+def non_members_with_role(pods: Iterable[KubeObject], plan: Plan, region: str) -> list[KubeObject]:
+    """Return those of a cluster's pods that have the database's role, but are no members. DB-FORM-024 reports them.
+
+    If no pod of the role is recognized as a member, any of them may be one.
+    """
+    with_role = [pod for pod in pods if has_database_role(pod, plan)]
+    found = [pod for pod in with_role if is_non_member(pod, plan.database, region)]
+    return found if len(found) < len(with_role) else []
+
+
+def without_non_members(pods: list[KubeObject], plan: Plan, region: str) -> list[KubeObject]:
+    """Return a cluster's pods without the `non_members_with_role`."""
+    omitted = non_members_with_role(pods, plan, region)
+    return [pod for pod in pods if pod not in omitted]
+
+
+def has_database_role(pod: KubeObject, plan: Plan) -> bool:
+    """Return whether the `policy` section takes one of the user's pods for a database pod."""
+    roles = plan.policy.roles if plan.policy and OWNED not in (pod["metadata"].get("labels") or {}) else ()
+    return any(role.name == DATABASE and has_role(pod, role) for role in roles)
 
 
 def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
@@ -94,6 +116,7 @@ def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
         return set()
     pods = list_database_pods(cluster, database) if database else []
     everywhere = cluster.items("/api/v1/pods") if policy or fleet.plan.flows else []
+    everywhere = without_non_members(everywhere, fleet.plan, cluster.region)
     if policy:
         pods += (pod for role in sending_roles(policy) for pod in role_pods(everywhere, policy, role))
     for role in filter(None, flow_sources(fleet.plan, cluster.region)):

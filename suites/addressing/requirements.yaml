@@ -160,6 +160,7 @@ requirements:
     title: Apart from excluded nodes, every region has a planned number of nodes and all of them are Ready.
     severity: normal
     ground: declared
+    risk: The node is not verified, and may return with a fault.
     confirm: nodes
     method:
       observation: >-
@@ -167,7 +168,9 @@ requirements:
         virtual-kubelet nodes, `regions[].exclude_nodes`, and nodes that an autoscaler is adding or removing are not
         counted; a remark lists them.
       met: Every cluster has `regions[].node_count` nodes, or up to `max_node_count`, and all are Ready.
-      violated: A cluster has more or fewer nodes, or a node is not Ready.
+      violated: >-
+        A cluster has more or fewer nodes, or a node is not Ready. That node is an advisory if `node_count` others
+        remain, and neither the database nor the mesh needs it.
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
         database pod.

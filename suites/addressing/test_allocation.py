@@ -289,7 +289,7 @@ def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Ve
 def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every InternalIP lies in its region's node subnet (NET-ADDR-008)."""
     cidrs = {region.name: region.node_cidrs for region in plan.regions}
-    nodes = [node for node in inventory.nodes if node.region in cidrs]
+    nodes = [node for node in _nodes_with_identity(inventory) if node.region in cidrs]
     return conclude(
         expected="every node's InternalIP lies in its region's node subnet: "
         + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
@@ -353,7 +353,7 @@ def test_blocks_have_one_owner(plan: Plan, addressing: Addressing) -> Verdict:
 @requirement("NET-ADDR-012")
 def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that node names are unique across clusters (NET-ADDR-012)."""
-    regions = grouped((node.name, node.region) for node in inventory.nodes)
+    regions = grouped((node.name, node.region) for node in _nodes_with_identity(inventory))
     return conclude(
         expected="node names are unique across all clusters",
         examined=len(regions),
@@ -376,16 +376,7 @@ def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
 @requirement("NET-ADDR-013")
 def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has the planned number of nodes, all Ready (NET-ADDR-013)."""
-    violations: list[Finding] = []
-    for region in plan.regions:
-        nodes = [node for node in inventory.counted_nodes if node.region == region.name]
-        if nodes and len(nodes) not in region.node_counts:
-            violations.append(
-                Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")
-            )
-        violations += [
-            Finding("node " + NodeRef(node.region, node.name), "Ready", "not Ready") for node in nodes if not node.ready
-        ]
+    violations = [finding for region in plan.regions for finding in _node_findings(region, inventory)]
     return conclude(
         expected="the planned nodes are registered and Ready: "
         + format_list((f"{_planned_nodes(region)} in {region.name}" for region in plan.regions), limit=8),
@@ -395,12 +386,39 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
         warnings=[
             f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
             for names, reasons in group_by_location(
-                ((each.node.region, each.node.name), each.reason) for each in inventory.excluded_nodes
+                ((each.node.region, each.node.name), each.reason)
+                for each in inventory.excluded_nodes
+                if not each.unexpected
             )
         ],
-        violations=violations,
+        violations=sorted(violations, key=lambda finding: bool(finding.advisory)),
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
     )
+
+
+def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding]:
+    """Report each node once. A region has a finding only if those of its nodes do not account for their number."""
+    nodes = [node for node in inventory.counted_nodes if node.region == region.name]
+    absent = [each for each in inventory.absent_nodes if each.unexpected and each.node.region == region.name]
+    registered, staying = len(nodes) + len(absent), sum(node.ready and not node.leaving for node in nodes)
+    if nodes and (registered < region.node_count or staying > region.node_counts[-1]):
+        yield Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(registered, 'node')} registered")
+    for node in nodes:
+        if not node.ready:
+            observed = f"not Ready, and {node.needed_because}" if node.needed_because else "not Ready"
+            yield Finding("node " + NodeRef(node.region, node.name), "Ready", observed)
+    is_surplus = len(nodes) >= region.node_count
+    remaining = f"{region.name} has {pluralize(len(nodes), 'other node')}, and node_count is {region.node_count}"
+    for each in absent:
+        subject = "node " + NodeRef(region.name, each.node.name)
+        # No other check looks at this node, so it explains none of their findings.
+        yield Finding(subject, "Ready", f"{each.reason}; {remaining}", effects=(), advisory=is_surplus)
+
+
+def _nodes_with_identity(inventory: Inventory) -> list[Node]:
+    """Return the verified nodes, and the absent ones that may return with their name and address."""
+    absent = (each.node for each in inventory.absent_nodes if each.unexpected and each.node.internal_ip)
+    return [*inventory.nodes, *absent]
 
 
 def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:

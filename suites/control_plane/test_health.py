@@ -75,7 +75,7 @@ OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
 def test_components_are_healthy(plan: Plan, components: Components, inventory: Inventory) -> Verdict:
     """Verify that every CNI component is present, healthy and has all replicas ready (MESH-CP-001)."""
     planned = {region.name for region in plan.regions}
-    installed = [item for item in components.components if item.region in planned]
+    installed = _discount_absent_nodes([item for item in components.components if item.region in planned], inventory)
     present: defaultdict[str, set[str]] = defaultdict(set)
     for item in installed:
         if not item.node:
@@ -111,6 +111,35 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
         ],
         warnings=list(_release_remarks(plan, installed)),
     )
+
+
+def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
+    """Expect no replica on an absent node, nor that Calico's operator stops waiting for one."""
+    complete = {item for item in components if _lacks_only_absent_nodes(item, inventory)}
+    waiting = {(item.region, "tigerastatus/calico") for item in complete}
+    discounted = []
+    for item in components:
+        if item in complete:
+            discounted.append(replace(item, desired=item.ready))
+        elif item.progressing and (item.region, item.name) in waiting:
+            discounted.append(replace(item, healthy=True))
+        else:
+            discounted.append(item)
+    return discounted
+
+
+def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
+    if inventory.gaps or not item.ready or item.ready >= (item.desired or 0):
+        return False
+    absent = [each for each in inventory.absent_nodes if each.node.region == item.region]
+    if item.name not in NEWEST_RELEASES:
+        return item.ready + sum(each.unready_components.count(item.name) for each in absent) == item.desired
+    # A DaemonSet's status can still count a deleted node, even one to which no pod was bound.
+    nodes = [node for node in inventory.counted_nodes if node.region == item.region]
+    agents = (pod for pod in inventory.pods if pod.region == item.region and ("k8s-app", item.name) in pod.labels)
+    served = {pod.node for pod in agents if pod.ready}
+    verified = {node.name for node in inventory.nodes if node.region == item.region}
+    return bool(verified) and verified <= served and item.ready >= len(nodes)
 
 
 def _health_findings(components: Sequence[Component], inventory: Inventory) -> Iterator[Finding]:
@@ -334,7 +363,13 @@ def test_all_sessions_are_established(
 ) -> Verdict:
     """Verify that every BGP session is declared and Established, and warn of missing passwords (MESH-CP-015)."""
     planned = {region.name for region in plan.regions}
-    sessions = [session for session in routing.sessions if session.region in planned]
+    absent = {each.node.internal_ip for each in inventory.absent_nodes if each.node.internal_ip}
+    absent -= {node.internal_ip for node in inventory.counted_nodes}  # a successor may have the same address
+    sessions = [
+        session
+        for session in routing.sessions
+        if session.region in planned and (session.established or session.peer_address not in absent)
+    ]
     nodes = {(node.region, node.name): node for node in planned_nodes(plan, inventory)}
     observed = {(session.region, session.node) for session in sessions}
     unauthenticated = Counter(peering.region for peering in configuration.peerings if not peering.authenticated)

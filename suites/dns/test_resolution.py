@@ -123,6 +123,7 @@ class _ExpectedRecords:
                 self.pods[member.region, _pod_fqdn(plan, member)] = {member.address}
                 self.pod_ips[member.region].add(member.address)
                 self.hosts[member.region].add(_local_fqdn(plan, member))
+        self.non_members = {each.address for each in dns.owners if each.non_member}.difference(*self.pod_ips.values())
 
     def compare_pod(self, response: DnsResponse) -> Iterator[Deviation]:
         listed = set(response.addresses)
@@ -132,7 +133,7 @@ class _ExpectedRecords:
             yield self._deviation(response, listed, expected, describe_dns_response(response))
 
     def compare_headless_service(self, response: DnsResponse) -> Iterator[Deviation]:
-        listed = set(response.addresses)
+        listed = set(response.addresses) - self.non_members
         service = self.services.get((response.region, self.database.service_in(response.region)))
         if service and listed == {service.address}:  # NET-DNS-009 remarks that it is not headless
             return
@@ -151,8 +152,11 @@ class _ExpectedRecords:
         service_ports = {port for _, port in headless.ports} if headless else set()
         hosts = {host for host, _ in response.targets}
         ports = {port for _, port in response.targets}
-        stale = set(response.addresses) - self.pod_ips[response.region]
-        if hosts == self.hosts[response.region] and ports <= service_ports and not stale:
+        stale = set(response.addresses) - self.pod_ips[response.region] - self.non_members
+        # The name of an endpoint without a hostname depends on the DNS server.
+        unnamed = sum(each.non_member and each.region == response.region for each in self.dns.owners)
+        members = self.hosts[response.region]
+        if members <= hosts and len(hosts - members) <= unnamed and ports <= service_ports and not stale:
             return
         targets = format_list(f"{host}:{port}" for host, port in response.targets)
         observed: str = targets or describe_dns_response(response)
@@ -164,7 +168,7 @@ class _ExpectedRecords:
         public = self.services.get((response.region, self.database.public_service_in(response.region)))
         if public is None:
             return
-        listed = set(response.addresses)
+        listed = set(response.addresses) - self.non_members
         current = {public.address} if public.address else self.pod_ips[response.region]
         if listed != current:
             yield self._deviation(response, listed, format_list(sorted(current)), describe_dns_response(response))

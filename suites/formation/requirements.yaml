@@ -373,3 +373,23 @@ requirements:
     # A node with too large a clock offset shuts down.
     explains: [database-node-down]
     depends_on: [DB-FORM-001]
+
+  DB-FORM-024:
+    title: The database's Services and its policy role select only its members.
+    severity: minor
+    level: should
+    risk: >-
+      Clients can be sent to a pod that serves no SQL, policies can give it the database's access, and a disruption
+      budget that counts it can allow a second eviction.
+    confirm: database-pods
+    needs: [database-workload]
+    method:
+      observation: >-
+        Lists the pods that the headless Service, the public Service or the role `database` selects, except those that
+        have ended or are terminating. A pod may be a member if it has a member's name or subdomain, belongs to a
+        StatefulSet, runs `cockroach start`, declares the SQL port, or has an operator and a database container's name.
+      met: Every such pod may be a member.
+      violated: A pod has only the labels. No other requirement treats it as a database pod.
+      inconclusive: A region's pods or Services could not be listed, or it has no database pod.
+    remedy: Give the pod, or the template of its Job or Deployment, other labels, or narrow the selectors.
+    layer: hygiene

@@ -196,6 +196,25 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
     )
 
 
+@requirement("DB-FORM-024")
+def test_only_members_have_database_labels(plan: Plan, workloads: Workloads) -> Verdict:
+    """Verify that the database's Services and its policy role select no other pod."""
+    violations = []
+    deployed = {pod.region for pod in workloads.pods}
+    for pod in (pod for pod in workloads.non_members if pod.region in deployed):
+        selectors = [f"Service {name}" for name in pod.services] + ["the policy role database"] * pod.has_role
+        observed = f"no member of the database, but selected by {format_list(selectors)}"
+        violations.append(Finding(ObjectRef(pod.region, f"pod {pod.namespace}/{pod.name}"), "other labels", observed))
+    return conclude(
+        expected="the database's Services and its policy role select only its members",
+        examined=len(workloads.pods) + len(violations),
+        what="pods with the database's labels",
+        measured=format_groups((pod.region, pod.name) for pod in workloads.pods),
+        violations=violations,
+        gaps=gap_findings(workloads.gaps, "pods", "non_members") or database_region_gaps(plan, deployed, "its pods"),
+    )
+
+
 @requirement("DB-FORM-017")
 def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that every region has allocatable capacity for its database pods."""
@@ -273,7 +292,7 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
         if region.name not in unobserved:
             violations += _pods_without_one_budget(pods[region.name], budgets)
         violations += _separate_budgets(region.name, budgets)
-    limits = _check_budget_limits(workloads.budgets)
+    limits = _check_budget_limits(workloads)
     return conclude(
         expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
         examined=len(workloads.pods),
@@ -304,10 +323,10 @@ def _separate_budgets(region: str, budgets: Sequence[DisruptionBudget]) -> Itera
         yield Finding(ClusterRef(region), "at most 1 disruption allowed", observed)
 
 
-def _check_budget_limits(budgets: Iterable[DisruptionBudget]) -> Findings:
+def _check_budget_limits(workloads: Workloads) -> Findings:
     found = Findings()
     evicting = set()
-    for budget in budgets:
+    for budget in workloads.budgets:
         if not budget.covers:
             continue
         allowed = allowed_disruptions(budget)
@@ -318,7 +337,10 @@ def _check_budget_limits(budgets: Iterable[DisruptionBudget]) -> Findings:
             observed = f"allows {allowed} disruptions ({_format_limits(budget)})"
             if budget.others:
                 observed += f"; it also selects {format_list(budget.others)}"
-            found.violations.append(Finding(place, "at most 1 disruption allowed", observed))
+            if _exceeds_only_with_non_members(budget, workloads):
+                found.warnings.append(f"{place} {observed}: see DB-FORM-024")
+            else:
+                found.violations.append(Finding(place, "at most 1 disruption allowed", observed))
         elif allowed < 1:
             found.warnings.append(f"{place} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
     if len(evicting) > 1:
@@ -328,6 +350,13 @@ def _check_budget_limits(budgets: Iterable[DisruptionBudget]) -> Findings:
             "replicas its quorum: drain nodes in one cluster at a time"
         )
     return found
+
+
+def _exceeds_only_with_non_members(budget: DisruptionBudget, workloads: Workloads) -> bool:
+    others = {(budget.region, budget.namespace, name) for name in budget.others}
+    reported = {(pod.region, pod.namespace, pod.name) for pod in workloads.non_members}
+    without = replace(budget, others=(), unmanaged=0, reported=None)
+    return bool(others) and others <= reported and allowed_disruptions(without) <= 1
 
 
 def allowed_disruptions(budget: DisruptionBudget) -> int:

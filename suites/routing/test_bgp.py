@@ -372,7 +372,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
         Finding(
             PathRef(
                 describe_nodes([(node.region, node.name) for node in nodes], inventory),
-                NodeRef(fault.peer.region, fault.peer.name) + f" ({fault.peer.internal_ip})",
+                NodeRef(fault.peer.region, fault.peer.name) + f" ({fault.peer.internal_ip or 'no InternalIP'})",
             ),
             fault.expected,
             fault.observed,

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from meshproof import NodeRef, Plan, RegionRef, Subject, Verdict, not_applicable, requirement
 from meshproof.analysis.routing.convergence import check_convergence
-from meshproof.analysis.routing.expected import is_reflector, remote_blocks
+from meshproof.analysis.routing.expected import departed_owners, is_reflector, remote_blocks
 from meshproof.model import disruption
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
 from meshproof.model.facts import (
@@ -34,7 +34,9 @@ def test_routes_converge_within_budget(
     region, budget = plan.regions[0], plan.budgets.convergence
     observers = churn.probe_pods(on_host=True, outside=region.name)
     addressing = churn.addressing()
-    cidrs = [block.cidr for block in addressing.blocks if block.region == region.name and block.node]
+    departed = departed_owners(inventory, addressing)
+    owned = (block for block in addressing.blocks if block.node and (block.region, block.node) not in departed)
+    cidrs = [block.cidr for block in owned if block.region == region.name]
     if churn.check_baseline(region.name, observers, churn.has_routes(cidrs), what=f"the routes to {region.name}"):
         if borrowed := find_borrowable_address(region, inventory, addressing):
             borrow_and_return(churn, *borrowed, observers, budget)
@@ -173,7 +175,7 @@ def test_routes_recover_after_agent_restart(
     region, budget = plan.regions[0], plan.budgets.convergence
     host = churn.probe_pods(on_host=True, inside=region.name)[-1]
     observers = churn.probe_pods(on_host=True, outside=region.name)
-    outbound = [block.cidr for block in remote_blocks(plan, inventory, addressing)[region.name]]
+    outbound = [block.cidr for block in remote_blocks(plan, inventory, addressing)[region.name] if not block.vacated]
     inbound = [block.cidr for block in addressing.blocks if (block.region, block.node) == (region.name, host.node)]
 
     refused = "the peers do not accept the restarted agent's connections"

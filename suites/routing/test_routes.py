@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from itertools import product
@@ -81,7 +81,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
     routes = _BlockRoutes()
     for nodes, block, covering, more_specific in fib.block_routes():
         routes.examined += len(nodes)
-        if covering is None:
+        if covering is None and not block.vacated:
             setting = fib.missing_route_setting(nodes, block.cidr, block.region)
             routes.missing += product(nodes, [(block, _Problem("no route", setting=setting))])
         for route in filter(None, (covering, *more_specific)):
@@ -542,8 +542,11 @@ class _Fib:
         for nodes in self._groups((node.region, node.name) for node in planned_nodes(self.plan, self.inventory)):
             routes = self._routes[nodes[0]]
             for block in self.blocks[nodes[0][0]]:
-                covering = _lowest_metric(routes.table.longest(block.cidr))
-                yield nodes, block, covering, routes.more_specific.get(block.cidr, ())
+                more_specific = routes.more_specific.get(block.cidr, ())
+                if not block.vacated:
+                    yield nodes, block, _lowest_metric(routes.table.longest(block.cidr)), more_specific
+                elif borrowed := [route for route in more_specific if route.prefix in self.address_hosts]:
+                    yield nodes, block, None, borrowed
 
     def unrouted_addresses(self) -> Iterator[_Deviation]:
         """Yield the borrowed addresses, as blocks, that follow another node's route."""
@@ -555,11 +558,15 @@ class _Fib:
                 lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
                 if lenders and address.network_address not in leaving:
                     owners = tuple(sorted(self.hosts[host].name for host in hosts))
-                    borrowed[region].append(RemoteBlock(lenders[0].region, address, owners, frozenset(hosts)))
+                    borrowed[region].append(
+                        replace(lenders[0], cidr=address, owners=owners, endpoints=frozenset(hosts))
+                    )
         for nodes in self._groups(self._routes):
             for each in borrowed[nodes[0][0]]:
                 route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
-                if route is not None and route.prefix != each.cidr:
+                if each.vacated and (route is None or route.prefix != each.cidr):
+                    yield from product(nodes, [(each, _Problem("no /32 route for the borrowed address"))])
+                elif route is not None and route.prefix != each.cidr:
                     hops = [hop for hop in self.next_hops(nodes[0], route) if hop and hop not in each.endpoints]
                     if hops:
                         names = format_list(map(self.describe_host, hops))

@@ -45,23 +45,31 @@ ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.
 
 
 @requirement("NET-UNDR-006", needs=["cloud-network"], supplementary=True)
-def test_security_groups_allow_ping(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow ICMP echo requests from remote nodes (NET-UNDR-006)."""
     return _check_ingress(
-        plan, node_networks, icmp_ingress(plan, "ping", ECHO_REQUEST), "pings from the nodes of other regions"
+        plan,
+        inventory,
+        node_networks,
+        icmp_ingress(plan, "ping", ECHO_REQUEST),
+        "pings from the nodes of other regions",
     )
 
 
 @requirement("NET-UNDR-010", needs=["cloud-network"], supplementary=True)
-def test_security_groups_allow_tunnel(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
     if plan.encrypted:
-        return _check_ingress(plan, node_networks, encryption_ingress(plan), "encrypted traffic between any two nodes")
+        return _check_ingress(
+            plan, inventory, node_networks, encryption_ingress(plan), "encrypted traffic between any two nodes"
+        )
     if plan.vpc_routes_pods:
-        return _check_ingress(plan, node_networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions")
+        return _check_ingress(
+            plan, inventory, node_networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions"
+        )
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable("security groups allow tunnel traffic", "cni.encapsulation is none")
-    return _check_ingress(plan, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
+    return _check_ingress(plan, inventory, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
 
 
 @requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True)
@@ -84,7 +92,7 @@ def test_security_groups_allow_required_ports(
     if port_plan.connections and not required and not gaps:
         reason = "needs a NodePort: the Service has only load balancers"
         return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
-    verdict = _check_ingress(plan, node_networks, required, traffic, gaps)
+    verdict = _check_ingress(plan, inventory, node_networks, required, traffic, gaps)
     warnings = [*verdict.warnings, *port_plan.warnings]
     if any(each.via_load_balancer for each in port_plan.connections):
         warnings.append("the nodes' security groups do not cover load balancers")
@@ -92,23 +100,26 @@ def test_security_groups_allow_required_ports(
 
 
 @requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True)
-def test_security_groups_allow_pmtu_discovery(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+def test_security_groups_allow_pmtu_discovery(
+    plan: Plan, inventory: Inventory, node_networks: CloudNetworks
+) -> Verdict:
     """Verify that security groups allow ICMP type 3 code 4 for PMTU discovery (NET-MTU-002, RFC 1191)."""
     if plan.encapsulation is Encapsulation.NONE and not plan.encrypted:
         reason = "security groups are stateful, and without a tunnel the pods' probes observe this message directly"
         return not_applicable("security groups allow ICMP Fragmentation Needed", reason)
     required = icmp_ingress(plan, "ICMP Fragmentation Needed", FRAGMENTATION_NEEDED)
-    return _check_ingress(plan, node_networks, required, "ICMP Fragmentation Needed from the other regions")
+    return _check_ingress(plan, inventory, node_networks, required, "ICMP Fragmentation Needed from the other regions")
 
 
 def _check_ingress(
     plan: Plan,
+    inventory: Inventory,
     networks: CloudNetworks,
     required: Sequence[RequiredIngress],
     traffic: str,
     extra_gaps: Sequence[Finding] = (),
 ) -> Verdict:
-    attachments, gaps = group_attachments(plan, networks)
+    attachments, gaps = group_attachments(plan, inventory, networks)
     decisions = (
         decision
         for ingress in required
@@ -132,7 +143,7 @@ def _check_ingress(
 @requirement("NET-UNDR-014", needs=["cloud-network"], supplementary=True)
 def test_security_groups_deny_internet(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups deny internal ports to the internet (NET-UNDR-014)."""
-    attachments, gaps = group_attachments(plan, node_networks)
+    attachments, gaps = group_attachments(plan, inventory, node_networks)
     return conclude(
         expected="security groups deny tunnel, BGP, etcd and database traffic from the internet",
         examined=len(attachments),
@@ -144,9 +155,9 @@ def test_security_groups_deny_internet(plan: Plan, inventory: Inventory, node_ne
 
 
 @requirement("NET-UNDR-013")
-def test_security_groups_are_as_planned(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+def test_security_groups_are_as_planned(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that custom rules allow exactly the planned ports, from administrators only (NET-UNDR-013)."""
-    attachments, gaps = group_attachments(plan, node_networks)
+    attachments, gaps = group_attachments(plan, inventory, node_networks)
     # A custom deny rule overrides Azure's default rule for VNet traffic, so custom rules may allow that traffic again.
     internal = flows(
         cidr for region in plan.regions for cidr in (*region.underlay_cidrs, *natively_routed_cidrs(plan, region))
@@ -199,9 +210,11 @@ def _denied_planned_ports(attached: AttachedGroups, planned: FlowSet) -> list[Fi
 
 
 @requirement("NET-UNDR-015")
-def test_administration_is_limited_to_known_addresses(plan: Plan, node_networks: CloudNetworks) -> Verdict:
+def test_administration_is_limited_to_known_addresses(
+    plan: Plan, inventory: Inventory, node_networks: CloudNetworks
+) -> Verdict:
     """Verify that SSH and the Kubernetes API are limited to administrator and mesh CIDRs (NET-UNDR-015)."""
-    attachments, gaps = group_attachments(plan, node_networks)
+    attachments, gaps = group_attachments(plan, inventory, node_networks)
     admins = plan.underlay.administrators
     authorized = flows([*mesh_cidrs(plan), AZURE_PLATFORM_CIDR, *admins])
     external = union(flows([ANYWHERE], TCP, (port, port)) for ports in ADMIN_PORTS.values() for port in ports)

@@ -75,7 +75,8 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         ("unplanned-node", "NET-ADDR-013", third, "unplanned", third.plan.node_cidr[99], "that is NotReady"),
     ):
         summary, step = f"{region.name} has a further node {description}", CreateNode(region.name, node, str(address))
-        yield Fault(name, summary, Layer.ADDRESSING, requirement, (step,), follows=_NODE_ABSENT)
+        follows = frozenset() if requirement == "NET-ADDR-013" else _NODE_ABSENT
+        yield Fault(name, summary, Layer.ADDRESSING, requirement, (step,), follows=follows)
 
 
 @dataclass(frozen=True)

@@ -6,10 +6,10 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults.expectations import DATABASE_POD_DOWN, TLS_PROBES, ids
-from meshproof.lab.faults.model import Control, Delete, Fault, Patch
+from meshproof.lab.faults.model import Control, Create, Delete, Fault, Patch
 from meshproof.lab.faults.steps.database import NO_ROLLOUT, database_fault, stateful_set_path
 from meshproof.lab.faults.steps.database_client import pod_path
-from meshproof.lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of
+from meshproof.lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of, field_equals, pause_pod
 from meshproof.lab.topology import LabTopology
 from meshproof.model.layer import Layer
 
@@ -36,6 +36,17 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         CreateColocatedPod(second.name, pod, f"{plan.service}-1"),
         # The extra pod has no DNS record and no listener.
         follows=TLS_PROBES | {"DB-FORM-020", "NET-DNS-006", "NET-DNS-007"},
+        layer=Layer.HYGIENE,
+    )
+    client = pause_pod(second.nodes[-1], "backup")
+    client["metadata"] |= {"namespace": namespace, "labels": {"app": plan.service}}
+    pods = f"/api/v1/namespaces/{namespace}/pods"
+    yield database_fault(
+        "database-labels-on-another-pod",
+        f"an idle pod in {second.name} has the label that the database's Services select",
+        "DB-FORM-024",
+        Create(second.name, pods, client),
+        confirm=field_equals(second.name, f"{pods}/backup", ("status", "phase"), "Running"),
         layer=Layer.HYGIENE,
     )
     fills = [FillCpu(node) for node in second.nodes]

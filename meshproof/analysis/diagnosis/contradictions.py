@@ -228,7 +228,11 @@ class _RemoteRoutes:
 
     def count_missing(self, local: RegionPlan, remote_region: RegionPlan) -> int | None:
         """Count the (node, remote block) pairs without a route; None if no FIB or no block was observed."""
-        blocks = [block for block in self._blocks.get(local.name, ()) if block.region == remote_region.name]
+        blocks = [
+            block
+            for block in self._blocks.get(local.name, ())
+            if block.region == remote_region.name and not block.vacated
+        ]
         tables = Counter(table for (region, _), table in self._tables.items() if region == local.name)
         if not (blocks and tables):
             return None

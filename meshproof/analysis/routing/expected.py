@@ -35,12 +35,14 @@ class RemoteBlock:
         region: the block's cluster.
         owners: the names of the owning nodes; several only if NET-ADDR-010 is violated.
         endpoints: the owners' InternalIPs; empty if they are not in the inventory.
+        vacated: its owners are `departed_owners`, so it needs no route.
     """
 
     region: str
     cidr: IPv4Network
     owners: tuple[str, ...]
     endpoints: frozenset[IPv4Address]
+    vacated: bool = False
 
 
 def is_reflector(region: RegionPlan, node: Node) -> bool:
@@ -90,10 +92,22 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
         if block.node is not None and block.region in pod_cidrs and covers(pod_cidrs[block.region], block.cidr):
             owners[block.region, block.cidr].append(block.node)
     blocks = []
+    departed = departed_owners(inventory, addressing)
     for (region, cidr), names in owners.items():
         endpoints = (addresses.get((region, name)) for name in names)
-        blocks.append(RemoteBlock(region, cidr, tuple(sorted(set(names))), frozenset(filter(None, endpoints))))
+        vacated = all((region, name) in departed for name in names)
+        blocks.append(RemoteBlock(region, cidr, tuple(sorted(set(names))), frozenset(filter(None, endpoints)), vacated))
     return {planned: [block for block in blocks if block.region != planned] for planned in pod_cidrs}
+
+
+def departed_owners(inventory: Inventory, addressing: Addressing) -> set[tuple[str, str | None]]:
+    """Return (region, name) of the absent nodes, and of the deleted ones whose blocks IPAM has yet to release."""
+    departed: set[tuple[str, str | None]] = {(each.node.region, each.node.name) for each in inventory.absent_nodes}
+    known = {node.name for node in inventory.registered_nodes} | {pod.node for pod in inventory.pods}
+    listed = {node.region for node in inventory.nodes if not inventory.gaps}
+    return departed | {
+        (each.region, each.node) for each in addressing.blocks if each.region in listed and each.node not in known
+    }
 
 
 def remote_filter(plan: Plan) -> Callable[[FibRoute | RibRoute], bool]:

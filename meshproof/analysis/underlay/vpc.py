@@ -32,7 +32,7 @@ OPAQUE_TARGETS = (RouteTarget.INSTANCE, RouteTarget.GATEWAY)
 def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) -> CloudNetworks:
     """Drop the instances that are not verified nodes, and expand references to the nodes' own security groups.
 
-    A region keeps all its instances if fewer than `node_count` of them can be matched to nodes.
+    A region keeps all its instances if fewer than `expected_instances` can be matched to nodes.
     """
     instances: list[Instance] = []
     groups: list[SecurityGroup] = []
@@ -40,10 +40,17 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
         addresses = {node.internal_ip for node in inventory.counted_nodes if node.region == region.name}
         local = [instance for instance in networks.instances if instance.region == region.name]
         matched = [instance for instance in local if instance.address in addresses]
-        nodes = matched if len(matched) >= region.node_count else local
+        nodes = matched if len(matched) >= expected_instances(region, inventory) else local
         instances += nodes
         groups += (_expand(group, region, nodes) for group in networks.security_groups if group.region == region.name)
     return replace(networks, instances=tuple(instances), security_groups=tuple(groups))
+
+
+def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
+    """Return `node_count`, less those of the planned nodes that are absent: their instances may be gone."""
+    present = sum(node.region == region.name for node in inventory.counted_nodes)
+    absent = sum(each.node.region == region.name for each in inventory.absent_nodes)
+    return min(region.node_count, max(present, region.node_count - absent))
 
 
 def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> SecurityGroup:

@@ -113,6 +113,7 @@ class Component:
         ready: ready replicas.
         version: "v3.24.5" or "1.16.5"; empty if unknown.
         node: the node of a single agent; "" for a workload.
+        progressing: an operator is waiting for pods, and reports no failure.
     """
 
     region: str
@@ -123,6 +124,7 @@ class Component:
     version: str = ""
     message: str = ""
     node: str = ""
+    progressing: bool = False
 
 
 @dataclass(frozen=True)

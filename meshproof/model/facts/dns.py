@@ -192,6 +192,8 @@ class AddressOwner:
     pod: str
     address: IPv4Address
     state: str
+    non_member: bool = False
+    """It is no database node and has not ended, and the headless Service selects it. DB-FORM-024 reports it."""
 
 
 @dataclass(frozen=True)

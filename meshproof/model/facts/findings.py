@@ -1,13 +1,14 @@
 """Describe gaps, nodes, endpoints and probe outcomes in the findings of a verdict."""
 
 from collections.abc import Collection, Container, Iterable
+from dataclasses import replace
 
 from meshproof.model.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome, RemoteClusterConfig
 from meshproof.model.facts.gap import select_gaps
 from meshproof.model.formatting import NodeKey, describe_members
 from meshproof.model.plan import Plan, mesh_name
 from meshproof.model.subjects import NodeRef, ObjectRef, PathRef, RegionRef, Subject
-from meshproof.model.verdict import Finding
+from meshproof.model.verdict import Finding, Outcome, Verdict
 
 OUTCOME_TEXT = {
     ProbeOutcome.DROPPED: "no answer",
@@ -25,6 +26,16 @@ def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> Subject:
 def describe_node_path(sources: Collection[NodeKey], targets: Collection[NodeKey], inventory: Inventory) -> PathRef:
     """Refer to the paths from one set of nodes to another."""
     return PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory))
+
+
+def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
+    """Add the absent nodes, which it does not cover, to a met verdict."""
+    names = [NodeRef(each.node.region, each.node.name) for each in inventory.absent_nodes]
+    if verdict.outcome is not Outcome.MET or not names:
+        return verdict
+    nodes = names[0] if len(names) == 1 else f"{len(names)} absent nodes"
+    count, bracket, details = verdict.observed.partition(" (")  # narrow reports omit the details
+    return replace(verdict, observed=f"{count}, not covering {nodes}{bracket}{details}")
 
 
 def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:

@@ -14,6 +14,8 @@ class Node:
         internal_ip: its first IPv4 InternalIP.
         conditions: (type, status) pairs.
         external_ip: its first IPv4 ExternalIP.
+        needed_because: if it is not Ready, why it is not absent: "is a route reflector".
+        leaving: it is being deleted, or an autoscaler is removing it.
     """
 
     region: str
@@ -24,6 +26,8 @@ class Node:
     annotations: tuple[tuple[str, str], ...] = ()
     conditions: tuple[tuple[str, str], ...] = ()
     external_ip: IPv4Address | None = None
+    needed_because: str = ""
+    leaving: bool = False
 
     def label(self, key: str) -> str | None:
         """Return the value of a label, or None."""
@@ -32,13 +36,19 @@ class Node:
 
 @dataclass(frozen=True)
 class ExcludedNode:
-    """A node that is not verified. `reason` is the excluding label, "autoscaling", "cordoned" or lack of room."""
+    """A node that is not verified. `reason` is the excluding label, "autoscaling", its state or lack of room."""
 
     node: Node
     reason: str
     runs_database: bool = False
     full: bool = False
     """It is one of the planned nodes, but takes no probe pod: it has no room, or is cordoned."""
+    absent: bool = False
+    """It is not Ready or was deleted, and neither the database nor the mesh needs it."""
+    unexpected: bool = False
+    """It is absent, and neither a label, declared autoscaling nor its deletion accounts for that."""
+    unready_components: tuple[str, ...] = ()
+    """If it is absent, the `component_of` each of its pods that is neither Ready nor terminating."""
 
 
 @dataclass(frozen=True)
@@ -107,9 +117,15 @@ class Inventory(FactFamily):
         return (*self.nodes, *(each.node for each in self.excluded_nodes if each.full))
 
     @property
+    def absent_nodes(self) -> tuple[ExcludedNode, ...]:
+        """The nodes to which no session and no route is expected."""
+        return tuple(each for each in self.excluded_nodes if each.absent)
+
+    @property
     def registered_nodes(self) -> tuple[Node, ...]:
         """All nodes. An excluded node that runs the CNI is still a valid peer and next hop."""
-        return (*self.nodes, *(each.node for each in self.excluded_nodes))
+        # In a mapping by address, a verified node then replaces an absent predecessor.
+        return (*(each.node for each in self.excluded_nodes), *self.nodes)
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from math import prod
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.reachability import IcmpMessage, ProbeOutcome
-from meshproof.model.plan import PolicyRole
+from meshproof.model.plan import DATABASE, PolicyRole
 
 LabelPairs = tuple[tuple[str, str], ...]
 
@@ -51,6 +51,7 @@ class PolicyEndpoint:
         template_labels: labels of its StatefulSet's pod template; None if no template was read.
         database_controller: for a database pod, the kind of its controller.
         other_networks: the networks that Multus attaches besides, or instead of, the cluster's pod network.
+        non_member: it has the labels of the database's role, but is no database node.
     """
 
     region: str
@@ -66,9 +67,12 @@ class PolicyEndpoint:
     ipv6_address: IPv6Address | None = None
     database_controller: str = ""
     other_networks: tuple[str, ...] = ()
+    non_member: bool = False
 
     def has_role(self, role: PolicyRole) -> bool:
         """Return whether the pod belongs to a role of the policy intent."""
+        if self.non_member and role.name == DATABASE:
+            return False
         return role.matches(dict(self.labels), self.namespace, self.service_account)
 
 

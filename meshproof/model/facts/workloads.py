@@ -76,6 +76,22 @@ class DatabasePod:
 
 
 @dataclass(frozen=True)
+class NonMember:
+    """A pod that has only the database's labels, such as a client or the pod of a Job.
+
+    Attributes:
+        services: the database's Services that select it.
+        has_role: it matches the role `database` of the `policy` section.
+    """
+
+    region: str
+    namespace: str
+    name: str
+    services: tuple[str, ...]
+    has_role: bool
+
+
+@dataclass(frozen=True)
 class DisruptionBudget:
     """A PodDisruptionBudget in the database's namespace.
 
@@ -127,3 +143,4 @@ class Workloads(FactFamily):
     services: tuple[tuple[str, str], ...] = ()
     service_ports: tuple[tuple[str, str, str, int], ...] = ()
     gaps: tuple[Gap, ...] = ()
+    non_members: tuple[NonMember, ...] = ()

@@ -71,6 +71,7 @@ def read_tigera_status(region: str, item: KubeObject) -> Component:
         name=f"tigerastatus/{item['metadata']['name']}",
         healthy=available and "True" not in (states.get("Progressing"), states.get("Degraded")) if conditions else None,
         message="; ".join(messages) or ("" if available else "not Available"),
+        progressing=states.get("Progressing") == "True" and states.get("Degraded") != "True",
     )
 
 

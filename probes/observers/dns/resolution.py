@@ -18,7 +18,7 @@ from meshproof.analysis.dns.zones import headless_name, namespace_of, zone_names
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import is_member
+from meshproof.kube.database import is_member, is_non_member, service_selects
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import cluster_ipv4, parse_ipv4
 from meshproof.model.facts import (
@@ -263,7 +263,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
             if is_member(pod, database, cluster.region) and not pod["metadata"].get("deletionTimestamp")
         ),
         nodes=tuple(read_node(cluster.region, node) for node in nodes),
-        owners=tuple(_address_owners(plan, cluster.region, pods)),
+        owners=tuple(_address_owners(plan, cluster.region, pods, services)),
         gaps=(
             *gaps,
             *(
@@ -285,9 +285,12 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     )
 
 
-def _address_owners(plan: Plan, region: str, pods: Iterable[KubeObject]) -> Iterator[AddressOwner]:
+def _address_owners(
+    plan: Plan, region: str, pods: Iterable[KubeObject], services: Iterable[KubeObject]
+) -> Iterator[AddressOwner]:
     """A pod that has terminated keeps its IP in its status, and can stay in an EndpointSlice."""
     database = database_of(plan)
+    headless = [each for each in services if each["metadata"]["name"] == database.service_in(region)]
     for pod in pods:
         metadata = pod["metadata"]
         if metadata["namespace"] != database.namespace(region) or not (address := ipv4_of(pod)):
@@ -295,7 +298,9 @@ def _address_owners(plan: Plan, region: str, pods: Iterable[KubeObject]) -> Iter
         terminating = bool(metadata.get("deletionTimestamp"))
         if terminating or not is_member(pod, database, region):
             state = "Terminating" if terminating else pod["status"].get("phase", "Unknown")
-            yield AddressOwner(region, metadata["namespace"], metadata["name"], address, state)
+            is_endpoint = state in ("Pending", "Running") and any(service_selects(each, pod) for each in headless)
+            non_member = is_endpoint and is_non_member(pod, plan.database, region)
+            yield AddressOwner(region, metadata["namespace"], metadata["name"], address, state, non_member)
 
 
 def _read_configurations(

@@ -14,12 +14,14 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     command_of,
     database_container,
+    is_non_member,
     list_database_pods,
     literal_environment,
     select_database_pods,
     service_selects,
 )
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import may_run_on
 from meshproof.kube.stores import has_ephemeral_store
 from meshproof.logs import ignore_errors
@@ -31,8 +33,9 @@ from meshproof.model.facts import (
     StatefulSet,
     Workloads,
 )
+from meshproof.model.facts.workloads import NonMember
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import DatabasePlan
+from meshproof.model.plan import DatabasePlan, Plan
 from meshproof.model.quantity import parse_bytes, parse_millicores, pod_requests
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import merge_parts, observer
@@ -40,6 +43,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.workloads import has_database_role
 
 DEFAULT_GRACE_S = 30.0
 """The default of `terminationGracePeriodSeconds`."""
@@ -65,6 +69,7 @@ def observe_database_workloads(clusters: Clusters, probe_set: ProbeSet) -> Workl
         "services": lambda cluster: read_services(cluster, database),
         "capacities": lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
         "budgets": lambda cluster: read_budgets(cluster, database),
+        "non_members": lambda cluster: read_non_members(cluster, plan),
     }
     return merge_parts(clusters, Workloads, readers, "the database")
 
@@ -145,6 +150,21 @@ def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
             if port.get("name") and port.get("protocol", "TCP") == "TCP"
         ),
     )
+
+
+def read_non_members(cluster: Cluster, plan: Plan) -> Workloads:
+    """Find the other pods that the database's Services or its policy role select. Raises ApiError."""
+    database, region = database_of(plan), cluster.region
+    names = database.service_in(region), database.public_service_in(region)
+    listed = cluster.items(f"/api/v1/namespaces/{database.namespace(region)}/services")
+    services = [each for each in listed if each["metadata"]["name"] in names]
+    found = []
+    for pod in filter(_is_active, cluster.items("/api/v1/pods")):
+        metadata, has_role = pod["metadata"], has_database_role(pod, plan)
+        selecting = tuple(each["metadata"]["name"] for each in services if service_selects(each, pod))
+        if (selecting or has_role) and OWNED not in metadata.get("labels", ()) and is_non_member(pod, database, region):
+            found.append(NonMember(region, metadata["namespace"], metadata["name"], selecting, has_role))
+    return Workloads(non_members=tuple(found))
 
 
 def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePod:

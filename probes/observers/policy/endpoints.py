@@ -28,7 +28,7 @@ from meshproof.probes.runtime.agent_client import run_probe, start_port_listener
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
-from meshproof.probes.runtime.workloads import client_role, lasting_pods, role_pods, sending_roles
+from meshproof.probes.runtime.workloads import client_role, lasting_pods, role_pods, sending_roles, without_non_members
 
 SCAN_SUFFIX = "sweep"
 """Appended to the pod name to form the agent's name for the listeners of the port scan."""
@@ -124,7 +124,7 @@ def _in_cluster(
     clusters: Clusters, policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster
 ) -> tuple[list[FlowEndpoint], bool]:
     """Return the real pods and the API server, and whether any pod has an IPv6 address. Raises ApiError."""
-    pods, endpoints = cluster.items("/api/v1/pods"), []
+    pods, endpoints = without_non_members(cluster.items("/api/v1/pods"), clusters.fleet.plan, cluster.region), []
     sources = sending_roles(policy)
     # The pods of a role may have been replaced since the probe pods were created.
     enterable = {pod.node for pod in probe_set.pods if pod.may_enter and pod.region == cluster.region}

@@ -33,7 +33,7 @@ from meshproof.model.facts import (
     PolicyService,
 )
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni, DatabasePlan
+from meshproof.model.plan import Cni, Plan
 from meshproof.probes.observers.cilium.api import cilium_objects, config_map
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import Phase, merge_facts, merge_parts, observer
@@ -52,6 +52,7 @@ from meshproof.probes.runtime.cni_api import VERSIONS, calico_group, calico_obje
 from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.workloads import non_members_with_role
 
 _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status"
 
@@ -70,10 +71,9 @@ def observe_policies(clusters: Clusters, _probe_set: ProbeSet) -> Policies:
 def read_policies(clusters: Clusters) -> Policies:
     """Read the policies in scope and the objects that they select. A part that cannot be read becomes a gap."""
     plan = clusters.fleet.plan
-    database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Policies]] = {
         "objects": lambda cluster: Policies(objects=tuple(_read_objects(cluster, plan.cni)), endpoints=()),
-        "endpoints": lambda cluster: _read_pods(cluster, database),
+        "endpoints": lambda cluster: _read_pods(cluster, plan),
         "namespaces": _read_namespaces,
         "accounts": lambda cluster: Policies((), (), accounts=tuple(_read_accounts(cluster))),
         "services": lambda cluster: Policies((), (), services=tuple(_read_services(cluster))),
@@ -146,23 +146,25 @@ def _rejection(status: Mapping[str, Any]) -> str:
     return str(next(chain(failed, errors), ""))
 
 
-def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
+def _read_pods(cluster: Cluster, plan: Plan) -> Policies:
     pods = [
         pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES
     ]
-    endpoints = tuple(_read_endpoints(cluster, database, pods))
+    endpoints = tuple(_read_endpoints(cluster, plan, pods))
     addresses = {ip for pod in pods if not pod["spec"].get("hostNetwork") for ip in (ipv4_of(pod), ipv6_of(pod)) if ip}
     listed = {ip for each in endpoints for ip in (each.address, each.ipv6_address) if ip}
     return Policies((), endpoints, transient=tuple(sorted(addresses - listed, key=int)))
 
 
-def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
+def _read_endpoints(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
     """Yield all pods except terminating pods and test pods. Templates are read only in the database namespace."""
+    database = database_of(plan)
     namespace = database.namespace(cluster.region)
     templates = {
         stateful_set["metadata"]["name"]: stateful_set["spec"]["template"]["metadata"].get("labels") or {}
         for stateful_set in _list_if_permitted(cluster, f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
     }
+    non_members = non_members_with_role(pods, plan, cluster.region)
     for pod in pods:
         metadata, spec = pod["metadata"], pod["spec"]
         is_test_pod = (metadata.get("labels") or {}).get(ROLE) == TEST_POD_ROLE
@@ -184,6 +186,7 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
             template_labels=None if template is None else _pairs(template),
             ipv6_address=ipv6_of(pod),
             database_controller=owner.get("kind", "") if is_member(pod, database, cluster.region) else "",
+            non_member=pod in non_members,
             other_networks=_other_networks(metadata.get("annotations") or {}),
         )
 

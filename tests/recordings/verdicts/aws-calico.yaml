@@ -14,6 +14,7 @@ DB-FORM-017: not-tested
 DB-FORM-018: not-tested
 DB-FORM-020: not-tested
 DB-FORM-022: not-tested
+DB-FORM-024: not-tested
 DB-SURV-001: not-tested
 DB-SURV-002: not-tested
 DB-SURV-003: not-tested

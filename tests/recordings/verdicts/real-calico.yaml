@@ -14,6 +14,7 @@ DB-FORM-017: met
 DB-FORM-018: met
 DB-FORM-020: met
 DB-FORM-022: met
+DB-FORM-024: met
 DB-SURV-001: met
 DB-SURV-002: met
 DB-SURV-003: met

@@ -14,7 +14,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, LabelledNamespace, Policies, PolicyObject, ProbeOutcome
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.flows import DeclaredFlow
-from meshproof.model.plan import DatabasePlan, PolicyPlan, PolicyRole, Waiver
+from meshproof.model.plan import PolicyPlan, PolicyRole, Waiver
 from meshproof.model.verdict import Outcome
 from meshproof.model.waivers import apply_waivers
 from meshproof.probes.observers import flows as observer
@@ -74,7 +74,7 @@ class Network(Clusters):
             facts,
             Policies(
                 tuple(self.policies),
-                tuple(pod for each in clusters for pod in _read_endpoints(each, DatabasePlan(), each.items("/pods"))),
+                tuple(pod for each in clusters for pod in _read_endpoints(each, plan, each.items("/pods"))),
                 tuple(LabelledNamespace(region, name, ()) for region in self.regions for name in ("shop", "meshproof")),
                 gaps=tuple(Gap(region, "policies", "forbidden") for region in self.unread),
             ),

@@ -29,7 +29,7 @@ HARMLESS = {
     "no traffic uses the object or setting": """
         undeclared-peer second-plugin second-vpc blackhole-in-route-table full-node-mesh-on nat-for-a-remote-pool
         identity-of-a-misspelt-cluster policy-selector-matches-nothing policy-peer-cluster-unknown
-        policy-peer-namespace-unknown
+        policy-peer-namespace-unknown unplanned-node node-name-used-twice database-labels-on-another-pod
     """,
     "pods connect and names resolve": """
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only

@@ -104,10 +104,12 @@ def evaluate_remainder(
     if role is None:
         return snapshot, Remainder()
     members = {(pod.region, pod.namespace, pod.name) for pod in database_pods(plan, policies)}
+    non_members = {(pod.region, pod.namespace, pod.name) for pod in policies.endpoints if pod.non_member}
     database = [
         pod
         for pod in snapshot.endpoints
         if pod.labels.get(role.key) == role.value or (pod.cluster, pod.namespace, pod.name) in members
+        if (pod.cluster, pod.namespace, pod.name) not in non_members
     ]
     planned = [
         replace(planned_pod(plan, region.name), address=region.pod_cidrs[0][-1])

@@ -26,7 +26,8 @@ from meshproof.analysis.underlay.security_groups.flow_sets import (
     icmp_detail,
     union,
 )
-from meshproof.model.facts import CloudNetworks, Instance, PortRole, SecurityGroup, SecurityRule
+from meshproof.analysis.underlay.vpc import expected_instances
+from meshproof.model.facts import CloudNetworks, Instance, Inventory, PortRole, SecurityGroup, SecurityRule
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
@@ -157,18 +158,20 @@ def _first_match(rules: Sequence[SecurityRule], traffic: FlowSet) -> Iterator[Ru
         yield RuleDecision(traffic, False, None)
 
 
-def group_attachments(plan: Plan, networks: CloudNetworks) -> tuple[list[AttachedGroups], list[Finding]]:
+def group_attachments(
+    plan: Plan, inventory: Inventory, networks: CloudNetworks
+) -> tuple[list[AttachedGroups], list[Finding]]:
     """Group the instances of planned regions by their security groups. Also return gaps for missing facts."""
     known = {(group.region, group.name): group for group in networks.security_groups}
     by_groups: dict[tuple[str, tuple[str, ...]], list[Instance]] = {}
     gaps = gap_findings(networks.gaps, "security_groups", "instances")
     for region in plan.regions:
         instances = [instance for instance in networks.instances if instance.region == region.name]
-        if len(instances) < region.node_count:
+        if len(instances) < (expected := expected_instances(region, inventory)):
             gaps.append(
                 Finding(
                     "instances of " + RegionRef(region.name),
-                    f"{region.node_count} instances",
+                    f"{expected} instances",
                     f"{len(instances)} observed",
                 )
             )

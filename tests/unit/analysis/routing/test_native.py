@@ -86,8 +86,14 @@ def test_remote_pod_cidrs_need_peering_routes():
 def test_security_groups_must_allow_pod_addresses():
     rule = SecurityRule("pods", True, None, tuple(region.pod_cidr for region in PLAN.regions))
     opened = aws().edit("security_groups", lambda group: replace(group, rules=(*group.rules, rule)))
-    assert test_security_groups.test_security_groups_allow_tunnel(PLAN, aws().networks).outcome is Outcome.VIOLATED
-    assert test_security_groups.test_security_groups_allow_tunnel(PLAN, opened.networks).outcome is Outcome.MET
+    assert (
+        test_security_groups.test_security_groups_allow_tunnel(PLAN, Inventory((), (), ()), aws().networks).outcome
+        is Outcome.VIOLATED
+    )
+    assert (
+        test_security_groups.test_security_groups_allow_tunnel(PLAN, Inventory((), (), ()), opened.networks).outcome
+        is Outcome.MET
+    )
 
 
 @pytest.mark.parametrize(("ttl", "outcome"), [(60, Outcome.MET), (59, Outcome.VIOLATED), (None, Outcome.INCONCLUSIVE)])
