@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Network
 
+from meshproof.analysis.underlay.security_groups.evaluation import expected_instances
 from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
@@ -44,13 +45,6 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
         instances += nodes
         groups += (_expand(group, region, nodes) for group in networks.security_groups if group.region == region.name)
     return replace(networks, instances=tuple(instances), security_groups=tuple(groups))
-
-
-def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
-    """Return `node_count`, less those of the planned nodes that are absent: their instances may be gone."""
-    present = sum(node.region == region.name for node in inventory.counted_nodes)
-    absent = sum(each.node.region == region.name for each in inventory.absent_nodes)
-    return min(region.node_count, max(present, region.node_count - absent))
 
 
 def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> SecurityGroup:

@@ -26,12 +26,11 @@ from meshproof.analysis.underlay.security_groups.flow_sets import (
     icmp_detail,
     union,
 )
-from meshproof.analysis.underlay.vpc import expected_instances
 from meshproof.model.facts import CloudNetworks, Instance, Inventory, PortRole, SecurityGroup, SecurityRule
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Encryption, Plan
+from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Encryption, Plan, RegionPlan
 from meshproof.model.subjects import ObjectRef, RegionRef
 from meshproof.model.verdict import Finding
 
@@ -156,6 +155,13 @@ def _first_match(rules: Sequence[SecurityRule], traffic: FlowSet) -> Iterator[Ru
             traffic -= rule_flows
     if traffic:
         yield RuleDecision(traffic, False, None)
+
+
+def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
+    """Return `node_count`, less those of the planned nodes that are absent: their instances may be gone."""
+    present = sum(node.region == region.name for node in inventory.counted_nodes)
+    absent = sum(each.node.region == region.name for each in inventory.absent_nodes)
+    return min(region.node_count, max(present, region.node_count - absent))
 
 
 def group_attachments(
