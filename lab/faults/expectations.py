@@ -108,7 +108,7 @@ HARM_SHOWN_BY = {
     "NET-POD-019": """
         throttled-tunnel uplink-shaped downlink-shaped large-tcp-segments-dropped payload-changed-on-one-node
     """,
-    "NET-POD-021": "conntrack-timeout-short conntrack-table-nearly-full",
+    "NET-POD-021": "conntrack-timeout-short",
     "NET-POD-022": """
         large-packets-to-sql-port large-packets-from-sql-port medium-packets-to-sql-port large-client-hello-dropped
         database-veth-too-small loss-on-http-port sql-port-blocked-on-one-client-node sql-service-dropped-on-one-node

@@ -76,7 +76,8 @@ class Finding:
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
         symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
-            default, the requirement's `level` and `overruled_by` decide.
+            default, the requirement's `level` and `overruled_by` decide. A gap is one if it is in our reading of a
+            design whose effect was measured to work.
         contradicted_by: for a timeout, the requirements that measure the same path. If all are met, it is a gap.
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
     """

@@ -124,6 +124,15 @@ class RequirementResult:
         return check is not None and check.gap_reason is GapReason.UNOBSERVED
 
     @property
+    def only_advisory_gaps(self) -> bool:
+        """Whether it is inconclusive only because a design that was measured to work cannot be evaluated."""
+        return self.verdict is Outcome.INCONCLUSIVE and all(
+            0 < len(check.findings) < MAX_FINDINGS and all(each.advisory for each in check.findings)
+            for check in self.checks
+            if check.verdict in (Outcome.INCONCLUSIVE, Outcome.NOT_TESTED) and not check.opt_in
+        )
+
+    @property
     def bug(self) -> bool:
         """Whether it is inconclusive because of a bug."""
         return self.verdict is Outcome.INCONCLUSIVE and any(check.gap_reason is GapReason.BUG for check in self.checks)

@@ -102,7 +102,7 @@ class Gate:
 
     def blocks(self, row: RequirementResult) -> bool:
         """Return whether this requirement fails the gate. A violation does so outside the scope too."""
-        must_be_decided = self.level == "all" or row.requirement.level is Level.MUST
+        must_be_decided = self.level == "all" or (row.requirement.level is Level.MUST and not row.only_advisory_gaps)
         return self._is_failure(row) or (must_be_decided and self._is_undecided(row) and self.in_scope(row))
 
     def _is_failure(self, row: RequirementResult) -> bool:

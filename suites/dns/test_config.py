@@ -95,7 +95,7 @@ def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> F
     found = Findings()
     match = trace_from_pod(dns, client, f"name.{zone}")[-1]
     if reason := _why_undecidable(plan, dns, client, owner, match):
-        found.gaps.append(Finding(subject, expected, reason))
+        found.gaps.append(Finding(subject, expected, reason, advisory=_resolves(dns, client, owner)))
     elif match.zone == zone or domain_owner(plan, match.zone or ".") == owner:
         found.violations.append(Finding(subject, expected, _describe_handling(match)))
     else:
@@ -327,7 +327,9 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         if not usable:
             found.gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
         if _uses_intermediary(dns, region.name, other.name, rule.forward):
-            found.gaps.append(Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward)))
+            found.gaps.append(
+                Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward), advisory=True)
+            )
             continue
         pods = {server.address for server in dns.servers if server.region == other.name}
         for target in rule.forward.targets:
@@ -343,6 +345,8 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
                 found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
         found.gaps += _unsupported_upstreams(subject, rule.forward)
         found.violations += _file_upstreams(subject, rule.forward, other.name)
+    if not found.examined and not found.gaps and all(_resolves(dns, a.name, b.name) for a, b in plan.ordered_pairs()):
+        found.gaps.append(Finding("the remote zones", "upstreams", "they resolve without a forward", advisory=True))
     return conclude(
         expected="every upstream is a current DNS address of the remote cluster and responds",
         examined=found.examined,
@@ -413,7 +417,9 @@ def _check_upstream_redundancy(plan: Plan, dns: Dns, region: str, owner: str, ru
     if unsupported := _unsupported_upstreams(subject, rule.forward):
         return Findings(gaps=unsupported)
     if _uses_intermediary(dns, region, owner, rule.forward):
-        return Findings(gaps=[Finding(subject, f"DNS addresses of {owner}", _describe_resolver(rule.forward))])
+        return Findings(
+            gaps=[Finding(subject, f"DNS addresses of {owner}", _describe_resolver(rule.forward), advisory=True)]
+        )
     violation = Finding(
         subject + f" ({rule.forward.position})",
         f"upstreams on at least {MIN_DNS_NODES} nodes of {owner} ({len(nodes)} available)",

@@ -5,7 +5,7 @@ depends_on: [NET-UNDR-006, NET-POD-002]
 
 requirements:
   NET-POD-002:
-    title: Probe pods on any two nodes of different clusters reach each other over ICMP, TCP and UDP.
+    title: Probe pods on any two nodes of different clusters reach each other over TCP and UDP.
     severity: blocker
     ground: measured
     needs: [probe-traffic]
@@ -19,7 +19,7 @@ requirements:
         remark.
       violated: >-
         A probe is dropped, refused or prohibited although both agents reach their own listeners. If another protocol
-        works, the finding's object ends with those that fail, as in `(ICMP)`.
+        works, the finding's object ends with those that fail, as in `(UDP)`. If only ping fails, that is a remark.
       inconclusive: >-
         Nodes could not be listed, a node has no probe pod, an agent or its positive control failed, or a pair was not
         probed.
@@ -364,7 +364,7 @@ requirements:
     title: Every node's conntrack timeout exceeds the keepalive interval, and its table is at most 80% full.
     severity: normal
     ground: proven
-    risk: An idle connection breaks, unless its keepalive interval is shorter than the timeout.
+    risk: Connections break if the table fills up, or if their keepalive interval exceeds the timeout.
     needs: [node-probes]
     method:
       observation: >-

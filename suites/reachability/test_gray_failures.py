@@ -87,6 +87,9 @@ SOAK_TOLERANCE_S = 1.0
 
 _SLOW_ONCE = ["stalled", "answered", "answered"]
 
+FULL_TABLE_USE = 0.95
+"""Entries keep expiring, so a table that overflows is seldom read at its limit."""
+
 SHORT_KEEPALIVE_S = 60
 """A conntrack timeout of at most this ends even connections whose keepalive is far below the kernel's default."""
 
@@ -373,6 +376,7 @@ def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Findi
             f"a conntrack table that is at most {MAX_TABLE_USE:.0%} full",
             f"{table.entries} of {table.limit} entries of {table.name} in use",
             "a full map evicts idle connections" if table.bpf_map else "a full table drops new connections",
+            advisory=table.entries < FULL_TABLE_USE * table.limit,
         )
 
 

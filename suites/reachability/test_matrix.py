@@ -100,19 +100,19 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
         gaps += view.inconclusive_gaps(tally) + view.coverage_gaps(tally, plan)
         gaps += missing_pair_gaps(plan, probed, f"{tally.protocol.value.upper()} probes", "not probed")
     return conclude(
-        expected="pods on any two nodes of different clusters reach each other over ICMP, TCP and UDP",
+        expected="pods on any two nodes of different clusters reach each other over TCP and UDP",
         examined=sum(len(tally.probes) for tally in tallies),
         what=f"cross-cluster probes{view.sample_note}",
         measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
         violations=view.violations(tallies),
         gaps=dict.fromkeys(gaps),
-        warnings=view.retry_warnings() + view.sampling_warnings(),
+        warnings=view.ping_warnings(tallies) + view.retry_warnings() + view.sampling_warnings(),
     )
 
 
 def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
-    expected = "pods on different nodes of one cluster reach each other over ICMP, TCP and UDP"
+    expected = "pods on different nodes of one cluster reach each other over TCP and UDP"
     if all(region.node_counts[-1] < 2 for region in plan.regions):
         return not_applicable(expected, "every cluster has only one node")
     view = MatrixView(matrix)
@@ -134,6 +134,7 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
                 if region.node_count > 1 and region.name not in probed
             ),
         ],
+        warnings=view.ping_warnings(tallies),
     )
 
 

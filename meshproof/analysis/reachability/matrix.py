@@ -102,6 +102,15 @@ class Tally:
     inconclusive: Sequence[Probe]
 
 
+def _only_ping_fails(tallies: Sequence[Tally]) -> set[Pair]:
+    pings = (probe for tally in tallies if tally.protocol is ProbeProtocol.ICMP for probe in tally.failed)
+    pairs = {(probe.source, probe.target) for probe in pings}
+    for tally in tallies:
+        if pairs and tally.protocol is not ProbeProtocol.ICMP:
+            pairs &= set(tally.probes.pairs) - {(probe.source, probe.target) for probe in tally.probes.lost}
+    return pairs
+
+
 class MatrixView:
     """Queries on a reachability matrix that the checks share."""
 
@@ -141,9 +150,12 @@ class MatrixView:
     def violations(self, tallies: Sequence[Tally]) -> list[Finding]:
         """Return one violation per group of pods that fail to reach the same targets over the same protocols.
 
-        Unless all protocols fail, the subject names them, so that a waiver can cover one protocol.
+        Unless all protocols fail, the subject names them, so that a waiver can cover one protocol. A filtered ping
+        is left to `ping_warnings`.
         """
         failures = grouped(((probe.source, probe.target), probe) for tally in tallies for probe in tally.failed)
+        for pair in _only_ping_fails(tallies):
+            del failures[pair]
         by_protocols = grouped((tuple(dict.fromkeys(x.protocol for x in failures[pair])), pair) for pair in failures)
         groups = [
             (protocols, *group)
@@ -167,6 +179,13 @@ class MatrixView:
                 )
             )
         return findings + _overflow(len(groups), "groups of pod pairs")
+
+    def ping_warnings(self, tallies: Sequence[Tally]) -> list[str]:
+        """Return a warning for the pods that reach each other over TCP and UDP, but not with ICMP echo."""
+        if not (pairs := _only_ping_fails(tallies)):
+            return []
+        sources, targets = (self.describe(sorted(set(ends))) for ends in zip(*pairs, strict=True))
+        return [f"only ping is filtered for {pluralize(len(pairs), 'pod pair')}: {PathRef(sources, targets)}"]
 
     def inconclusive_gaps(self, tally: Tally) -> list[Finding]:
         """Return one gap per source pod with inconclusive probes."""

@@ -35,6 +35,7 @@ HARMLESS = {
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
         slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha
+        conntrack-table-nearly-full
     """,
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
@@ -125,6 +126,14 @@ def test_a_contradicted_timeout_is_no_measurement(control, other_findings, verdi
     selected = [SelectedCheck(each.nodeid, each.requirement, False) for each in checks]
     rows = aggregate_results(CATALOGUE, selected, checks, lost={}, fleet=None, narrowed=True)
     assert rows.row("NET-MTU-010").verdict is verdict
+
+
+@pytest.mark.parametrize(("advisory", "code"), [([True], 0), ([True, None], 11), ([], 11)])
+def test_a_working_design_need_not_be_understood(advisory, code):
+    result = row("NET-DNS-005", Outcome.INCONCLUSIVE)
+    gaps = tuple(Finding("a", "b", "c", advisory=each) for each in advisory)
+    result = replace(result, checks=(replace(result.checks[0], findings=gaps),))
+    assert (exit_code(result), exit_code(result, level="all")) == (code, 11)
 
 
 def test_reports_state_the_risk_of_filtered_ping(tmp_path):
