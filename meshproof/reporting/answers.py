@@ -92,7 +92,7 @@ def _is_undecided(row: RequirementResult, question: Question) -> bool:
     """A violation that leaves the sentence true must not hide the gaps that could make it false."""
     if row.verdict is Outcome.VIOLATED and row.requirement.id in question.refuted_by:
         return any(check.has_gaps for check in row.checks)
-    return row.verdict in _UNDECIDED
+    return row.verdict in _UNDECIDED and not row.only_advisory_gaps
 
 
 def _figure(question: Question, row: RequirementResult, outages: Sequence[OutageEntry]) -> str:
