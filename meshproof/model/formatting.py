@@ -64,10 +64,7 @@ def describe_members(
     if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
         return Subject(f"all {len(members)} {noun}", *parts)
     others = [ref(each, name) for each in sorted(by_region) for name in sorted(by_region[each] - selected[each])]
-    spared = sorted(region for region, known in by_region.items() if known and region not in full_regions)
-    if len(full_regions) > len(spared) and not names and spared:
-        return Subject(f"all {noun} outside {format_list(spared)}", *parts)
-    if 0 < len(others) <= MAX_EXCEPTIONS < len(members):
+    if names and 0 < len(others) <= MAX_EXCEPTIONS < len(members):  # whole regions are clearer by their names
         return Subject(f"all {noun} but {format_list(others)}", *parts, *names)
     return format_list([*parts, *([format_list(names)] if names else [])])
 

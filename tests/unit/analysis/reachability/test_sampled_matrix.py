@@ -92,3 +92,17 @@ def test_low_coverage_is_not_rounded_to_zero() -> None:
     sampling = Sampling("run", node_pairs=12, pod_pairs=12, all_pod_pairs=104 * 103)
     large = replace(matrix, endpoints=endpoints, agents=agents, sampling=sampling)
     assert "0.11% of pod pairs" in check_source_preserved(world.inventory, large).observed
+
+
+@pytest.mark.parametrize(("filtered", "outcome"), [("icmp", "met"), ("icmp udp", "violated"), ("tcp", "violated")])
+def test_filtered_ping_is_a_remark(sampled: World, filtered: str, outcome: str) -> None:
+    probes = tuple(
+        replace(probe, outcome=ProbeOutcome.DROPPED) if probe.protocol.value in filtered else probe
+        for probe in sampled.reachability.probes
+    )
+    matrix = replace(sampled.reachability, probes=probes)
+    for verdict in (
+        check_between_clusters(sampled.plan, sampled.inventory, matrix),
+        check_inside_clusters(sampled.plan, matrix),
+    ):
+        assert (verdict.outcome.value, "only ping" in str(verdict.warnings)) == (outcome, outcome == "met")
