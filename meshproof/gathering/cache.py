@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager, ExitStack, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -21,10 +22,11 @@ from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive, contain_errors
 from meshproof.model.catalogue import Catalogue
-from meshproof.model.changes import Observation
+from meshproof.model.changes import Dependency, Observation, RepeatedFacts
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families, needs_of, predecessors
+from meshproof.probes.runtime.agent_client import SENT
 from meshproof.storage.changes import ChangeLog
 from meshproof.storage.facts import GATHERING, facts_file, read_facts, read_failure, write_facts, write_failure
 from meshproof.storage.files import write_json
@@ -210,6 +212,7 @@ class Prefetch:
         self._start = time.monotonic()
         self._timeline: dict[str, tuple[float, float]] = {}
         self._observations: dict[str, Observation] = {}
+        self._rounds: dict[str, datetime] = {}  # by family: when all that were gathered with it began
         self._stopped = threading.Event()
         self._repeater = Repeater(ChangeLog(run), sleep=self._sleep)
         locks = ExitStack()
@@ -233,13 +236,21 @@ class Prefetch:
         """Return whether a change may explain a failure in the facts of these families."""
         if not all(name in self._observations for name in names):
             return True
-        return self._repeater.is_in_doubt(failure, combine(self._observations[name] for name in names))
+        return self._repeater.is_in_doubt(failure, self._observation(failure, names))
+
+    def _observation(self, failure: Failure, names: Collection[str]) -> Observation:
+        """Return when the facts of a failed check were gathered, and what they depend on."""
+        joined = combine(self._observations[name] for name in names)
+        # A gap can stem from an earlier family or from the probe pods, and the idle connections are open throughout.
+        if failure.violation is None or failure.violation.gaps or "idle" in names:
+            joined = replace(joined, start=min(self._rounds[name] for name in names))
+        sends_probes = any(families()[name].cross_region for name in names)
+        return replace(joined, direct=sends_probes or joined.dependency < Dependency.SERVICES)
 
     def _start_observers(self, names: Collection[str]) -> dict[str, threading.Thread]:
         locks = {family: ExitStack() for family in names}
         for family, lock in locks.items():
             lock.enter_context(self._facts.lock(family))
-        # A family may build on those before it, so a change since the first of them counts for all.
         since = datetime.now(UTC)
         return {family: _start_thread(family, self._gather, family, lock, since) for family, lock in locks.items()}
 
@@ -252,36 +263,37 @@ class Prefetch:
             self._await_observers()
             changes = ChangeLog(self._run)
             while changes.read().changes and (names := self._doubtful_families()):
-                self._repeat(names)
+                self._repeat(names | (self._observations.keys() & {"crashes"}))  # any probe may cause one
 
     def _doubtful_families(self) -> set[str]:
         failures = {} if self._stopped.is_set() else self._find_failures()
-        observations = {
-            failure: combine(self._observations[name] for name in names) for failure, names in failures.items()
-        }
+        observations = {failure: self._observation(failure, names) for failure, names in failures.items()}
         return {name for failure in self._repeater.select(observations) for name in failures[failure]}
 
     def _repeat(self, names: Collection[str]) -> None:
         log.info("gathering again: %s", ", ".join(sorted(names)))
-        self._repeating = True
+        self._repeating, before = True, sum(SENT)
         self._facts.prepare_repetition(names)
         self._threads = self._start_observers(names)
         self._await_observers()
         self._repeating = False
+        ChangeLog(self._run).add_repetition(RepeatedFacts(tuple(sorted(names)), sum(SENT) - before))
 
     def _sleep(self, seconds: float) -> None:
         if self._stopped.wait(seconds):
             raise CancelledError
 
     def _gather(self, family: str, lock: ExitStack, since: datetime) -> None:
+        began = since
         # The cache records an observer's error. After any other, such as a full disk, a check retries and reports it.
         with lock, contain_errors(f"prefetching the {family} facts"):
             self._facts.await_predecessors(family)
-            start = time.monotonic()
+            start, began = time.monotonic(), datetime.now(UTC)
             self._facts.gather(family)
             self._timeline[family] = round(start - self._start, 2), round(time.monotonic() - self._start, 2)
         if not (self._facts.cancelled and family in self._observations):  # otherwise the earlier facts remain
-            self._observations[family] = Observation(since, datetime.now(UTC), families()[family].depends_on)
+            self._rounds[family] = since
+            self._observations[family] = Observation(began, datetime.now(UTC), families()[family].depends_on)
 
     def write_timeline(self) -> None:
         """Write `TIMELINE`. Raises OSError."""

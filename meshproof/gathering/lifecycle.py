@@ -68,9 +68,9 @@ def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Depende
         if metadata["namespace"] == plan.dns.namespace and "dns" in metadata["name"]:
             return Dependency.SERVICES
         if _is_network_component(pod, plan):
-            return Dependency.NETWORK
+            return Dependency.SERVICES if metadata["name"].startswith("kube-proxy") else Dependency.NETWORK
         if _is_database(pod, plan, region):
-            return Dependency.SERVICES
+            return Dependency.DATABASE
     return Dependency.WORKLOADS if _is_declared(pod, plan) else None
 
 
@@ -98,6 +98,14 @@ def _is_declared(pod: KubeObject, plan: Plan) -> bool:
 def _namespace_of(end: FlowEnd) -> str:
     """A host may be the name of a Service: NAME.NAMESPACE, optionally followed by .svc and the cluster domain."""
     return end.namespace or end.service.partition("/")[0] or end.host.partition(".svc")[0].rpartition(".")[2]
+
+
+def node_of(item: KubeObject, *, is_node: bool) -> tuple[str, bool]:
+    """Return the node of a pod or node, and whether only that node's paths depend on it, unless it reflects routes."""
+    if is_node:  # the pods of a node that fails, such as Typha, stop without an update of their own
+        return item["metadata"]["name"], is_ready(item) or is_leaving(item)
+    serves_node = controller_of(item)[0] == "DaemonSet" and item["spec"].get("hostNetwork")
+    return item["spec"].get("nodeName", ""), bool(serves_node) or OWNED in (item["metadata"].get("labels") or {})
 
 
 def block_of(pod: KubeObject, plan: Plan, region: str) -> tuple[str, IPv4Network] | None:
@@ -180,7 +188,7 @@ def resumes_crash_loop(before: KubeObject | None, after: KubeObject | None, now:
         (each.get("state") or {}).get("running") or {} for each in after["status"].get("containerStatuses") or ()
     )
     starts = (datetime.fromisoformat(each["startedAt"]) for each in running if each.get("startedAt"))
-    return not is_ready(before) and any(now - start < CRASH_LOOP_RESET for start in starts)
+    return not is_ready(before) and any(now - start < PROGRESS_DEADLINE for start in starts)
 
 
 def _is_in_crash_loop(container: KubeObject) -> bool:

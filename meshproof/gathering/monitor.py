@@ -2,10 +2,12 @@
 
 import math
 import threading
+import time
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Network
 
+from meshproof.analysis.routing.expected import is_reflector
 from meshproof.gathering import lifecycle
 from meshproof.gathering.lifecycle import PROGRESS_DEADLINE, Event
 from meshproof.kube.cluster import KubeObject
@@ -14,8 +16,10 @@ from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import excluding_label
 from meshproof.kube.view import NODES, PODS, ClusterView
 from meshproof.logs import ignore_errors, log
-from meshproof.model.changes import ClusterChange, Dependency
+from meshproof.model.changes import RESUME_TIME, ClusterChange, Dependency
 from meshproof.model.plan import Plan
+from meshproof.probes.observers.crashes import last_crashes, purpose_of
+from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import is_ready, run_label
 from meshproof.storage.changes import ChangeLog
@@ -28,32 +32,41 @@ RECONNECT_INTERVAL = timedelta(seconds=2)
 RELIST_INTERVAL = timedelta(seconds=30)
 """Without the permission to watch, changes show only between two lists of all pods."""
 
-_API_SERVER = "the API server"
-
 
 class ChangeTracker:
     """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe. `kind` is PODS or NODES."""
 
     def __init__(self, plan: Plan, region: str, run: str, change_log: ChangeLog) -> None:
-        self.changes: list[ClusterChange] = []
+        self._changes: list[ClusterChange] = []
+        self._disconnection: ClusterChange | None = None
         self._plan = plan
         self._region = region
         self._run = run
         self._log = change_log
-        self._unfinished: dict[str, int] = {}  # the index in `changes`, by subject
+        self._unfinished: dict[str, int] = {}  # the index in `_changes`, by subject
         self._crash_loops: dict[str, int] = {}  # the same for the pods that are Ready in a crash loop
         self._blocks: set[tuple[str, IPv4Network]] = set()
+        self._reflectors: set[str] = set()
+
+    @property
+    def changes(self) -> list[ClusterChange]:
+        """The changes so far."""
+        found = [*self._changes, *filter(None, [self._disconnection])]
+        return [replace(each, node_only=False) if each.node in self._reflectors else each for each in found]
 
     def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
         """Note the change that an object is undergoing when the run begins."""
         if kind == PODS and (block := lifecycle.block_of(item, self._plan, self._region)):
             self._blocks.add(block)
+        if kind == NODES:
+            self._note_reflector(item)
         found = lifecycle.event_in_progress(item, now, is_node=kind == NODES)
         if found is None or _is_own(item):
             return
         event, deadline = found
         if deadline > now and (dependency := self._dependency(kind, item)):
             self._begin(_subject(kind, item), event, dependency, now, deadline)
+            self._place(kind, item)
 
     def update(self, kind: str, before: KubeObject | None, after: KubeObject | None, now: datetime) -> None:
         """Note the change that an update begins or ends."""
@@ -61,13 +74,16 @@ class ChangeTracker:
         assert item is not None
         if kind == PODS:
             self._follow_blocks(item, now)
+        else:
+            self._note_reflector(item)
         if (dependency := self._dependency(kind, item)) is None:
             return
         subject = _subject(kind, item)
         event = lifecycle.node_event(before, after) if kind == NODES else lifecycle.pod_event(before, after)
-        if event and not self._is_intended(event, item):
+        if event and not (self._is_intended(event, item) or self._is_crash(event, item)):
             grace = timedelta(seconds=item["metadata"].get("deletionGracePeriodSeconds", 0))
             self._begin(subject, event, dependency, now, now + grace + PROGRESS_DEADLINE)
+        self._place(kind, item)
         # No observer uses a terminating workload pod, and the run replaces its own pods without delay.
         unused = _is_own(item) or (dependency is Dependency.WORKLOADS and lifecycle.is_terminating(item))
         if unused or lifecycle.is_complete(after):
@@ -76,6 +92,17 @@ class ChangeTracker:
             self._end(subject, now, completed=False)
         if kind == PODS and dependency < Dependency.WORKLOADS and not _is_own(item):
             self._follow_crash_loop(subject, dependency, before, after, now)
+
+    def _note_reflector(self, node: KubeObject) -> None:
+        if is_reflector(self._plan.region(self._region), read_node(self._region, node)):
+            self._reflectors.add(node["metadata"]["name"])
+
+    def _place(self, kind: str, item: KubeObject) -> None:
+        """Give an unfinished change its node. A new pod has none until it is scheduled."""
+        index = self._unfinished.get(_subject(kind, item))
+        if index is not None and not self._changes[index].node:
+            node, node_only = lifecycle.node_of(item, is_node=kind == NODES)
+            self._changes[index] = replace(self._changes[index], node=node, node_only=node_only)
 
     def _follow_blocks(self, pod: KubeObject, now: datetime) -> None:
         """Whoever owns the pod, a new block changes the routes of every node, which are not all read at once."""
@@ -94,17 +121,23 @@ class ChangeTracker:
         resumes = lifecycle.resumes_crash_loop(before, after, now)
         if (resumes or after is None or not is_ready(after)) and subject in self._crash_loops:
             index = self._crash_loops.pop(subject)
-            self.changes[index] = replace(self.changes[index], end=min(now, self.changes[index].end))
+            self._changes[index] = replace(self._changes[index], end=min(now, self._changes[index].end))
         if resumes:
-            self._crash_loops[subject] = len(self.changes)
+            self._crash_loops[subject] = len(self._changes)
             self._add(subject, Event.CRASH_LOOP, dependency, now, now + PROGRESS_DEADLINE)
 
     def set_connected(self, now: datetime, *, connected: bool) -> None:
         """Note whether the watches work. They end when an API server restarts."""
-        if connected:
-            self._end(_API_SERVER, now, completed=True)
-        elif _API_SERVER not in self._unfinished:
-            self._begin(_API_SERVER, Event.DISCONNECTED, Dependency.NETWORK, now, now + PROGRESS_DEADLINE)
+        if not connected and self._disconnection is None:
+            description, deadline = f"the API server {Event.DISCONNECTED.value}", now + PROGRESS_DEADLINE
+            self._disconnection = ClusterChange(
+                self._region, description, Dependency.NETWORK, now, deadline, completed=False, tentative=True
+            )
+        elif connected and (change := self._disconnection):
+            self._disconnection = None
+            if now - change.start >= RESUME_TIME:
+                log.info("observed a change in %s", change)
+                self._changes.append(replace(change, end=now, completed=True, tentative=False))
 
     def _dependency(self, kind: str, item: KubeObject) -> Dependency | None:
         if kind == PODS:
@@ -117,20 +150,24 @@ class ChangeTracker:
         path = "/api/v1/namespaces/{namespace}/pods/{name}".format_map(item["metadata"])
         return event is Event.CREATED or self._log.is_own_deletion(path)
 
+    def _is_crash(self, event: Event, pod: KubeObject) -> bool:
+        """A crash that the checks report must not excuse its own effects."""
+        return event is Event.RESTARTED and any(last_crashes(pod)) and bool(purpose_of(pod, self._plan, self._region))
+
     def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
         self._end(subject, now, completed=False)
-        self._unfinished[subject] = len(self.changes)
+        self._unfinished[subject] = len(self._changes)
         self._add(subject, event, dependency, now, deadline)
 
     def _add(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
         description = f"{subject} {event.value}"
         log.info("observed a change in %s: %s", self._region, description)
         change = ClusterChange(self._region, description, dependency, now - event.delay, deadline, completed=False)
-        self.changes.append(replace(change, crash_loop=event is Event.CRASH_LOOP))
+        self._changes.append(replace(change, crash_loop=event is Event.CRASH_LOOP))
 
     def _end(self, subject: str, now: datetime, *, completed: bool) -> None:
         if (index := self._unfinished.pop(subject, None)) is not None:
-            self.changes[index] = replace(self.changes[index], end=now, completed=completed)
+            self._changes[index] = replace(self._changes[index], end=now, completed=completed)
 
 
 def _subject(kind: str, item: KubeObject) -> str:
@@ -192,6 +229,7 @@ class ChangeMonitor:
 
     def _follow(self, region: str) -> None:
         while self._running:
+            next_attempt = time.monotonic() + RECONNECT_INTERVAL.total_seconds()
             with ignore_errors(f"following the changes of {region}", ProbeError, OSError):
                 view = self._connect(region)
                 self.flush()
@@ -200,7 +238,7 @@ class ChangeMonitor:
                 self.flush()
                 if view.is_watch_denied(PODS, NODES):
                     self._stopped.wait(RELIST_INTERVAL.total_seconds())
-            self._stopped.wait(RECONNECT_INTERVAL.total_seconds())
+            self._stopped.wait(max(0, next_attempt - time.monotonic()))
 
     def _connect(self, region: str) -> ClusterView:
         cluster = self._clusters.cluster(region)

@@ -1,22 +1,27 @@
 """Decide whether a failure may be due to a change of the clusters, and wait until it can be observed again.
 
-Nothing is repeated for a check that passes, or for one that fails while the objects that it depends on stay the same.
+Nothing is repeated for a check that passes, or for a violation whose components, path and time no change concerns.
 """
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
 from meshproof.model.changes import (
     RECOVERY_TIME,
+    RESUME_TIME,
     ClusterChange,
     Dependency,
     DiscardedResult,
     FinalViolation,
     Observation,
+    recurrence_key,
+    with_violations,
 )
-from meshproof.model.verdict import Verdict
+from meshproof.model.formatting import format_list
+from meshproof.model.subjects import Location, locate
+from meshproof.model.verdict import Finding, Verdict
 from meshproof.polling import poll
 from meshproof.storage.changes import ChangeLog
 
@@ -33,7 +38,7 @@ POLL_INTERVAL = timedelta(milliseconds=250)
 
 @dataclass(frozen=True)
 class Failure:
-    """The result of a violated or inconclusive check, by its pytest node id. Equal failures confirm each other."""
+    """The result of a violated or inconclusive check, by its pytest node id. `violation` omits what is waived."""
 
     check: str
     observed: str
@@ -47,7 +52,66 @@ def combine(observations: Iterable[Observation]) -> Observation:
         start=min(part.start for part in parts),
         end=max(part.end for part in parts),
         dependency=max(part.dependency for part in parts),
+        direct=all(part.direct for part in parts),
     )
+
+
+@dataclass(frozen=True)
+class _Symptom:
+    """One violation of a check or, without `finding`, its missing facts; with the changes that could explain that."""
+
+    key: Hashable
+    finding: Finding | None
+    observation: Observation
+    causes: tuple[ClusterChange, ...]
+
+    @property
+    def events(self) -> set[tuple[str, datetime]]:
+        """The identities of the causes, which stay the same when they are completed."""
+        return {(str(cause), cause.start) for cause in self.causes}
+
+
+def _symptoms(failure: Failure, observation: Observation, changes: Iterable[ClusterChange]) -> Iterator[_Symptom]:
+    causes = tuple(observation.affected_by(changes))
+    violations = failure.violation.violations if failure.violation else ()
+    for finding in violations:
+        path = locate(finding.subject) if observation.direct else Location()
+        on_path = tuple(cause for cause in causes if cause.is_on_path(path))
+        yield _Symptom((failure.check, recurrence_key(finding)), finding, observation, on_path)
+    # A gap has no path: the control or the request that failed can be anywhere.
+    if not (failure.violation and violations):
+        yield _Symptom(failure, None, observation, causes)
+    elif failure.violation.gaps:
+        yield _Symptom((failure.check, failure.violation.gaps[0].subject), None, observation, causes)
+
+
+@dataclass
+class _Doubt:
+    """A symptom that was first observed again at `since`, and its occurrences during distinct changes."""
+
+    since: datetime
+    occurrences: list[_Symptom]
+
+    def is_new(self, symptom: _Symptom) -> bool:
+        """Return whether no change could explain both this occurrence and an earlier one."""
+        return all(symptom.events.isdisjoint(each.events) for each in self.occurrences)
+
+    def is_recurrence(self, symptom: _Symptom) -> bool:
+        """Return whether a symptom has come back too often to be the effect of changes."""
+        if all(cause.dependency is Dependency.WORKLOADS for cause in symptom.causes):
+            return True  # a repetition avoids the workloads that change
+        if symptom.finding is None or not self.is_new(symptom):
+            return False
+        # Two changes can have the same effect where they happen, or on something that the whole mesh shares.
+        location = locate(symptom.finding.subject)
+        tolerated = 1 + any(cause.is_at(location) for cause in symptom.causes) + (not symptom.observation.direct)
+        return len(self.occurrences) >= tolerated
+
+    def has_outlasted(self, symptom: _Symptom) -> bool:
+        """Return whether a symptom has outlasted the changes during which it first appeared."""
+        start = symptom.observation.start
+        during_change = any(cause.end > start for cause in symptom.causes if cause.dependency < Dependency.WORKLOADS)
+        return start >= self.since + RECOVERY_TIME and not during_change
 
 
 class Repeater:
@@ -69,59 +133,72 @@ class Repeater:
         self._sleep = sleep
         self._now = now
         self._repetitions = 0
-        self._final: set[Failure] = set()
-        self._first_repeated: dict[Failure, datetime] = {}
+        self._final: set[Hashable] = set()
+        self._doubts: dict[Hashable, _Doubt] = {}
 
     def select(self, failures: Mapping[Failure, Observation]) -> list[Failure]:
         """Return the failures to observe again, once the clusters have settled. The others are final."""
-        changes = self._log.read().changes
-        doubtful: dict[Failure, list[ClusterChange]] = {}
-        for failure, observation in failures.items():
-            causes = observation.affected_by(changes)
-            unexplained = not causes or self._is_independent_of_workloads(failure, causes)
-            if failure.violation and unexplained and failure not in self._final:
-                self._log.add_violation(FinalViolation.of(failure.check, failure.violation))
-            if unexplained or self._is_confirmed(failure, observation, causes):
-                self._final.add(failure)
-            elif failure not in self._final:
-                doubtful[failure] = causes
+        changes = self._await_certainty() if failures else ()
+        doubtful = {
+            failure: symptoms
+            for failure, observation in failures.items()
+            if (symptoms := self._settle(failure, list(_symptoms(failure, observation, changes))))
+        }
         if not doubtful:
             return []
         if self._repetitions == MAX_REPETITIONS:
             self._log.add_unsettled(*(failure.check for failure in doubtful))
             return []
         self._repetitions += 1
-        self._log.add_discarded(*(_discard(failure, causes) for failure, causes in doubtful.items()))
-        self._await_recovery(doubtful)
-        self._await_quiet(max(failures[failure].dependency for failure in doubtful))
-        for failure in doubtful:
-            self._first_repeated.setdefault(failure, self._now())
+        self._log.add_discarded(*(_discard(failure, symptoms) for failure, symptoms in doubtful.items()))
+        self._prepare([symptom for symptoms in doubtful.values() for symptom in symptoms])
         return list(doubtful)
 
     def is_in_doubt(self, failure: Failure, observation: Observation) -> bool:
-        """Return whether a change may explain a failure, without waiting or recording anything."""
-        return failure not in self._final and bool(observation.affected_by(self._log.read().changes))
+        """Return whether a change may explain part of a failure, without waiting or recording anything."""
+        symptoms = _symptoms(failure, observation, self._log.read().changes)
+        return any(each.causes and each.key not in self._final for each in symptoms)
 
-    def _is_independent_of_workloads(self, failure: Failure, causes: list[ClusterChange]) -> bool:
-        """Return whether a failure has recurred while only workloads changed, which a repetition avoids."""
-        return failure in self._first_repeated and all(cause.dependency is Dependency.WORKLOADS for cause in causes)
+    def _await_certainty(self) -> tuple[ClusterChange, ...]:
+        """Return the changes, once a watch that is interrupted now has had time to resume."""
+        if starts := [change.start for change in self._log.read().changes if change.tentative]:
+            poll(lambda: self._now() >= max(starts) + RESUME_TIME, wait=POLL_INTERVAL, sleep=self._sleep)
+        return self._log.read().changes
 
-    def _is_confirmed(self, failure: Failure, observation: Observation, causes: list[ClusterChange]) -> bool:
-        """Return whether the same failure has outlasted the changes during which it first appeared."""
-        if failure not in self._first_repeated:
-            return False
-        during_change = any(
-            cause.end > observation.start for cause in causes if cause.dependency < Dependency.WORKLOADS
-        )
-        recovered = observation.start >= self._first_repeated[failure] + RECOVERY_TIME
-        return recovered and not during_change
+    def _settle(self, failure: Failure, symptoms: list[_Symptom]) -> list[_Symptom]:
+        """Record the violations that stand, and return the symptoms that remain in doubt."""
+        standing, doubtful = [], []
+        for symptom in [each for each in symptoms if each.key not in self._final]:
+            doubt = self._doubts.get(symptom.key)
+            if not symptom.causes or (doubt and doubt.is_recurrence(symptom)):
+                standing.append(symptom)
+            elif not (doubt and doubt.has_outlasted(symptom)):
+                doubtful.append(symptom)
+                continue
+            self._final.add(symptom.key)
+        if failure.violation and (findings := [each.finding for each in standing if each.finding]):
+            self._log.add_violation(FinalViolation.of(failure.check, with_violations(failure.violation, findings)))
+        return doubtful
 
-    def _await_recovery(self, failures: Iterable[Failure]) -> None:
-        """If all failures have been seen before, an immediate repetition would only show them once more."""
-        known = [self._first_repeated.get(failure) for failure in failures]
-        if all(known):
-            recovered = max(filter(None, known)) + RECOVERY_TIME
+    def _prepare(self, symptoms: list[_Symptom]) -> None:
+        """Wait until the symptoms can be observed again, and remember them."""
+        self._await_recovery(symptoms)
+        self._await_quiet(max(each.observation.dependency for each in symptoms))
+        self._log.set_wait("")
+        for symptom in symptoms:
+            doubt = self._doubts.setdefault(symptom.key, _Doubt(self._now(), []))
+            if doubt.is_new(symptom):
+                doubt.occurrences.append(symptom)
+
+    def _await_recovery(self, symptoms: list[_Symptom]) -> None:
+        """If all symptoms have been seen before, an immediate repetition would only show them once more."""
+        self._announce(cause for each in symptoms for cause in each.causes)
+        if all(each.key in self._doubts for each in symptoms):
+            recovered = max(self._doubts[each.key].since for each in symptoms) + RECOVERY_TIME
             poll(lambda: self._now() >= recovered, wait=POLL_INTERVAL, sleep=self._sleep)
+
+    def _announce(self, changes: Iterable[ClusterChange]) -> None:
+        self._log.set_wait(f"waiting to observe again, after {format_list(dict.fromkeys(changes), limit=1)}")
 
     def _await_quiet(self, dependency: Dependency) -> None:
         """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored.
@@ -137,7 +214,9 @@ class Repeater:
             return change.dependency <= dependency
 
         def is_quiet() -> bool:
-            changes = filter(matters, self._log.read().changes)
+            changes = list(filter(matters, self._log.read().changes))
+            if unfinished := [change for change in changes if change.end > self._now()]:
+                self._announce(unfinished)
             ends = (change.end if change.crash_loop else change.end + QUIET_PERIOD for change in changes)
             # The test pods of the last observation need a moment to disappear, too.
             return self._now() >= min(max([start + QUIET_PERIOD, *ends]), start + SETTLE_TIMEOUT)
@@ -145,6 +224,7 @@ class Repeater:
         poll(is_quiet, wait=POLL_INTERVAL, sleep=self._sleep)
 
 
-def _discard(failure: Failure, causes: Iterable[ClusterChange]) -> DiscardedResult:
+def _discard(failure: Failure, symptoms: Iterable[_Symptom]) -> DiscardedResult:
+    causes = dict.fromkeys(cause for each in symptoms for cause in each.causes)
     ordered = sorted(causes, key=lambda cause: cause.dependency)
     return DiscardedResult(failure.check, failure.observed, tuple(map(str, ordered)))

@@ -10,7 +10,7 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.gathering.source import Source
 from meshproof.model.errors import MeshproofError, RequirementInconclusive
-from meshproof.model.facts import Policies
+from meshproof.model.facts import Crashes, Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -101,6 +101,8 @@ class Recording:
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Raise RequirementInconclusive: this is only called for a family that was not recorded."""
+        if family == "crashes":  # its checks are supplementary, so an older recording keeps its verdicts
+            return Crashes()
         raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts", GapReason.UNRECORDED)
 
 

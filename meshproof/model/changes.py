@@ -1,13 +1,13 @@
 """Changes of the clusters during a run, and the observations that were repeated because of them."""
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Self
 
 from meshproof.model.subjects import Location, Subject, locate
-from meshproof.model.verdict import Verdict
+from meshproof.model.verdict import Finding, Verdict, conclude
 
 RECOVERY_TIME = timedelta(seconds=20)
 """How long sessions, routes and endpoints may still show the effects of a completed change."""
@@ -15,15 +15,20 @@ RECOVERY_TIME = timedelta(seconds=20)
 REPORTING_DELAY = timedelta(seconds=2)
 """How long after a change the API may report it."""
 
+RESUME_TIME = timedelta(seconds=2)
+"""A watch that resumes within this time was only slow. No API server restarts so fast."""
+
 
 class Dependency(IntEnum):
     """The objects on which an observation depends. Each member includes those before it."""
 
     NETWORK = 1
-    """Nodes, API servers, the pods of the CNI and of kube-proxy, and the probe pods."""
-    SERVICES = 2
-    """The pods of cluster DNS and of the database, and the IPAM blocks."""
-    WORKLOADS = 3
+    """Nodes, API servers, the pods of the CNI, and the probe pods."""
+    DATABASE = 2
+    """The pods of the database."""
+    SERVICES = 3
+    """The pods of cluster DNS and of kube-proxy, and the IPAM blocks."""
+    WORKLOADS = 4
     """The pods of declared roles and flows, and the test pods."""
 
 
@@ -35,6 +40,9 @@ class ClusterChange:
         description: such as "pod kube-system/coredns-1 was deleted".
         end: when it was completed; otherwise the time from which it counts as stuck, which may be in the future.
         crash_loop: a pod was Ready between two crashes. That explains no failure, but may hide one from a repetition.
+        node: the node of the object, if it has one.
+        node_only: no path between other nodes depends on the object.
+        tentative: it is withdrawn if it ends within `RESUME_TIME`.
     """
 
     region: str
@@ -44,6 +52,20 @@ class ClusterChange:
     end: datetime
     completed: bool = True
     crash_loop: bool = False
+    node: str = ""
+    node_only: bool = False
+    tentative: bool = False
+
+    def is_at(self, location: Location) -> bool:
+        """Return whether the object may be at one of the places. Without places, it may."""
+        places = (*location.places, *location.targets)
+        local = (each.node for each in places if each.region == self.region)
+        return not places or any(not self.node or node in ("", self.node) for node in local)
+
+    def is_on_path(self, location: Location) -> bool:
+        """Return whether packets between the ends of a path may depend on the object."""
+        affected = self if self.node_only else replace(self, node="")
+        return not location.has_both_ends or affected.is_at(location)
 
     def __str__(self) -> str:
         return f"{self.region}: {self.description}"
@@ -51,11 +73,16 @@ class ClusterChange:
 
 @dataclass(frozen=True)
 class Observation:
-    """When facts were gathered, and what they depend on."""
+    """When facts were gathered, and what they depend on.
+
+    `direct` means that probes go straight to an address, so that a path depends only on its ends. A name, a Service,
+    a route or a quorum can involve any region.
+    """
 
     start: datetime
     end: datetime
     dependency: Dependency
+    direct: bool = True
 
     def affected_by(self, changes: Iterable[ClusterChange]) -> list[ClusterChange]:
         """Return the changes that may have influenced the facts."""
@@ -77,8 +104,16 @@ class DiscardedResult:
 
 
 @dataclass(frozen=True)
+class RepeatedFacts:
+    """The families of one repetition, and the probes that the controller sent meanwhile; see `count_probes`."""
+
+    families: tuple[str, ...]
+    probes: int
+
+
+@dataclass(frozen=True)
 class FinalViolation:
-    """A violation that no change explains. It stands even if its facts are gathered again for another check."""
+    """The violations of a check that no change explains. They stand even if its facts are gathered again."""
 
     check: str
     verdict: Verdict
@@ -98,3 +133,30 @@ class FinalViolation:
             subject.location = location
             findings.append(replace(finding, subject=subject))
         return replace(self.verdict, findings=tuple(findings))
+
+
+def with_violations(verdict: Verdict, violations: Iterable[Finding], gaps: Iterable[Finding] = ()) -> Verdict:
+    """Return a violated verdict with other findings."""
+    return conclude(
+        expected=verdict.expected,
+        examined=verdict.examined,
+        violations=violations,
+        gaps=gaps,
+        cause=None if verdict.findings and verdict.cause == verdict.findings[0].cause else verdict.cause,
+        remedy=verdict.remedy,
+        warnings=verdict.warnings,
+    )
+
+
+def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
+    """Add to a violated verdict those earlier violations that it does not repeat."""
+    known = {recurrence_key(each) for each in later.violations}
+    missing = [each for each in earlier.violations if recurrence_key(each) not in known]
+    return with_violations(later, (*later.violations, *missing), later.gaps) if missing else later
+
+
+def recurrence_key(finding: Finding) -> Hashable:
+    """Return what stays the same if a violation recurs. Figures vary, and so does the address of a node's probe pod."""
+    location = locate(finding.subject)
+    names_node = any(each.node for each in (*location.places, *location.targets))
+    return location if names_node and location.has_both_ends else finding.subject, finding.advisory

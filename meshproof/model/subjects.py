@@ -11,7 +11,7 @@ the places; an f-string keeps only the text:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 
@@ -34,11 +34,20 @@ class InOutage:
 
 @dataclass(frozen=True)
 class Location:
-    """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end."""
+    """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end.
+
+    `is_link` means that the places are the two ends of a path without a direction.
+    """
 
     places: tuple[Place, ...] = ()
     targets: tuple[Place, ...] = ()
     outage: InOutage | None = None
+    is_link: bool = field(default=False, compare=False)
+
+    @property
+    def has_both_ends(self) -> bool:
+        """Whether it is a path or a link, and neither end is unknown."""
+        return self.is_link or bool(self.places and self.targets)
 
 
 class Subject(str):
@@ -51,13 +60,14 @@ class Subject(str):
         subject = str.__new__(cls, text)
         places: list[Place] = []
         targets: list[Place] = []
-        outage = None
+        outage, is_link = None, False
         for each in about:
             location = Location((each,)) if isinstance(each, Place) else locate(each)
             places += location.places
             targets += location.targets
+            is_link |= location.is_link
             outage = each if isinstance(each, InOutage) else outage or location.outage
-        subject.location = Location(tuple(dict.fromkeys(places)), tuple(dict.fromkeys(targets)), outage)
+        subject.location = Location(tuple(dict.fromkeys(places)), tuple(dict.fromkeys(targets)), outage, is_link)
         return subject
 
     def __add__(self, other: str) -> Subject:
@@ -112,6 +122,15 @@ class PathRef(Subject):
         path = super().__new__(cls, f"{source} -> {target}")
         path.location = Location(locate(source).places, locate(target).places)
         return path
+
+
+class LinkRef(Subject):
+    """Both directions between two nodes or regions: "us-east-1/node-2 <-> us-west-1"."""
+
+    def __new__(cls, one: str, other: str) -> Self:
+        link = super().__new__(cls, f"{one} <-> {other}", one, other)
+        link.location = replace(link.location, is_link=True)
+        return link
 
 
 def locate(subject: object) -> Location:

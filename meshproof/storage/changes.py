@@ -1,10 +1,12 @@
 """The files through which the processes of a run share what has changed in the clusters."""
 
 from dataclasses import dataclass, replace
+from functools import reduce
 from pathlib import Path
+from typing import Any
 
 from meshproof.logs import ignore_errors, log
-from meshproof.model.changes import ClusterChange, DiscardedResult, FinalViolation
+from meshproof.model.changes import ClusterChange, DiscardedResult, FinalViolation, RepeatedFacts, merge_violations
 from meshproof.model.verdict import Verdict
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.files import write_files, write_text
@@ -22,6 +24,7 @@ class History:
     violations: tuple[FinalViolation, ...] = ()
     unsettled: tuple[str, ...] = ()
     """The checks whose last repetition also failed during a change."""
+    repetitions: tuple[RepeatedFacts, ...] = ()
 
 
 class ChangeLog:
@@ -32,6 +35,7 @@ class ChangeLog:
         self._history = run.folder / "changes.json"
         self._lock = run.facts / ".changes.lock"
         self._deletions = run.facts / ".deletions"
+        self._wait = run.facts / ".wait"
         self._closed = run.facts / ".changes.closed"
 
     def read(self) -> History:
@@ -47,25 +51,40 @@ class ChangeLog:
         """Record the results that a repetition replaces."""
         for result in results:
             log.info("discarded a result of %s, because the clusters changed: %s", result.check, result.observed)
-        with lock_file(self._lock):
-            history = self.read()
-            write_text(self._history, to_json(replace(history, discarded=(*history.discarded, *results))))
+        self._extend("discarded", *results)
 
     def add_violation(self, violation: FinalViolation) -> None:
         """Record a violation that later facts must not replace."""
-        with lock_file(self._lock):
-            history = self.read()
-            write_text(self._history, to_json(replace(history, violations=(*history.violations, violation))))
+        self._extend("violations", violation)
 
     def final_violation(self, check: str) -> Verdict | None:
-        """Return the first violation that was recorded for a check."""
-        return next((each.located_verdict() for each in self.read().violations if each.check == check), None)
+        """Return the violations that were recorded for a check."""
+        verdicts = [each.located_verdict() for each in self.read().violations if each.check == check]
+        return reduce(merge_violations, verdicts) if verdicts else None
+
+    def add_repetition(self, repeated: RepeatedFacts) -> None:
+        """Record the cost of a repetition."""
+        log.info("repeated %d probes", repeated.probes)
+        self._extend("repetitions", repeated)
 
     def add_unsettled(self, *checks: str) -> None:
         """Record the checks that have run out of repetitions."""
+        self._extend("unsettled", *checks)
+
+    def _extend(self, name: str, *entries: object) -> None:
         with lock_file(self._lock):
             history = self.read()
-            write_text(self._history, to_json(replace(history, unsettled=(*history.unsettled, *checks))))
+            extended: dict[str, Any] = {name: (*getattr(history, name), *entries)}
+            write_text(self._history, to_json(replace(history, **extended)))
+
+    def set_wait(self, reason: str) -> None:
+        """Tell the terminal what a repetition waits for; "" once it begins."""
+        if reason != self.wait():
+            write_text(self._wait, reason)
+
+    def wait(self) -> str:
+        """Return what a repetition waits for, or ""."""
+        return self._wait.read_text(encoding="utf-8") if self._wait.exists() else ""
 
     def announce_deletion(self, path: str) -> None:
         """Record that the run itself is about to delete the object at an API path. Never raises: cleanup uses it."""

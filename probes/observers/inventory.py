@@ -13,6 +13,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_cordoned, is_leaving, is_new
+from meshproof.model.changes import Dependency
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import Plan, RegionPlan
@@ -32,7 +33,7 @@ NO_ROOM, CORDONED, AUTOSCALING = "no room for a probe pod", "cordoned", "autosca
 _RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("nodes", "pods", "services")]
 
 
-@observer("inventory", phase=Phase.SNAPSHOT, needs=(), rbac=_RULES)
+@observer("inventory", phase=Phase.SNAPSHOT, needs=(), rbac=_RULES, depends_on=Dependency.NETWORK)
 def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
     """List the objects of all regions. A failed request becomes a gap for that region and resource."""
     gaps: list[Gap] = []

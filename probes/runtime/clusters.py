@@ -15,7 +15,7 @@ from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
-from meshproof.model.facts import CloudNetworks, Gap, Policies
+from meshproof.model.facts import CloudNetworks, Gap, Policies, PortSweep
 from meshproof.model.fleet import Fleet
 
 T = TypeVar("T")
@@ -51,6 +51,7 @@ class Clusters:
         before_delete: see `Cluster`.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         repetition: how often facts have been gathered again, because the clusters changed.
+        passed_scans: the port scans that a repetition need not send again, by their source and target.
         cancelled: whether `cancel` was called.
     """
 
@@ -68,6 +69,7 @@ class Clusters:
         self.run_id = run_id
         self.created = datetime.now(UTC)
         self.networks = networks
+        self.passed_scans: dict[tuple[object, ...], PortSweep] = {}
         self.policies: Callable[[], Policies | None] = lambda: None
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext

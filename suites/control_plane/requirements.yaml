@@ -22,7 +22,8 @@ requirements:
         knows, and IP-in-IP between clusters from Calico 3.33, which deprecates it.
       violated: >-
         A component is unhealthy, is scaled to zero or has unready replicas, also those of a stuck rollout; a Cilium
-        workload is missing; or a cluster lacks a component that most clusters have.
+        workload is missing; or a cluster lacks a component that most clusters have. Also if an agent, Typha or
+        clustermesh-apiserver crashes during the run; a crash in the hour before is a remark.
       inconclusive: A cluster, node or agent could not be read, or a component reports no status.
     remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.
     layer: control

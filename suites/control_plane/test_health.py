@@ -9,6 +9,7 @@ from itertools import product
 
 from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age
+from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.scope import cni_plugin_of
@@ -16,11 +17,13 @@ from meshproof.model.facts import (
     BgpSession,
     Component,
     Components,
+    Crashes,
     Datapath,
     Federation,
     Inventory,
     MeshConfiguration,
     Node,
+    PodPurpose,
     Routing,
 )
 from meshproof.model.facts.findings import describe_node_path, describe_nodes, missing_node_gaps, node_gap
@@ -503,3 +506,9 @@ def _unreached_node(path: str, detail: str, *, probed: bool) -> Finding:
         state = "not a probe target"
         cause = "the node is missing from the agent's list: see NET-ROUTE-019"
     return Finding(path, "reachable by cilium-health", f"{state}: {detail}" if detail else state, cause)
+
+
+@requirement("MESH-CP-001", supplementary=True)
+def test_no_cni_container_crashes(crashes: Crashes) -> Verdict:
+    """Verify that no container of the CNI exits abnormally during the run (MESH-CP-001)."""
+    return check_crashes(crashes, PodPurpose.CNI)

@@ -92,7 +92,7 @@ requirements:
         `OrderedReady` with a readiness probe that needs quorum, or a liveness probe that is strict or needs quorum.
       violated: >-
         A region has another number of pods, a pod is not Ready, or a request and its repetition return another status
-        or get no response.
+        or get no response. Also if a container crashes during the run; a crash in the hour before is a remark.
       inconclusive: >-
         A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
         has moved or needs a login (3xx, 4xx).

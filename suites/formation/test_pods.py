@@ -9,6 +9,7 @@ from math import ceil
 from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
+from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
@@ -19,7 +20,16 @@ from meshproof.analysis.formation.members import (
     pod_templates,
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
-from meshproof.model.facts import COCKROACHDB, Database, DatabasePod, DisruptionBudget, NodeCapacity, Workloads
+from meshproof.model.facts import (
+    COCKROACHDB,
+    Crashes,
+    Database,
+    DatabasePod,
+    DisruptionBudget,
+    NodeCapacity,
+    PodPurpose,
+    Workloads,
+)
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
@@ -449,3 +459,9 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
 def _has_valid_tag(image: str) -> bool:
     official = image.partition("@")[0].partition(":")[0].endswith(OFFICIAL_IMAGE)
     return not (official and image_tag(image)[:1].isdigit())
+
+
+@requirement("DB-FORM-004", supplementary=True)
+def test_no_database_container_crashes(crashes: Crashes) -> Verdict:
+    """Verify that no container of the database exits abnormally during the run (DB-FORM-004)."""
+    return check_crashes(crashes, PodPurpose.DATABASE)

@@ -38,7 +38,7 @@ def judge(requirement, plan, facts, *, without=()):
     """
     verdicts = [
         call_check(check.function, lambda name: plan if name == "plan" else getattr(facts, name))
-        for check in checks_on(*families())
+        for check in checks_on(*families().keys() - {"crashes"})
         if check.requirement == requirement and set(check.marks.get("needs", ())).isdisjoint(without)
     ]
     return worst_outcome(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)

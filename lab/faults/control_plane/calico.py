@@ -18,7 +18,7 @@ from meshproof.lab.calico.seed import CALICO_VERSION
 from meshproof.lab.faults.expectations import FEDERATION_DOWN
 from meshproof.lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch
 from meshproof.lab.faults.steps.calico import CALICO, EditBirdConfig, bird_shows
-from meshproof.lab.faults.steps.node import cannot_connect, drop_on_node, run_in_node
+from meshproof.lab.faults.steps.node import cannot_connect, crash_during_run, drop_on_node, run_in_node
 from meshproof.lab.faults.steps.objects import EditSecret, SecretData, create_service, set_image_tag
 from meshproof.lab.faults.steps.untrusted_ca import untrusted_ca_pem
 from meshproof.lab.topology import API_SERVER_PORT, LabRegion, LabTopology
@@ -45,6 +45,14 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             Patch(third.name, f"/apis/apps/v1/{_SYSTEM}/deployments/{KUBE_CONTROLLERS}", {"spec": {"replicas": 0}}),
         ),
         follows=frozenset({"MESH-CP-018"}),
+    )
+    yield Fault(
+        name="typha-crashes-during-run",
+        summary=f"Typha in {third.name} is killed once the probe pods have started",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-001",
+        steps=(crash_during_run(third, f"/api/v1/{_SYSTEM}/pods?labelSelector=k8s-app=calico-typha"),),
+        follows=frozenset({"MESH-CP-002"}),
     )
     worker, remote_server = first.nodes[-1], second.nodes[0]
     block = list(second.plan.pod_cidr.subnets(new_prefix=second.plan.block_size))[50]

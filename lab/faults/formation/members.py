@@ -22,6 +22,7 @@ from meshproof.lab.faults.steps.database import (
     stateful_set_path,
 )
 from meshproof.lab.faults.steps.database_client import list_members, member_tags, pod_path, query_returns
+from meshproof.lab.faults.steps.node import crash_during_run
 from meshproof.lab.topology import LabTopology
 
 
@@ -62,6 +63,13 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         Patch(third.name, stateful_set_path(plan, third), {"spec": {"replicas": 0}}),
         confirm=lambda control: control.get(third.name, pod_path(plan, third.name)) is None,
         follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 9),
+    )
+    yield database_fault(
+        "database-crashes-during-run",
+        f"the database member in {third.name} is killed once the probe pods have started",
+        "DB-FORM-004",
+        crash_during_run(third, pod_path(plan, third.name)),
+        follows=DATABASE_POD_DOWN,
     )
     yield database_fault(
         "database-advertised-name-unresolvable",

@@ -12,6 +12,7 @@ from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter, RunCommand
 from meshproof.lab.runtime.namespace_exec import command_at
 from meshproof.lab.topology import INTERNET, LabNode, LabRegion
+from meshproof.probes.runtime.deploy import INIT_SCRIPT
 
 SYN = "tcp flags & (syn | ack) == syn"
 """The nftables match for the first packet of a TCP connection. Dropping it spares established connections."""
@@ -181,6 +182,36 @@ class RunProcess:
     def heal(self, control: Control, saved: str) -> None:
         """Stop the process."""
         stop_process(control, saved)
+
+
+def crash_during_run(region: LabRegion, pods: str) -> RunProcess:
+    """Return a step that kills the containers of the first pod at an API path, once, when probe pods have started."""
+
+    def command(control: Control) -> Sequence[str]:
+        found = control.get(region.name, pods) or {}
+        return python(_CRASH_DURING_RUN, found.get("items", [found])[0]["metadata"]["uid"], INIT_SCRIPT.encode().hex())
+
+    return RunProcess(node_location(region.nodes[0]), command)
+
+
+# Only a container has its termination log mounted. The marker is encoded so that the script does not find itself.
+_CRASH_DURING_RUN = """
+import contextlib, os, pathlib, signal, sys, time
+def processes(file, text):
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            if text in pathlib.Path("/proc", pid, file).read_bytes():
+                yield int(pid)
+def probes():
+    return set(processes("cmdline", bytes.fromhex(sys.argv[2])))
+earlier = probes()
+while probes() <= earlier:
+    time.sleep(0.2)
+for pid in list(processes("mountinfo", f"/pods/{sys.argv[1]}/containers/".encode())):
+    with contextlib.suppress(OSError):
+        os.kill(pid, signal.SIGKILL)
+signal.pause()
+"""
 
 
 Reaction = Callable[[Control], tuple[Sequence[str], Sequence[str]]]

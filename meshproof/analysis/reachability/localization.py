@@ -13,7 +13,7 @@ from meshproof.model.facts import NodePair, SampleKind, ServiceSample
 from meshproof.model.formatting import grouped, qualify_name
 from meshproof.model.plan import Plan
 from meshproof.model.statistics import binomial_tail, upper_bound
-from meshproof.model.subjects import ObjectRef, PathRef, RegionRef
+from meshproof.model.subjects import LinkRef, ObjectRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding
 
 SIGNIFICANCE = 0.001
@@ -110,7 +110,7 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
     remote = here != there
 
     def link(a: str, b: str) -> str:
-        return min(a, b) + " <-> " + max(a, b)
+        return LinkRef(min(a, b), max(a, b))
 
     def one_way(a: str, b: str, when: bool = True) -> str:
         return PathRef(a, b) if directed and when else ""
@@ -120,7 +120,7 @@ def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
     yield from (one_way(source, "any node"), one_way("any node", target))
     yield from (source, target if target != source else "")
     yield from (one_way(source, there), one_way(here, target))
-    yield from (source + " <-> " + there, target + " <-> " + here) if remote else ("", "")
+    yield from (LinkRef(source, there), LinkRef(target, here)) if remote else ("", "")
     yield from (one_way(here, there, remote), "")
     yield from (link(here, there) if remote else "within " + here, "")
     yield from (one_way(here, "other regions", remote), one_way("other regions", there, remote))

@@ -8,6 +8,7 @@ Clusters are identified by region name, nodes and pods by their Kubernetes names
 
 from meshproof.model.facts.cloud import *
 from meshproof.model.facts.configuration import *
+from meshproof.model.facts.crashes import *
 from meshproof.model.facts.database import *
 from meshproof.model.facts.dns import *
 from meshproof.model.facts.encapsulation import *

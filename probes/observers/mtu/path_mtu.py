@@ -7,6 +7,7 @@ from ipaddress import IPv4Address
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from meshproof.model.sampling import (
     NodeSample,
@@ -43,7 +44,8 @@ class TransferSpec:
     target: ProbePod
 
 
-@observer("mtu", after=["loss"], cross_region=True)  # bulk transfers cause loss of their own
+# Bulk transfers cause loss of their own.
+@observer("mtu", after=["loss"], cross_region=True, depends_on=Dependency.DATABASE)
 def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))

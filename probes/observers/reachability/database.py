@@ -12,6 +12,7 @@ from datetime import timedelta
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.model.changes import Dependency
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import (
     COCKROACHDB,
@@ -154,7 +155,7 @@ def payload_request(database: DatabasePlan, port: int) -> PayloadOptions:
     return {"request": (struct.pack("!I", 4 + len(body)) + body).hex(), "response": REQUEST_BYTES}
 
 
-@observer("database_routes", phase=Phase.IMMEDIATE)
+@observer("database_routes", phase=Phase.IMMEDIATE, depends_on=Dependency.DATABASE)
 def observe_database_routes(clusters: Clusters, probe_set: ProbeSet) -> DatabaseRoutes:
     """Ask every node's kernel how it routes TCP to the database's ports: its own, and that of its pods."""
     prober, ports = PairProber(clusters, probe_set), database_of(clusters.fleet.plan).ports

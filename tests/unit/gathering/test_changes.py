@@ -1,19 +1,24 @@
 """Which updates are changes, which failures they put in doubt, and how long a run waits. The clock is simulated."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
+from random import Random
 
 import pytest
 
+from meshproof.analysis.crashes import check_crashes
 from meshproof.gathering.lifecycle import PROGRESS_DEADLINE
 from meshproof.gathering.monitor import ChangeTracker
 from meshproof.gathering.repetition import MAX_REPETITIONS, QUIET_PERIOD, Failure, Repeater, combine
 from meshproof.kube.labels import OWNED, ROLE, RUN
 from meshproof.kube.view import NODES, PODS
 from meshproof.model.changes import ClusterChange, Dependency, Observation
+from meshproof.model.facts import Crashes, PodPurpose
 from meshproof.model.plan import CLIENT
-from meshproof.model.subjects import NodeRef, locate
+from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef, locate
 from meshproof.model.verdict import Finding, conclude
+from meshproof.probes.observers.crashes import follow_pods
 from meshproof.storage.changes import ChangeLog
 from meshproof.storage.run_folder import Run
 from tests.topologies import aws_calico
@@ -72,10 +77,10 @@ def tracker(log):
     [
         (pod("calico-typha-1", "calico-system", host=True), [Dependency.NETWORK]),
         (pod("clustermesh-apiserver-1"), [Dependency.NETWORK]),
-        (pod("kube-proxy-1", host=True), [Dependency.NETWORK]),
+        (pod("kube-proxy-1", host=True), [Dependency.SERVICES]),
         (own_pod("host"), [Dependency.NETWORK]),
         (pod("coredns-1"), [Dependency.SERVICES]),
-        (pod(f"{PLAN.database.service}-0", PLAN.database.namespace(REGION)), [Dependency.SERVICES]),
+        (pod(f"{PLAN.database.service}-0", PLAN.database.namespace(REGION)), [Dependency.DATABASE]),
         (pod("app", "default", labels=PLAN.policy.role(CLIENT).labels), [Dependency.WORKLOADS]),
         (own_pod("policy"), [Dependency.WORKLOADS]),
         (own_pod("pod", run="run-churn-1"), [Dependency.WORKLOADS]),
@@ -224,7 +229,7 @@ def test_repetition_does_not_find_a_crash_loop_between_two_crashes(log, tracker,
     assert run.now == repeated_at
 
 
-@pytest.mark.parametrize(("uptime", "crash_loops"), [(5, [True]), (3600, [])])
+@pytest.mark.parametrize(("uptime", "crash_loops"), [(5, [True]), (540, [])])
 def test_old_crashes_are_no_crash_loop(tracker, uptime, crash_loops):
     ready = pod(restarts=3)
     ready["status"]["containerStatuses"][0]["state"] = {"running": {"startedAt": START.isoformat()}}
@@ -265,3 +270,136 @@ def test_repetitions_are_bounded(log):
     repeated = [run.repeats(Failure("test_it", str(number))) for number in range(MAX_REPETITIONS + 1)]
     assert repeated == [True] * MAX_REPETITIONS + [False]
     assert log.read().unsettled == ("test_it",)
+
+
+def test_watch_that_resumes_at_once_is_no_change(log, tracker):
+    tracker.set_connected(at(5), connected=False)
+    log.set_changes(tuple(tracker.changes))
+    tracker.set_connected(at(6), connected=True)
+    run = Simulation(log, [])
+    run.now, run.changes = at(5), tracker.changes
+    assert (run.repeater.select({FAILURE: Observation(START, at(5), Dependency.NETWORK)}), tracker.changes) == ([], [])
+
+
+def test_says_what_it_waits_for(log):
+    run, said = Simulation(log, [(1, 40)]), set()
+    run.repeater = Repeater(log, lambda seconds: (said.add(log.wait()), run.sleep(seconds)), lambda: run.now)
+    assert run.repeats()
+    assert (said, log.wait()) == ({f"waiting to observe again, after {REGION}: a change"}, "")
+
+
+HERE, THERE = NodeRef(REGION, "node-2"), NodeRef("second", "node-2")
+PATH, ELSEWHERE = PathRef(HERE, THERE), PathRef(THERE, RegionRef("third"))
+AGENT = pod(
+    "calico-node-1", host=True, ownerReferences=[{"kind": "DaemonSet", "name": "calico-node", "controller": True}]
+)
+
+
+def violated(*subjects, observed="none"):
+    verdict = conclude(expected="an answer", examined=1, violations=[Finding(x, "one", observed) for x in subjects])
+    return Failure("test_it", verdict.observed, verdict)
+
+
+@pytest.mark.parametrize(
+    ("deleted", "on", "subject", "direct", "excused"),
+    [
+        (AGENT, "node-2", PATH, True, True),
+        (AGENT, "node-3", PATH, True, False),
+        (AGENT, "node-3", PathRef(RegionRef(REGION), THERE), True, True),
+        (AGENT, "reflector", PATH, True, True),
+        (AGENT, "reflector", ELSEWHERE, True, False),
+        (AGENT, "reflector", LinkRef(THERE, RegionRef("third")) + " (UDP)", True, False),
+        (AGENT, "node-3", ELSEWHERE, False, True),
+        (AGENT, "node-3", PathRef(THERE, "any node"), True, True),
+        (AGENT, "node-3", THERE, True, True),
+        (own_pod("pod"), "node-3", PATH, True, False),
+        (pod("calico-typha-1", host=True), "node-3", PATH, True, True),
+        (pod("kube-proxy-1", host=True), "node-2", PATH, True, False),
+    ],
+)
+def test_change_excuses_only_the_paths_that_depend_on_it(log, tracker, deleted, on, subject, direct, excused):
+    tracker.add_existing(NODES, node(True, name="reflector", labels={"route-reflector": "true"}), START)
+    tracker.update(PODS, deleted | {"spec": deleted["spec"] | {"nodeName": on}}, None, START)
+    log.set_changes(tuple(tracker.changes))
+    observation = Observation(START, at(5), Dependency.DATABASE, direct)
+    assert Repeater(log).is_in_doubt(violated(subject), observation) is excused
+
+
+def test_new_pod_is_placed_once_it_is_scheduled(tracker):
+    tracker.update(PODS, None, pod(ready=False), START)
+    tracker.update(PODS, pod(ready=False), pod() | {"spec": {"nodeName": "node-2"}}, START)
+    assert [change.node for change in tracker.changes] == ["node-2"]
+
+
+def test_only_the_unexplained_part_of_a_violation_stands(log):
+    assert Simulation(log, [(1, 2)]).repeats(violated(PATH, ELSEWHERE))
+    assert log.final_violation("test_it") == violated(ELSEWHERE).violation
+
+
+@pytest.mark.parametrize(("on", "repeated"), [("reflector", [True, False]), ("node-2", [True, True, False])])
+def test_violation_that_recurs_at_one_place_stands(log, on, repeated):
+    run = Simulation(log, [(1, 2), (101, 102), (201, 202)])
+    run.changes = [replace(each, node=on) for each in run.changes]
+    for number, expected in enumerate(repeated):
+        run.now = at(100 * number)
+        assert run.repeats(violated(PATH, observed=f"{number} lost")) is expected
+    assert log.final_violation("test_it")
+
+
+@pytest.mark.parametrize("interval", [600, 120, 30])
+@pytest.mark.parametrize("share", [1, 0.8, 0.5])
+def test_churn_in_a_third_region_costs_no_detection(tmp_path, share, interval):
+    def is_detected(seed, departures):
+        folder = Run("run", tmp_path / f"{seed}-{len(departures)}", START)
+        folder.facts.mkdir(parents=True)
+        run, fault = Simulation(ChangeLog(folder), [(each, each + 5) for each in departures]), Random(seed)
+        while fault.random() < share:
+            start = run.now
+            run.sleep(60)
+            if not run.repeater.select({violated(ELSEWHERE): Observation(start, run.now, Dependency.NETWORK)}):
+                return True
+        return False
+
+    churn = Random(interval)
+    for seed in range(20):
+        departures = [churn.uniform(0, 600) for _ in range(600 // interval)]
+        assert is_detected(seed, departures) == is_detected(seed, [])
+
+
+def running(item, *, ready=True, exited=None, code=137, reason="OOMKilled", **metadata):
+    container = {"name": "main", "ready": ready, "restartCount": 36}
+    if exited is not None:
+        times = {"startedAt": at(exited - 900).isoformat(), "finishedAt": at(exited).isoformat()}
+        container |= {"restartCount": 37, "lastState": {"terminated": {"exitCode": code, "reason": reason, **times}}}
+    status = item["status"] | {"containerStatuses": [container]}
+    return item | {"metadata": item["metadata"] | metadata, "status": status}
+
+
+@pytest.mark.parametrize(
+    ("item", "purpose"),
+    [
+        (AGENT, PodPurpose.CNI),
+        (pod(f"{PLAN.database.service}-0", PLAN.database.namespace(REGION)), PodPurpose.DATABASE),
+    ],
+)
+@pytest.mark.parametrize(
+    ("states", "violations", "remarks", "changes"),
+    [
+        pytest.param([{}, {"exited": 9}, {"exited": 9}], 1, 0, 0, id="during the run"),
+        pytest.param([{}, {"ready": False}, {"exited": 9}], 1, 0, 0, id="failed liveness probe"),
+        pytest.param([{"exited": -40}], 0, 1, 0, id="recent"),
+        pytest.param([{}, {"exited": -1}], 0, 1, 0, id="reported late"),
+        pytest.param([{"exited": 9}, {"exited": 9}], 0, 1, 0, id="clock ahead"),
+        pytest.param([{"ready": False}, {"exited": 9}], 0, 1, 0, id="starting"),
+        pytest.param([{"exited": -7200}], 0, 0, 0, id="long ago"),
+        pytest.param([{}, {"exited": 9, "code": 0, "reason": "Completed"}], 0, 0, 1, id="orderly restart"),
+        pytest.param([{}, {"exited": 9, "code": 255, "reason": "Unknown"}], 0, 0, 1, id="reboot"),
+        pytest.param([{}, {"exited": 9, "deletionTimestamp": "now"}], 0, 0, 1, id="deleted"),
+    ],
+)
+def test_crash_is_a_finding_and_no_excuse(tracker, item, purpose, states, violations, remarks, changes):
+    history = [running(item, **each) for each in states]
+    for before, after in pairwise(history):
+        tracker.update(PODS, before, after, START)
+    verdict = check_crashes(Crashes(tuple(follow_pods(history, PLAN, REGION, START))), purpose)
+    assert (len(verdict.violations), len(verdict.warnings), len(tracker.changes)) == (violations, remarks, changes)

@@ -32,6 +32,7 @@ HARMLESS = {
         policy-peer-namespace-unknown unplanned-node node-name-used-twice database-labels-on-another-pod
     """,
     "pods connect and names resolve": """
+        typha-crashes-during-run
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
         slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha

@@ -14,11 +14,12 @@ from meshproof.probes.observers.policy import ingress_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
+from meshproof.probes.runtime.agent_client import count_probes
 from tests.unit.probes.observers.policy.test_port_scan import POLICY, scan_result
 
 
 def endpoint(kind, node, role="", **options):
-    participant = Participant("east", kind, "pod", IPv4Address("10.1.0.1"), role, node)
+    participant = Participant("east", kind, f"pod-{node}", IPv4Address("10.1.0.1"), role, node)
     return FlowEndpoint(participant, None if kind is PeerKind.MEMBER else Mock(), **options)
 
 
@@ -33,7 +34,9 @@ MATRIX = FlowMatrix(POLICY, services_routed=False, endpoints=ENDPOINTS)
 
 @pytest.fixture
 def scan(monkeypatch):
-    def run(width, controls=(), second=DataPlane.NETFILTER, results=()):
+    passed = {}
+
+    def run(width, controls=(), second=DataPlane.NETFILTER, results=(), repetition=0):
         outcomes = iter(controls)
 
         def probe_flows(_clusters, endpoints, flows):
@@ -44,6 +47,7 @@ def scan(monkeypatch):
         monkeypatch.setattr(ingress_scan, "await_flows", Mock())
         monkeypatch.setattr(ingress_scan, "probe_flows", probe_flows)
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
+        clusters.configure_mock(repetition=repetition, passed_scans=passed)
         budget = ScanBudget(width, {("east", "n1"): DataPlane.NETFILTER, ("east", "n2"): second})
         return ingress_scan.scan_ingress(clusters, MATRIX, budget, ingress_scan.no_role_sources(MATRIX)).sweeps
 
@@ -90,3 +94,20 @@ def test_a_scan_that_loses_controls_is_repeated(scan, losses, lossy):
     results = [scan_result(lost_controls=lost, reached=[port]) for port, lost in enumerate(losses, 1)]
     sweep = scan(SweepWidth.INGRESS, results=results)[0]
     assert ([lost for lost, _ in sweep.loss], len(sweep.reached), sweep.lossy) == (losses, len(losses), lossy)
+
+
+@pytest.mark.parametrize(
+    ("first", "full_scans"),
+    [
+        ({}, 0),
+        ({"results": [scan_result(reached=[7])]}, 1),
+        ({"results": [scan_result(lost_controls=50)] * 3}, 1),
+        ({"results": [scan_result(undecided=[7])] * 3}, 1),
+        ({"controls": [ProbeOutcome.DROPPED]}, 1),
+    ],
+)
+def test_only_a_full_scan_that_did_not_pass_is_repeated_after_a_change(scan, first, full_scans):
+    scan(SweepWidth.INGRESS, **first)
+    assert sorted(each.target for each in scan(SweepWidth.INGRESS, repetition=1)) == [3, 4, 5]
+    sent = sum(count_probes(call.args[2]) for call in ingress_scan.run_operation.call_args_list)
+    assert sent == 1500 + 65535 * full_scans

@@ -1,0 +1,33 @@
+"""Judge the crashes of the database's and the CNI's containers."""
+
+from meshproof.model.facts import Crash, Crashes, PodPurpose
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import pluralize
+from meshproof.model.subjects import PodRef
+from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
+
+
+def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
+    """Report a crash during the run as a violation, and a recent one as a remark."""
+    expected, what = f"no {purpose.value} container crashes during the run", f"{purpose.value} pods"
+    pods = [pod for pod in facts.pods if pod.purpose is purpose]
+    if not pods and not facts.gaps:
+        return not_tested(expected, f"needs a run that has watched the {what}", opt_in=True)
+    crashes = [(PodRef(pod.region, pod.name), crash) for pod in pods for crash in pod.crashes]
+    cause = "see `kubectl logs --previous`; the run's own probes may have contributed"
+    return conclude(
+        expected=expected,
+        examined=len(pods),
+        what=what,
+        measured="no crash during the run",
+        violations=[Finding(pod, "no crash", _describe(each), cause) for pod, each in crashes if each.during_run],
+        gaps=gap_findings(facts.gaps),
+        warnings=[f"{pod}: {_describe(each)}" for pod, each in crashes if not each.during_run],
+    )
+
+
+def _describe(crash: Crash) -> str:
+    when = "during the run" if crash.during_run else "recently"
+    restarts = f", {pluralize(crash.restarts, 'restart')}" if crash.restarts else ""
+    details = f"{crash.reason}, exit code {crash.exit_code} at {crash.finished}{restarts}"
+    return f"container {crash.container} crashed {when} ({details})"

@@ -1,0 +1,50 @@
+"""Facts about containers of the database and of the CNI that have exited abnormally."""
+
+from dataclasses import dataclass
+from enum import Enum
+
+from meshproof.model.facts.gap import FactFamily, Gap
+
+
+class PodPurpose(str, Enum):
+    """What a pod is part of."""
+
+    DATABASE = "database"
+    CNI = "CNI"
+
+
+@dataclass(frozen=True)
+class Crash:
+    """An abnormal exit of a container.
+
+    Attributes:
+        reason: the kubelet's, such as "OOMKilled" or "Error".
+        finished: the time of the exit (RFC 3339), by the node's clock.
+        restarts: the container's restart count.
+        during_run: the run had seen the container Ready before.
+    """
+
+    container: str
+    exit_code: int
+    reason: str
+    finished: str
+    restarts: int
+    during_run: bool = False
+
+
+@dataclass(frozen=True)
+class PodCrashes:
+    """A pod, with its crashes during the run and in the hour before."""
+
+    region: str
+    name: str
+    purpose: PodPurpose
+    crashes: tuple[Crash, ...] = ()
+
+
+@dataclass(frozen=True)
+class Crashes(FactFamily):
+    """The fact family "crashes". It is empty for a recording that is older than the family."""
+
+    pods: tuple[PodCrashes, ...] = ()
+    gaps: tuple[Gap, ...] = ()
