@@ -97,6 +97,7 @@ def assert_detected(trials, faults, control):
         assert result.failing == {fault.requirement: "violated" for fault in sample}
         for fault in sample:
             assert fault.is_placed(result.violations(fault.requirement))
+        return result
 
     return run
 

@@ -44,11 +44,12 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     share = f" ({result.lost} of {total} probes)" if result.lost < total else ""
     places = [place_of(flow, hop) for hop in loss.hops]
     routes = (each for each in trace.routes if each.reply == loss.reply and Place(each.region, each.node) in places)
+    changes = result.changes[:1] if flow.target.node else ()  # SNAT is usual on the way out of the clusters
     return "; ".join(
         (
             f"{_DIRECTIONS[loss.reply]} {loss.kind.value} {_describe_hops(flow, loss.hops)}{share}",
             *(f"ip rule {rule}" for each in routes for rule in each.rules),
-            *(f"changed: {_describe_change(flow, change)}" for change in result.changes[:1]),
+            *(f"changed: {_describe_change(flow, change)}" for change in changes),
         )
     )
 

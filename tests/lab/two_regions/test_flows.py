@@ -27,7 +27,8 @@ def faults(lab):
 
 
 def test_faults_are_detected(assert_detected):
-    assert_detected("open-flow-rejected")
+    report = assert_detected("open-flow-rejected").report
+    assert {tuple(each["loss"]["hops"]) for each in report["traces"]} == {("network", "target-pod")}, report["untraced"]
     assert_detected("closed-flow-accepted")
 
 
