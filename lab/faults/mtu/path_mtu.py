@@ -73,7 +73,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield Fault(
         name="large-rows-throttled",
         summary=f"nodes in {third.name} police the large TCP segments of their pods at 100 kB/s",
-        layer=Layer.MTU,
+        layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-010",
         steps=drop_in_region(third, f"{from_pods} limit rate over 100 kbytes/second burst 300 kbytes"),
         follows=PERFORMANCE | {"NET-MTU-003"},
