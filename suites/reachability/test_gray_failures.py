@@ -4,7 +4,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import partial
 
 from meshproof import NodeRef, PathRef, PodRef, RegionRef, requirement
 from meshproof.analysis.reachability.localization import (
@@ -77,7 +76,7 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
         "UDP echoes",
         lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
         2,
-        partial(localize, directed=False),
+        localize_connections,
         "a policer or filter for UDP, which also affects DNS",
     ),
 )

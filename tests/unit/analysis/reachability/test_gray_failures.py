@@ -308,6 +308,11 @@ def test_one_stuck_flow_does_not_hide_lost_datagrams():
     assert "UDP echoes lost" in test_loss_within_budget(PLAN, facts, IdleConnections()).observed
 
 
+def test_datagrams_lost_for_only_one_client():
+    facts = loss(lambda pair: pair == PAIRS[-1], lost_datagrams=18)
+    assert "UDP echoes lost" in test_loss_within_budget(PLAN, facts, IdleConnections()).observed
+
+
 def database_ports(changed, **values):
     """A database pod on each node."""
     attempt = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398, rtt_us=1000)
