@@ -93,7 +93,7 @@ failure_modes:
     implies: [route-loss]
   route-loss:
     description: Routes to remote pods are missing or wrong.
-    implies: [pod-traffic-loss, wrong-path]
+    implies: [pod-traffic-loss, wrong-path, slow-convergence, failover-failure]
   slow-convergence:
     description: Changes to pods reach the other clusters late.
   wrong-path:
@@ -101,8 +101,10 @@ failure_modes:
     implies: [slow-pod-traffic]
   slow-pod-traffic:
     description: Pod traffic has high latency or low throughput.
+    controls: [NET-POD-017, NET-POD-018, NET-POD-019]
   pod-traffic-loss:
     description: Packets between pods are lost.
+    controls: [NET-POD-002, NET-POD-006, NET-POD-015]
     implies: [declared-flows-denied, dns-failure]
   declared-flows-denied:
     description: Declared connections to or from database pods fail.

@@ -166,10 +166,19 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
 
 @dataclass(frozen=True)
 class FailureMode:
-    """A named failure that links causes to symptoms. It also has the symptoms of the modes that it `implies`."""
+    """A named failure that links causes to symptoms. It also has the symptoms of the modes that it `implies`.
+
+    Attributes:
+        controls: the requirements that measure it.
+    """
 
     description: str
     implies: tuple[str, ...] = ()
+    controls: tuple[str, ...] = ()
+
+    def is_ruled_out(self, outcomes: Mapping[str, Outcome]) -> bool:
+        """Return whether it has controls that apply, and all of those are met."""
+        return {outcomes.get(each) for each in self.controls} - {Outcome.NOT_APPLICABLE} == {Outcome.MET}
 
 
 @dataclass(frozen=True)
@@ -216,6 +225,18 @@ class Catalogue:
             if candidate.id == requirement:
                 return candidate
         raise CatalogueError(f"there is no requirement {requirement}{did_you_mean(requirement, self._ids())}")
+
+    def with_controls(self, entry: Requirement, outcomes: Mapping[str, Outcome]) -> Requirement:
+        """Return the entry without the effects that need an implied failure mode which a run's outcomes rule out.
+
+        A mode that the entry's `causes` name stays: the violation can concern traffic that the controls do not send.
+        """
+        modes, reached = self.failure_modes, set(entry.causes)
+        for name in reversed(list(modes)):  # each precedes those that it implies
+            if name in reached:
+                reached.update(each for each in modes[name].implies if not modes[each].is_ruled_out(outcomes))
+        symptoms = {each.id for each in self.requirements if not reached.isdisjoint(each.symptom_of)}
+        return replace(entry, higher_layer_effects=entry.higher_layer_effects & (reached | symptoms))
 
     def select(self, selectors: Iterable[str]) -> tuple[Requirement, ...]:
         """Return the requirements with the given ids or areas ("NET-POD") in catalogue order; all if none is given.
@@ -325,6 +346,8 @@ def _link(
     ids = {item.id for item in requirements}
     expansion = {identifier: frozenset({identifier}) for identifier in ids}
     for name in modes:
+        with _error_context(f"failure mode {name}"):
+            _names(list(modes[name].controls), ids)
         expansion[name] = symptoms(name) | expand(modes[name].implies)
     for item in requirements:
         with _error_context(f"{folders[item.suite] / 'requirements.yaml'}: {item.id}"):
@@ -339,7 +362,7 @@ def _failure_modes(data: Any) -> dict[str, FailureMode]:
     modes = {}
     for name, entry in _typed(dict, data).items():
         with _error_context(name):
-            parsers: _Parsers = {"description": _text, "implies": partial(_names, known=data)}
+            parsers: _Parsers = {"description": _text, "implies": partial(_names, known=data), "controls": _names}
             modes[name] = FailureMode(**_fields(entry, parsers, ("description",)))
     order = TopologicalSorter({name: mode.implies for name, mode in modes.items()}).static_order()
     return {name: modes[name] for name in order}

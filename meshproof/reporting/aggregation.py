@@ -7,13 +7,16 @@ from meshproof.analysis.diagnosis.root_cause import (
     LocatedFinding,
     RootCause,
     Violation,
+    divide_by_hop,
     divide_by_mechanism,
     divide_by_place,
     find_causes,
     find_root_causes,
     locate_violation,
 )
+from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.model.catalogue import Catalogue, Question, Requirement
+from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
@@ -195,6 +198,7 @@ def aggregate_results(
     problem: str | None = None,
     deselected: Sequence[SelectedCheck] = (),
     nodes: Collection[Place] = (),
+    traces: Sequence[Trace] = (),
 ) -> RunResults:
     """Combine the selected checks and their results into one result per requirement.
 
@@ -208,6 +212,7 @@ def aggregate_results(
         problem: the environment setup or teardown error.
         deselected: the checks that the command line excluded.
         nodes: the nodes that are not route reflectors.
+        traces: those of the flows that failed.
     """
     phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
     results: dict[str, list[CheckResult]] = {}
@@ -233,8 +238,7 @@ def aggregate_results(
     ]
     met = {row.requirement.id for row in rows if row.verdict is Outcome.MET}
     rows = [_without_contradicted_timeouts(row, met) for row in rows]
-    by_mechanism = [each for row in rows if row.verdict is Outcome.VIOLATED for each in _violations(row, nodes)]
-    violated = list(divide_by_place(by_mechanism, nodes))
+    violated = _divide_violations(catalogue, rows, nodes, traces)
     linked = tuple(_with_causes(row, violated, nodes) for row in rows)
     causes = find_root_causes(violated)
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
@@ -301,9 +305,20 @@ def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable
     return verdict.observed if verdict and verdict.outcome is Outcome.NOT_APPLICABLE else ""
 
 
-def _violations(row: RequirementResult, nodes: Collection[Place]) -> list[Violation]:
-    findings = row.deciding_check.violations if row.deciding_check else ()
-    return divide_by_mechanism(row.requirement, findings, nodes) or [_as_violation(row, nodes)]
+def _divide_violations(
+    catalogue: Catalogue, rows: Sequence[RequirementResult], nodes: Collection[Place], traces: Sequence[Trace]
+) -> list[Violation]:
+    """Return the violations, divided into the parts that can have different causes."""
+    outcomes = {row.requirement.id: row.verdict for row in rows}
+    violated: list[Violation] = []
+    for row in (each for each in rows if each.verdict is Outcome.VIOLATED):
+        entry = catalogue.with_controls(row.requirement, outcomes)
+        findings = row.deciding_check.violations if row.deciding_check else ()
+        violated += divide_by_mechanism(entry, findings, nodes) or [
+            replace(_as_violation(row, nodes), requirement=entry)
+        ]
+    losses = traced_losses(traces)
+    return [part for each in divide_by_place(violated, nodes) for part in divide_by_hop(each, losses, nodes)]
 
 
 def _as_violation(row: RequirementResult, nodes: Collection[Place]) -> Violation:
@@ -318,6 +333,6 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], nodes: C
         return row
     if (check := row.deciding_check) and (check.gap_reason or not check.started):
         return row
-    parts = [each for each in violated if each.requirement is row.requirement] or [_as_violation(row, nodes)]
+    parts = [each for each in violated if each.requirement.id == row.requirement.id] or [_as_violation(row, nodes)]
     causes = [cause for part in parts for cause in find_causes(part, violated) if cause != row.requirement.id]
     return replace(row, follows_from=tuple(dict.fromkeys(causes)))

@@ -65,7 +65,7 @@ requirements:
       Check `regions[].context`, `node_cidr`, `pod_cidr` and `service_cidr` in the environment file. If the file is
       correct, disable a pool that is not planned for its cluster, or migrate to CIDRs that do not overlap.
     layer: addressing
-    causes: [underlay-outage, NET-ROUTE-013]
+    causes: [underlay-outage, NET-ROUTE-013, pod-traffic-loss]
 
   NET-ADDR-006:
     title: Every IPAM block, and every pod address outside the host network, lies in its own cluster's pod CIDR.
@@ -84,7 +84,7 @@ requirements:
       Check `regions[].pod_cidr` in the environment file. If the file is correct, disable the IP pool that the addresses
       came from, then recreate the affected pods.
     layer: addressing
-    causes: [route-loss, NET-ROUTE-013]
+    causes: [route-loss, NET-ROUTE-013, pod-traffic-loss]
 
   NET-ADDR-007:
     title: Every ClusterIP lies in its cluster's service CIDR, and kube-dns has the planned address.
@@ -137,7 +137,7 @@ requirements:
       Check `regions[].context` in the environment file. If the file is correct, find out which node has pods in the
       block, and release the claim of the other.
     layer: addressing
-    causes: [route-loss, NET-ROUTE-013]
+    causes: [route-loss, NET-ROUTE-013, pod-traffic-loss]
 
   NET-ADDR-012:
     title: Node names are unique across all clusters.
@@ -178,4 +178,4 @@ requirements:
       Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes, and inspect
       those that are not Ready with `kubectl describe node`.
     layer: addressing
-    causes: [underlay-outage]
+    causes: [underlay-outage, pod-traffic-loss]

@@ -29,7 +29,7 @@ requirements:
     layer: control
     symptom_of: [session-loss]
     # A pod whose agent has not programmed it reaches nothing.
-    causes: [session-loss, NET-POD-009]
+    causes: [session-loss, NET-POD-009, NET-POD-008]
 
   MESH-CP-002:
     title: Every cluster is connected to the datastore of every other cluster.
@@ -187,7 +187,7 @@ requirements:
       Find what removes routes, ipcache entries or policy state when a remote control plane disconnects. Nodes must keep
       their last known state during the outage.
     layer: service
-    symptom_of: [pod-traffic-loss]
+    symptom_of: [pod-traffic-loss, route-loss]
 
   MESH-CP-011:
     title: After a mesh control plane recovers, changes made during its outage propagate within the convergence budget.
@@ -303,7 +303,7 @@ requirements:
         configuration.
       cilium: The path must allow ICMP, TCP 4240 and the tunnel port.
     layer: policy  # end-to-end probes, like NET-POD; session for an undeclared peer
-    symptom_of: [pod-traffic-loss]
+    symptom_of: [pod-traffic-loss, route-loss]
     causes: [NET-ROUTE-016]
 
   MESH-CP-017:

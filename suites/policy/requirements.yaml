@@ -116,6 +116,7 @@ requirements:
     layer: policy
     symptom_of: [cross-region-flows-denied]
     causes: [database-outage]
+    per_path: true
 
   NET-POL-007:
     title: Between database pods, ingress and egress policy each allow only the declared ports.
@@ -285,7 +286,7 @@ requirements:
     remedy: Check in the log of the node's CNI agent that it receives pod and label updates.
     layer: policy
     affects_service: false
-    symptom_of: [pod-traffic-loss, undeclared-ingress-allowed]
+    symptom_of: [pod-traffic-loss, undeclared-ingress-allowed, route-loss]
 
   NET-POL-016:
     title: Each cluster's policy engine can identify the database pods of the other clusters.
@@ -333,7 +334,7 @@ requirements:
         was not probed.
     remedy: Check both nodes for host firewall rules, and for stale rules or BPF maps of the CNI agent.
     layer: policy
-    symptom_of: [pod-traffic-loss]
+    symptom_of: [pod-traffic-loss, route-loss]
 
   NET-POL-019:
     title: Peer selectors in the database's Cilium policies name known namespaces and, for remote pods, clusters.

@@ -214,7 +214,7 @@ requirements:
     remedy: Check for extra hops (NET-POD-007), queuing on the tunnel device and CPU saturation on the nodes.
     layer: encapsulation  # measured relative to the underlay
     per_path: true
-    symptom_of: [slow-pod-traffic]
+    symptom_of: [slow-pod-traffic, wrong-path]
     causes: [NET-MTU-003, NET-MTU-010]
 
   NET-POD-013:
@@ -235,7 +235,7 @@ requirements:
       Check the pod MTU for fragmentation, the NIC's tunnel offloads, and bandwidth limits on pods or the tunnel device.
     layer: encapsulation  # measured relative to the underlay
     per_path: true
-    symptom_of: [slow-pod-traffic]
+    symptom_of: [slow-pod-traffic, wrong-path]
     causes: [NET-MTU-003, NET-MTU-010]
 
   NET-POD-015:

@@ -220,7 +220,7 @@ requirements:
     layer: fib
     per_path: true
     symptom_of: [route-loss]
-    causes: [route-loss]
+    causes: [route-loss, pod-traffic-loss]
 
   NET-ROUTE-011:
     title: Nodes have routes to all remote service CIDRs if services are routed, and to none otherwise.
@@ -277,7 +277,7 @@ requirements:
       Check `regions[].pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the file is
       correct, create or fix the IPPool for each remote CIDR and delete obsolete disabled pools.
     layer: rib
-    causes: [route-loss]
+    causes: [route-loss, NET-POD-008]
 
   NET-ROUTE-014:
     title: The CNI applies SNAT neither to remote IP pools nor to traffic for pods of another cluster.
@@ -360,7 +360,7 @@ requirements:
       file is correct, withdraw the prefix at its origin and restrict the peering with a BGPFilter.
     layer: rib
     symptom_of: [route-loss]
-    causes: [route-loss]
+    causes: [route-loss, pod-traffic-loss]
 
   NET-ROUTE-017:
     title: Other clusters learn a new pod route or address, and its removal, within the convergence budget.
@@ -436,7 +436,7 @@ requirements:
     layer: rib
     symptom_of: [route-loss]
     # A wrong address is in the addressing layer. It makes the NodePorts that pods on that node serve unreachable.
-    causes: [route-loss, NET-UNDR-011, MESH-CP-012]
+    causes: [route-loss, NET-UNDR-011, MESH-CP-012, pod-traffic-loss]
 
   NET-ROUTE-020:
     title: Every Cilium agent has the security identities of all clusters, under the correct cluster name.

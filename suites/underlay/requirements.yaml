@@ -203,7 +203,7 @@ requirements:
         The defaults are UDP 8472 for VXLAN, UDP 6081 for Geneve, UDP 51871 for WireGuard and IP protocol 50 for IPsec.
     layer: underlay
     symptom_of: [underlay-outage]
-    causes: [session-loss]
+    causes: [session-loss, pod-traffic-loss]
 
   NET-UNDR-011:
     title: The ports that Kubernetes, the CNI and the mesh control plane need are not filtered between nodes.
@@ -232,7 +232,7 @@ requirements:
     remedy: Allow the reported port from the node CIDR of the source in security groups and host firewalls.
     layer: underlay
     symptom_of: [underlay-outage]
-    causes: [underlay-outage]
+    causes: [underlay-outage, pod-traffic-loss]
 
   NET-UNDR-012:
     title: An administrator can connect to the Kubernetes API of every region, and to SSH if it is planned.

@@ -1,10 +1,11 @@
 """Root cause analysis: which violation to fix first, and which others follow from it.
 
-One violation follows from another only if both of these hold:
+One violation follows from another only if all of these hold:
 
 1. The catalogue links the two requirements. `causes` holds only for effects in a higher layer, and a check can
    assign its violation to another layer. `explains` holds whatever the layers are.
 2. Their findings concern the same objects: a region, and for findings about paths a pair of regions and a node.
+3. No control contradicts the link (`Catalogue.with_controls`), and traces do not place the two at different hops.
 
 A finding can narrow these links: see `Finding.setting`, `effects` and `symptom_of`. The findings of one requirement are
 therefore divided into several violations if they can have different causes.
@@ -17,6 +18,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import product
 
+from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.model.catalogue import Level, Requirement
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
@@ -41,10 +43,11 @@ class Violation:
     Attributes:
         layer: the layer assigned by the check; None means that of the requirement.
         regions: the regions named in the findings; empty means any region.
-        pairs: unordered region pairs, if every finding concerns the path between two regions.
+        pairs: unordered region pairs, if every finding concerns paths between regions.
         nodes: the nodes, if every finding concerns individual nodes.
         local: every finding concerns a path within one region.
         setting: that of all its findings, as are `effects` and `symptom_of`.
+        losses: where its paths lose packets, if all of them were traced.
     """
 
     requirement: Requirement
@@ -56,6 +59,7 @@ class Violation:
     setting: Setting | None = None
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
+    losses: frozenset[TracedLoss] = frozenset()
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
 
     @property
@@ -132,6 +136,27 @@ def divide_by_place(violated: Sequence[Violation], leaves: Collection[Place]) ->
             yield item
 
 
+def divide_by_hop(item: Violation, losses: Sequence[TracedLoss], leaves: Collection[Place]) -> list[Violation]:
+    """Return one violation for each fault that traces tell apart, or `item` if they do not cover its findings.
+
+    A fault of a whole cluster loses packets at many hops, so a sample of its paths must not divide it.
+    """
+    own = [loss for loss in losses if item.requirement.id in loss.requirements]
+    traced = [(each, frozenset(loss for loss in own if loss.is_on(each.location))) for each in item.findings]
+    if not traced or not all(found for _, found in traced):
+        return [item]
+    faults: list[frozenset[TracedLoss]] = []
+    for _, found in traced:
+        same = [fault for fault in faults if _may_share_hop(fault, found)]
+        faults = [*(fault for fault in faults if fault not in same), found.union(*same)]
+    groups = grouped((fault, each) for each, found in traced for fault in faults if found <= fault)
+    return [replace(_from_findings(item.requirement, group, leaves), losses=fault) for fault, group in groups.items()]
+
+
+def _may_share_hop(one: Collection[TracedLoss], other: Collection[TracedLoss]) -> bool:
+    return not (one and other) or any(a.may_be_same_fault(b) for a, b in product(one, other))
+
+
 def _by_region_pair(findings: Sequence[LocatedFinding]) -> Iterator[LocatedFinding]:
     """Yield a finding about paths between several regions once for each pair of them."""
     for each in findings:
@@ -183,12 +208,12 @@ def locate_violation(
     if not all(each.places or each.targets for each in locations):
         return Violation(requirement, layer)
     places = frozenset(place for each in locations for place in (*each.places, *each.targets))
-    pairs = [_region_pair(each) for each in locations]
+    pairs = [_region_pairs(each) for each in locations]
     return Violation(
         requirement,
         layer,
         frozenset(place.region for place in places),
-        frozenset(pairs if all(pairs) else ()),
+        frozenset().union(*pairs) if all(pairs) else frozenset(),
         places if places.issubset(leaves) else frozenset(),
         local=bool(locations) and all(map(_is_local_path, locations)),
     )
@@ -199,10 +224,10 @@ def _is_local_path(location: Location) -> bool:
     return bool(location.places and location.targets) and len(regions) == 1
 
 
-def _region_pair(location: Location) -> frozenset[str]:
-    """Return the regions of a path from one region to one other; empty for any other location."""
+def _region_pairs(location: Location) -> set[frozenset[str]]:
+    """Return the pairs of regions that paths connect; empty for other locations, and if a path can be local."""
     near, far = ({place.region for place in end} for end in (location.places, location.targets))
-    return frozenset(near | far if len(near) == len(far) == 1 and near != far else ())
+    return set(map(frozenset, product(near, far))) if near.isdisjoint(far) else set()
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:
@@ -257,6 +282,8 @@ def _may_affect(cause: Violation, effect: Violation) -> bool:
 
 def _same_objects(cause: Violation, effect: Violation) -> bool:
     """Return whether the affected objects can overlap. An empty set matches any object."""
+    if not _may_share_hop(cause.losses, effect.losses):
+        return False
     session = _LAYER_INDEX[Layer.SESSION]
     # Sessions between regions and paths within one do not depend on each other. A missing route can affect both.
     if cause.pairs and effect.local and session in (cause.layer_index, effect.layer_index):

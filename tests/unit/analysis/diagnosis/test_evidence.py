@@ -1,0 +1,92 @@
+"""A violation explains only what is on its paths, and what no control and no trace contradicts."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts.trace import Trace
+from meshproof.model.subjects import NodeRef, PathRef, Place, RegionRef, locate
+from meshproof.model.verdict import Finding, Outcome
+from meshproof.reporting.aggregation import CheckResult, aggregate_results
+from meshproof.storage.selection import SelectedCheck
+from tests.unit.analysis.test_trace import FLOW, attempt
+
+A, B, C = map(RegionRef, "abc")
+PODS, LOSS, DATABASE = "NET-POD-002", "NET-POD-015", "NET-POL-005"
+
+
+def causes(violations, *, others=Outcome.MET, traces=()):
+    """Return the sorted ids of the causes of a run with these (id, subject)."""
+    checks = []
+    for entry in load_catalogue().requirements:
+        found = tuple(LocatedFinding(Finding(x, "", ""), locate(x)) for name, x in violations if name == entry.id)
+        outcome = Outcome.VIOLATED if found else others
+        checks.append(CheckResult(entry.id, entry.id, "call", outcome, "", 0, violations=found))
+    selected = [SelectedCheck(each.nodeid, each.requirement, needs_environment=True) for each in checks]
+    results = aggregate_results(load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False, traces=traces)
+    return sorted(each.requirement for each in (results.root_cause, *results.other_causes))
+
+
+@pytest.mark.parametrize(
+    ("cause", "effect", "count"),
+    [
+        ("NET-ROUTE-005", "NET-POD-008", 2),
+        ("NET-ROUTE-005", "NET-DNS-012", 2),
+        ("NET-UNDR-006", "NET-DNS-007", 2),
+        ("NET-UNDR-006", DATABASE, 2),
+        ("MESH-CP-001", DATABASE, 2),
+        ("MESH-CP-001", "NET-POD-022", 2),
+        pytest.param("NET-ROUTE-008", DATABASE, 1, id="a block without a probe pod"),
+        pytest.param("NET-UNDR-011", DATABASE, 1, id="a port that probes do not use"),
+        pytest.param("NET-ROUTE-006", "NET-POD-010", 1, id="a pod that starts later"),
+        pytest.param("NET-ROUTE-021", "DB-SURV-001", 1, id="during an outage"),
+    ],
+)
+def test_only_a_measured_control_cuts_a_link(cause, effect, count):
+    assert len(causes([(cause, A), (effect, A)])) == count
+    assert causes([(cause, A), (effect, A)], others=Outcome.INCONCLUSIVE) == [cause]
+
+
+@pytest.mark.parametrize(("cause", "effect"), [("MESH-CP-012", PODS), (PODS, DATABASE)])
+def test_paths_to_one_region_explain_nothing_between_the_others(cause, effect):
+    fault = cause, PathRef(A + " and " + B, C)
+    assert causes([fault, (effect, PathRef(C, B))]) == [cause]
+    assert causes([fault, (effect, PathRef(A, B))]) == [cause, effect]
+
+
+def failed_flow(requirement, text):
+    """Return a violation and its trace for "SOURCE TARGET POINTS". A node's first letter is its region."""
+    source, target, points = text.split()
+
+    def moved(template):
+        nodes = [source if each.point.node == "a" else target for each in template.packets]
+        pairs = zip(template.packets, nodes, strict=True)
+        packets = (replace(each, point=replace(each.point, region=node[0], node=node)) for each, node in pairs)
+        return replace(template, packets=tuple(packets))
+
+    flow = replace(FLOW, source=Place(source[0], source, "pod"), target=Place(target[0], target, "pod"))
+    control = moved(attempt("01234567", ProbeOutcome.OPEN))
+    trace = Trace(flow, (moved(attempt(points)),) * 2, (control,), requirements=(requirement,))
+    return (requirement, PathRef(NodeRef(source[0], source), NodeRef(target[0], target))), trace
+
+
+@pytest.mark.parametrize(
+    ("first", "requirement", "second", "count"),
+    [
+        pytest.param("a1 b1 0", PODS, "a2 c1 012", 2, id="two nodes"),
+        pytest.param("a1 b1 0", DATABASE, "a1 b1 01", 2, id="node and network of one path"),
+        pytest.param("a1 b1 0", LOSS, "a1 b1 012", 2, id="both ends of one path"),
+        pytest.param("a1 b1 0", PODS, "c1 a1 01234", 1, id="request and reply on one node"),
+        pytest.param("a1 b1 012", PODS, "c1 b2 012", 1, id="one rule in a cluster"),
+        pytest.param("a1 b1 012", PODS, "b1 a1 012", 1, id="one rule at both ends"),
+        pytest.param("a1 b1 0", PODS, "b2 a2 01234", 1, id="a cluster lacks a route"),
+        pytest.param("a1 b1 01", PODS, "c1 a1 012345", 1, id="the uplink of a node"),
+    ],
+)
+def test_losses_at_different_hops_are_different_causes(first, requirement, second, count):
+    violations, traces = zip(failed_flow(PODS, first), failed_flow(requirement, second), strict=True)
+    assert len(causes(violations, traces=traces)) == count
+    assert len(causes(violations, traces=traces[:1])) == 1
