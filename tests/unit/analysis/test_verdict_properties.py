@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from meshproof.model.facts import CloudVpc, ProbeOutcome
+from meshproof.model.facts import CloudVpc, ProbeOutcome, ProbeProtocol
 from meshproof.model.plan import Encapsulation, RouteReflectors
 from meshproof.model.verdict import Outcome
 from tests.topologies import vary
@@ -87,8 +87,10 @@ def test_detects_any_single_failed_pod_probe(index):
     world = HEALTHY.edit(
         "reachability", "probes", lambda p: replace(p, outcome=ProbeOutcome.DROPPED), lambda p: p is lost
     )
-    violated = [requirement for requirement, verdict in verdicts(world).items() if verdict.outcome is Outcome.VIOLATED]
-    assert violated
+    results = verdicts(world).values()
+    is_ping = lost.protocol is ProbeProtocol.ICMP
+    assert any(verdict.outcome is Outcome.VIOLATED for verdict in results) is not is_ping
+    assert any("only ping" in remark for verdict in results for remark in verdict.warnings) is is_ping
 
 
 @settings(ANY_FACTS, max_examples=12)

@@ -294,7 +294,7 @@ def test_restricted_internals_are_gaps(cluster, database, plan):
     assert Outcome.VIOLATED not in results.values()
     assert database.unhealthy_reason() == ""
     not_ready(cluster)
-    assert database.unhealthy_reason() == "8 of 9 nodes are live"
+    assert database.unhealthy_reason().startswith("8 of 9 nodes are live, by readiness replies")
 
 
 @newest_release
