@@ -359,11 +359,11 @@ class PodChurn:
 
     @staticmethod
     def reachable(target: ProbePod) -> Condition:
-        """Return a condition: `target` responds to both ICMP and TCP, and identifies itself over TCP."""
+        """Return a condition: `target` identifies itself over TCP. Ping may be filtered."""
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             outcomes = _probe(cluster, observer, target)
-            return all(outcome == "open" for outcome, _ in outcomes.values()), _format_outcomes(outcomes)
+            return outcomes["TCP"][0] == "open", _format_outcomes(outcomes)
 
         return condition
 
