@@ -106,7 +106,7 @@ HARM_SHOWN_BY = {
     "NET-POD-006": "unencapsulated-with-source-dest-check",
     "NET-POD-009": "no-default-route",
     "NET-POD-019": """
-        throttled-tunnel uplink-shaped downlink-shaped large-tcp-segments-dropped payload-changed-on-one-node
+        throttled-tunnel uplink-shaped large-tcp-segments-dropped payload-changed-on-one-node
     """,
     "NET-POD-021": "conntrack-timeout-short",
     "NET-POD-022": """
@@ -118,6 +118,5 @@ HARM_SHOWN_BY = {
     "NET-ROUTE-003": "reflector-unlabelled",
     "NET-ROUTE-006": "kvstore-not-deployed",
     "NET-ROUTE-008": "block-of-another-cluster",
-    "NET-ROUTE-019": "kvstore-foreign-entries",
 }
 """The names of harmful faults whose own requirement can be an advisory, by the requirement that shows their harm."""

@@ -30,13 +30,14 @@ HARMLESS = {
         undeclared-peer second-plugin second-vpc blackhole-in-route-table full-node-mesh-on nat-for-a-remote-pool
         identity-of-a-misspelt-cluster policy-selector-matches-nothing policy-peer-cluster-unknown
         policy-peer-namespace-unknown unplanned-node node-name-used-twice database-labels-on-another-pod
+        kvstore-foreign-entries
     """,
     "pods connect and names resolve": """
         typha-crashes-during-run
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
         slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha
-        conntrack-table-nearly-full
+        conntrack-table-nearly-full downlink-shaped
     """,
 }
 """The faults that may pass the default gate, by reason. Every other fault counts as harmful."""
