@@ -14,6 +14,7 @@ from meshproof.lab.faults.steps.node import RunProcess, chain, ip_add, node_loca
 from meshproof.lab.faults.steps.tunnel import tunnel_of
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.layer import Layer
+from meshproof.model.subjects import NodeRef, PodRef
 
 PREFIX = "seed-"
 DATABASE_PORT = 8080
@@ -89,7 +90,8 @@ class _Choice:
         """Return the fault, with a listener for its confirmation."""
         echo = RunProcess(self._pod(self.target), lambda _control: python(_ECHO, str(self._port)))
         flow = f"{self.protocol} {self._ports} from {self.source.name} to {self.target.name}"
-        place = f"{self._node.region}/{self._location.rpartition('/')[2]}" if self._in_pod else self._node.name
+        region, pod = self._node.region, self._location.rpartition("/")[2]
+        place = PodRef(region, pod) if self._in_pod else NodeRef(region, self._node.name)
         return Fault(
             name=f"{PREFIX}{self.seed}",
             summary=f"{self.action} at {self._location}: {'replies' if self.reply else 'requests'} of {flow}",

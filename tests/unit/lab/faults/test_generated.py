@@ -9,6 +9,7 @@ from meshproof.lab.faults import CATALOGUES
 from meshproof.lab.faults.generated import generate
 from meshproof.lab.tools.placement import RIGHT, UNPLACED, WRONG, judge_placement
 from meshproof.lab.topology import TOPOLOGIES
+from meshproof.model.subjects import NodeRef
 from tests.unit.analysis.test_trace import FLOW
 
 
@@ -18,7 +19,11 @@ def test_seeds_are_reproducible_and_reach_every_place(profile):
     faults = [generate(lab, seed) for seed in range(200)]
     assert generate(lab, 7).summary == faults[7].summary
     pods = (f"{region.name}/cockroachdb-0" for region in lab.regions)
-    assert {fault.hop for fault in faults} == {"network", *(node.name for node in lab.nodes), *pods}
+    assert {fault.hop for fault in faults} == {
+        "network",
+        *(NodeRef(node.region, node.name) for node in lab.nodes),
+        *pods,
+    }
 
 
 @pytest.mark.parametrize(
