@@ -61,7 +61,7 @@ LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.M
 REVIEW_GROUPS = ("/apis/authentication.k8s.io/", "/apis/authorization.k8s.io/")
 """A POST to these asks a question and stores nothing."""
 
-SEVERAL_CONTAINERS = re.compile(r"a container name must be specified .*choose one of: \[([^\s\]]+)")
+SEVERAL_CONTAINERS = "a container name must be specified"
 
 
 def _is_read_only(method: str, path: str, query: Mapping[str, str]) -> bool:
@@ -463,9 +463,11 @@ class Cluster:
         try:
             return ExecStream(self._transport, path, query, deadline)
         except ExecFailed as error:
-            if not (first := SEVERAL_CONTAINERS.search(str(error))):
+            if SEVERAL_CONTAINERS not in str(error):
                 raise
-            return ExecStream(self._transport, path, [*query, ("container", first[1])], deadline)
+        # The error's own list begins with the init containers, which have ended.
+        first = self.get(path.removesuffix("/exec"))["spec"]["containers"][0]["name"]
+        return ExecStream(self._transport, path, [*query, ("container", first)], deadline)
 
     def _raise_if_gone(self, path: str, pod_id: str) -> None:
         """Distinguish a pod that went away from a broken stream."""

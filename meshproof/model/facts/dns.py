@@ -169,6 +169,7 @@ class DatabasePodDns:
         search: the search list in resolv.conf.
         ndots: the ndots option in resolv.conf, None if the file was not read.
         lookup_error: the error that prevented a lookup, or "".
+        container: the one that runs the database.
     """
 
     region: str
@@ -181,6 +182,7 @@ class DatabasePodDns:
     search: tuple[str, ...] = ()
     ndots: int | None = None
     lookup_error: str = ""
+    container: str = ""
 
 
 @dataclass(frozen=True)

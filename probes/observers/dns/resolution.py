@@ -18,7 +18,7 @@ from meshproof.analysis.dns.zones import headless_name, namespace_of, zone_names
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import is_member, is_non_member, service_selects
+from meshproof.kube.database import database_container, is_member, is_non_member, service_selects
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import cluster_ipv4, parse_ipv4
 from meshproof.model.facts import (
@@ -258,7 +258,14 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
             in (database.service_in(cluster.region), database.public_service_in(cluster.region))
         ),
         members=tuple(
-            DatabasePodDns(cluster.region, pod["metadata"]["name"], namespace, ipv4_of(pod), ready=is_ready(pod))
+            DatabasePodDns(
+                cluster.region,
+                pod["metadata"]["name"],
+                namespace,
+                ipv4_of(pod),
+                ready=is_ready(pod),
+                container=database_container(pod["spec"], database)["name"],
+            )
             for pod in pods
             if is_member(pod, database, cluster.region) and not pod["metadata"].get("deletionTimestamp")
         ),
@@ -679,7 +686,7 @@ def _resolve_in_database_pods(
 
     def run(cluster: Cluster, member: DatabasePodDns) -> str:
         command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", *names]
-        process = cluster.exec(member.namespace, member.pod, command)
+        process = cluster.exec(member.namespace, member.pod, command, container=member.container)
         if process.exit_code:
             output = (process.stderr or process.stdout).decode("utf-8", "replace").strip()
             raise ProbeError(f"/bin/sh failed with exit code {process.exit_code}: {output}")

@@ -143,7 +143,9 @@ class ApiDouble:
         self.execs.append((request.match_info["pod"], request.query.getall("command")))
         self.offered = request.headers.get("Sec-WebSocket-Protocol")
         if len(self.containers) > 1 and "container" not in request.query:
-            names = " ".join(self.containers)
+            names = " ".join(("init", *self.containers))  # a real API server lists the init containers first
+            spec = {"containers": [{"name": name} for name in self.containers]}
+            self.objects[request.path.removesuffix("/exec")] = {"metadata": {"name": "probe"}, "spec": spec}
             message = f"a container name must be specified for pod probe, choose one of: [{names}]"
             return web.json_response({"kind": "Status", "message": message}, status=400)
         self.exec_container = request.query.get("container")
