@@ -160,11 +160,13 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
     # A label with the name of a Helm release may differ by region.
     selectors = [_service_selector(each).items() for each in regions.values() if each.members]
     labels = [label for label in labels if all(label in selector for selector in selectors)] or labels
-    selected = [label for label in labels if any(words.issuperset(label) for words in subjects)]
+    selected = [
+        label for label in (*labels, *_common_labels(regions)) if any(words.issuperset(label) for words in subjects)
+    ]
     key, value = (selected or labels)[0]
     ports = database["ports"].value
     roles = {
-        DATABASE: observed(f"{key}={value}", "the selector of the headless Service"),
+        DATABASE: observed(f"{key}={value}", "the label by which policies or the headless Service select it"),
         CLIENT: assumed(CLIENT_LABEL, "replace it with your clients' label; probe pods get it too"),
     }
     allow = [_flow(DATABASE, DATABASE, list(ports.values())), _flow(CLIENT, DATABASE, [ports["sql"], ports["http"]])]
@@ -176,6 +178,12 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
     if policies and not any(map(_has_egress, policies)):
         section["ingress_only"] = observed(True, "no policy restricts egress")
     return section, bool(selected) or set() in subjects
+
+
+def _common_labels(regions: Mapping[str, Survey]) -> list[tuple[str, str]]:
+    """Return the labels that all database pods have. The operator's Services select on others than `app`."""
+    first, *others = (labels_of(pod).items() for survey in regions.values() for pod in survey.members)
+    return sorted(set(first).intersection(*others))
 
 
 def _has_egress(policy: KubeObject) -> bool:
