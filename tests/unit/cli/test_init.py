@@ -313,6 +313,15 @@ def test_egress_is_required_if_any_cluster_restricts_it(clusters, spec, ingress_
     assert init()["policy"].get("ingress_only") is ingress_only
 
 
+def test_finds_a_policy_on_a_label_that_the_service_does_not_use(clusters):
+    for cluster in clusters:
+        database(cluster)
+        for pod in cluster.items("/api/v1/namespaces/db/pods"):
+            pod["metadata"]["labels"] = pod["metadata"]["labels"] | {"tier": "sql"}
+        cluster.add("networkpolicies", "db/database", spec={"podSelector": {"matchLabels": {"tier": "sql"}}})
+    assert init()["policy"]["roles"]["database"] == "tier=sql"
+
+
 @pytest.mark.parametrize("stored_by_calico", [False, True])
 def test_recovers_the_section_from_which_the_add_on_made_its_policy(clusters, stored_by_calico):
     roles = {"database": "app.kubernetes.io/name=cockroachdb", "client": {"label": "app=shop", "namespace": "shop"}}
