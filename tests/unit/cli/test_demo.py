@@ -33,6 +33,7 @@ def test_names_the_rejected_route(tmp_path):
         "  confirm *kubectl *",
     ]
     pytest.LineMatcher(lines[-20:]).fnmatch_lines([*answer, "  explains *violated*", "Report *compliance.html"])
+    assert "misrouted on node us-east-1-node-2" in result.stdout
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert_stored_verdicts("demo", report)
