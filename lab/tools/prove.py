@@ -350,6 +350,8 @@ class TrialLab:
         found = all(run.has_found(each) for each in fault.parts or (fault,))
         layers = [cause["layer"] for cause in run.causes]
         told_apart = bool(fault.parts) and sorted(layers) == sorted(each.layer.value for each in fault.parts)
+        if fault.parts and all(each.hop for each in fault.parts):  # generated faults are judged by hop, not by layer
+            told_apart = len(layers) == len(fault.parts)
         trial = replace(
             trial,
             detected=found and (told_apart or not fault.parts),
@@ -359,7 +361,7 @@ class TrialLab:
             verdicts=run.failing,
             red=run.checks(Outcome.VIOLATED),
             unexpected=sorted(set(run.failing) - {fault.requirement} - fault.follows),
-            layer_named=trial.layer if told_apart else next(iter(layers), None),
+            layer_named=trial.layer if told_apart and trial.layer in layers else next(iter(layers), None),
             not_checked=run.unchecked,
             commit=run.report["run"]["commit"] or "",
         )
