@@ -173,6 +173,14 @@ def _resolves(dns: Dns, region: str, owner: str) -> bool:
     return any(each.addresses for each in dns.responses if (each.source.region, each.region) == (region, owner))
 
 
+def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
+    """Return a gap if a check of the forwards has none to examine, because the zones resolve by other means."""
+    resolved = all(_resolves(dns, client.name, owner.name) for client, owner in plan.ordered_pairs())
+    if not resolved or plan.uses_clusterset or any(planned_forwards(plan, dns)):
+        return []
+    return [Finding("the remote zones", "to be forwarded", "they resolve without a forward", advisory=True)]
+
+
 def _describe_resolver(forward: Forward) -> str:
     return f"resolved through {_format_upstreams(forward)}, whose configuration cannot be read"
 
@@ -255,7 +263,7 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
             for region, rule in forwards
             if (region, rule.zone) in reconciled
         ],
-        gaps=_config_gaps(plan, dns) + _unread_imports(dns),
+        gaps=_config_gaps(plan, dns) + _unread_imports(dns) + _resolved_without_forwards(plan, dns),
     )
 
 
@@ -345,8 +353,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
                 found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
         found.gaps += _unsupported_upstreams(subject, rule.forward)
         found.violations += _file_upstreams(subject, rule.forward, other.name)
-    if not found.examined and not found.gaps and all(_resolves(dns, a.name, b.name) for a, b in plan.ordered_pairs()):
-        found.gaps.append(Finding("the remote zones", "upstreams", "they resolve without a forward", advisory=True))
+    found.gaps += _resolved_without_forwards(plan, dns)
     return conclude(
         expected="every upstream is a current DNS address of the remote cluster and responds",
         examined=found.examined,
@@ -391,6 +398,7 @@ def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
         found.examined += 1
         found.add(_check_upstream_redundancy(plan, dns, region.name, other.name, rule))
     found.violations += _servers_on_too_few_nodes(plan, dns)
+    found.gaps += _resolved_without_forwards(plan, dns)
     return conclude(
         expected=f"the upstreams of every zone and every cluster's DNS servers span at least {MIN_DNS_NODES} nodes",
         examined=len(dns.servers) if plan.uses_clusterset else found.examined,
@@ -481,7 +489,7 @@ def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
         measured=f"cached for at most {max(totals, default=0)} s, budget {limit:g} s",
         what="forwarded zones",
         violations=violations,
-        gaps=_config_gaps(plan, dns) + _unread_imports(dns),
+        gaps=_config_gaps(plan, dns) + _unread_imports(dns) + _resolved_without_forwards(plan, dns),
     )
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from ipaddress import IPv4Address
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -19,8 +20,9 @@ from meshproof.provision.addons.dns import alias_zone
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.pki import node_certificate_sans
 from tests.cases.field_files.fake_cluster import merged
-from tests.cases.field_files.test_field_files import BASE, dns, fake_mesh
-from tests.cases.harness import judge
+from tests.cases.field_files.test_field_files import BASE, dns, dns_answers, fake_mesh
+from tests.cases.harness import judge, read_case
+from tests.checks import checks_on
 
 CONFIGURATION = (1, 2, 4, 5, 11, 14, 16)
 
@@ -258,3 +260,16 @@ def test_addons_follow_the_cluster_domain():
     assert "*.cockroachdb.sql.svc.west.mesh" in node_certificate_sans(plan.database, "west")
     assert "kubernetes west.mesh" in alias_zone(". {\n kubernetes cluster.local\n}", plan.region("west"))
     assert not alias_zone(". {\n kubernetes west.mesh\n}", plan.region("west"))
+
+
+@pytest.mark.parametrize("resolves", [True, False])
+def test_mirrored_services_pass_the_gate_only_if_names_resolve(resolves):
+    plan, mesh, clusters = fake_mesh(merged(BASE, read_case(Path(__file__).with_name("dns-mirrored-services.yaml"))))
+    by_region = dict(mesh.each_region(lambda cluster: list_dns(cluster, plan)))
+    addresses = (IPv4Address("192.0.2.1"),) if resolves else ()
+    responses = tuple(replace(each, addresses=addresses) for each in dns_answers(plan, clusters, by_region))
+    facts = replace(merge_objects(by_region), responses=responses)
+    ids = {f"NET-DNS-{number:03}" for number in CONFIGURATION}
+    verdicts = (check.function(plan, facts) for check in checks_on("dns") if check.requirement in ids)
+    unmet = (each for each in verdicts if each.outcome.value != "met")
+    assert {bool(each.findings) and all(gap.advisory for gap in each.findings) for each in unmet} == {resolves}
