@@ -191,7 +191,7 @@ def test_workloads_and_certificates_are_verified_without_login(members, tmp_path
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 11, run.stdout + run.stderr
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
-    assert [report["counts"][verdict] for verdict in ("met", "violated", "inconclusive")] == [13, 0, 0], run.stdout
+    assert [report["counts"][verdict] for verdict in ("met", "violated", "inconclusive")] == [14, 0, 0], run.stdout
     assert "needs database.access" in run.stdout
 
 
