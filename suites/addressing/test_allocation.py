@@ -391,7 +391,7 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
                 if not each.unexpected
             )
         ],
-        violations=sorted(violations, key=lambda finding: bool(finding.advisory)),
+        violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
     )
 

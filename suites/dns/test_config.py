@@ -185,6 +185,10 @@ def _describe_resolver(forward: Forward) -> str:
     return f"resolved through {_format_upstreams(forward)}, whose configuration cannot be read"
 
 
+def _intermediary_gap(subject: str, owner: str, forward: Forward) -> Finding:
+    return Finding(subject, f"DNS addresses of {owner}", _describe_resolver(forward), advisory=True)
+
+
 def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> bool:
     """Return whether the zone resolves although no upstream belongs to a cluster.
 
@@ -335,9 +339,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         if not usable:
             found.gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
         if _uses_intermediary(dns, region.name, other.name, rule.forward):
-            found.gaps.append(
-                Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward), advisory=True)
-            )
+            found.gaps.append(_intermediary_gap(subject, other.name, rule.forward))
             continue
         pods = {server.address for server in dns.servers if server.region == other.name}
         for target in rule.forward.targets:
@@ -425,9 +427,7 @@ def _check_upstream_redundancy(plan: Plan, dns: Dns, region: str, owner: str, ru
     if unsupported := _unsupported_upstreams(subject, rule.forward):
         return Findings(gaps=unsupported)
     if _uses_intermediary(dns, region, owner, rule.forward):
-        return Findings(
-            gaps=[Finding(subject, f"DNS addresses of {owner}", _describe_resolver(rule.forward), advisory=True)]
-        )
+        return Findings(gaps=[_intermediary_gap(subject, owner, rule.forward)])
     violation = Finding(
         subject + f" ({rule.forward.position})",
         f"upstreams on at least {MIN_DNS_NODES} nodes of {owner} ({len(nodes)} available)",

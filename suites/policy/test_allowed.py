@@ -71,9 +71,8 @@ def test_database_pods_reach_peers_and_dependencies(
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
     """Our pods opt out of a service mesh, so they do not use its tunnel (HBONE)."""
     for each in policies.namespaces:
-        if ("istio.io/dataplane-mode", "ambient") in each.labels and each.name == database_of(plan).namespace(
-            each.region
-        ):
+        has_database = each.name == database_of(plan).namespace(each.region)
+        if has_database and ("istio.io/dataplane-mode", "ambient") in each.labels:
             yield f"the database of {each.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
 
 
