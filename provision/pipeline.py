@@ -95,7 +95,7 @@ class Pipeline:
                 f"this environment exists (run {', '.join(sorted(others))}), but its keys are not in {self.state.path}",
                 where=self.environment.name,
                 cause="it was provisioned from another machine",
-                remedy="copy that directory from there, use another name, or run `meshproof down FILE`",
+                remedy="copy that directory from there, use another name, or run `meshproof provision down FILE`",
             )
         if run and existing:
             self._require_resumable(run, existing)
@@ -197,7 +197,7 @@ class Pipeline:
             problem = f"the environment expired at {run.expires}, and `reap` may delete it at any time"
         else:
             return
-        raise ProvisionError(problem, where=run.environment, remedy="run `meshproof down FILE` first")
+        raise ProvisionError(problem, where=run.environment, remedy="run `meshproof provision down FILE` first")
 
     def _delete(self, resources: Iterable[ManagedResource], earlier: list[ProvisionError], command: str) -> None:
         errors, deleted = list(earlier), ""

@@ -1,5 +1,5 @@
 # Creates three kubeadm clusters on AWS, joined by Calico with BGP, and CockroachDB across them. This costs money.
-# Edit the two lines marked CHANGE, then run `meshproof plan` on the file. See docs/guides/provisioning.md.
+# Edit the two lines marked CHANGE, then run `meshproof provision plan` on the file. See docs/guides/provisioning.md.
 
 name: mesh-aws
 profile: aws-calico
@@ -8,7 +8,7 @@ provider:
   kind: aws
   account: "123456789012"    # CHANGE: credentials of any other account are refused
   machine_type: m6i.xlarge
-  ttl: 4h                    # after this, `meshproof reap` deletes it; nothing else does
+  ttl: 4h                    # after this, `meshproof provision reap` deletes it; nothing else does
   max_cost: 15               # USD for the whole TTL
 
 cni: {kind: calico-bgp, encapsulation: ipip}

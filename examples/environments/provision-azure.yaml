@@ -1,5 +1,5 @@
 # Creates three k3s clusters on Azure, joined by Cilium Cluster Mesh, and CockroachDB across them. This costs money.
-# Edit the two lines marked CHANGE, then run `meshproof plan` on the file. See docs/guides/provisioning.md.
+# Edit the two lines marked CHANGE, then run `meshproof provision plan` on the file. See docs/guides/provisioning.md.
 
 name: mesh-azure
 profile: azure-cilium
@@ -8,7 +8,7 @@ provider:
   kind: azure
   subscription: 00000000-0000-0000-0000-000000000001  # CHANGE: from `az account list`
   machine_type: Standard_D4s_v5  # needs a quota of 12 vCPUs per region, in total and for this family
-  ttl: 4h                    # after this, `meshproof reap` deletes it; nothing else does
+  ttl: 4h                    # after this, `meshproof provision reap` deletes it; nothing else does
   max_cost: 15               # USD for the whole TTL
 
 cni: {kind: cilium-clustermesh, encapsulation: vxlan}

@@ -59,7 +59,7 @@ PROFILES: Mapping[str, Profile] = {
         ),
         Profile(
             name=AZURE_CILIUM,
-            mesh_capabilities=frozenset({Capability.TUNNEL_MAP, Capability.FEDERATION}),
+            mesh_capabilities=frozenset({Capability.CILIUM, Capability.FEDERATION}),
             stand_ins=(("cilium", "the lab's own agents, with routing tables in place of BPF maps, and etcd"),),
         ),
         Profile(

@@ -25,10 +25,9 @@ EXIT_BUG = 3
 COMMANDS = {
     "Verify": {
         "init": "Draft an environment file from running clusters.",
-        "validate": "Check an environment file without contacting a cluster.",
         "rbac": "Print or apply the RBAC manifest that an environment file needs.",
         "kubeconfig": "Write a kubeconfig with expiring tokens for that ServiceAccount.",
-        "doctor": "Check access to the clusters, and show what a run would test.",
+        "doctor": "Check the file and the access, and show what a run would test.",
         "outage": "Show the outages that a run would inject, and their predicted impact.",
         "run": "Verify an environment and write the reports.",
         "watch": "Measure downtime and data loss during a change that you make.",
@@ -44,17 +43,10 @@ COMMANDS = {
     "Automate": {
         "nightly": "Run, then sign and publish the results.",
         "diff": "Show what changed between two runs.",
-        "sign": "Sign the checksums of a run with an SSH key.",
         "verify-report": "Check the checksums and the signature of a run.",
-        "upload": "Upload a run to S3.",
     },
     "Provision": {
-        "plan": "Show what `up` would create, and its estimated cost.",
-        "up": "Create clusters on AWS, Azure or your own machines.",
-        "status": "Show the state of a provisioned environment.",
-        "down": "Delete a provisioned environment.",
-        "reap": "Delete expired environments.",
-        "addons": "Install the CNI, DNS and CockroachDB in existing clusters.",
+        "provision": "Create and delete clusters on AWS, Azure or your own machines.",
         "lab": "Manage multi-region labs on this machine.",
     },
     "Shell": {"completion": "Print the completion script for bash, zsh or fish."},
@@ -62,8 +54,7 @@ COMMANDS = {
 """Summaries by help section and command. Command `a-b` is the function `a_b` in `meshproof.cli.commands.a_b`."""
 SHARED_MODULES = {
     "access": ("rbac", "kubeconfig"),
-    "provisioning": ("plan", "up", "status", "down", "reap"),
-    "results": ("report", "diff", "sign", "verify-report", "upload"),
+    "results": ("report", "diff", "verify-report"),
     "run": ("run", "replay", "demo"),
 }
 """The commands that are in a module of another name, by that name."""

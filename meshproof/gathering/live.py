@@ -192,7 +192,7 @@ class LiveSource:
                     yield f"{entry.outage} (in {regions}); run `meshproof heal {entry.environment}`"
         yield from self._leftovers
         if (fleet := self._up) and fleet.state_dir:
-            command = f"lab down {Path(fleet.state_dir).name}" if fleet.provider == "lab" else "down FILE"
+            command = f"lab down {Path(fleet.state_dir).name}" if fleet.provider == "lab" else "provision down FILE"
             yield f"{fleet.plan.name}, with its state in {fleet.state_dir}; run `meshproof {command}`"
 
     def failure(self) -> ProvisionError | None:

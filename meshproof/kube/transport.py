@@ -1,7 +1,7 @@
 """HTTP requests and WebSocket streams to one API server, through the `ApiClient` of the `kubernetes` package.
 
 The package loads the context and owns the connections. This adapter adds what kubectl does and the package does not
-(tests/cases/discovery/kubeconfigs.yaml): it replaces the client when the credential changes, impersonates, applies
+(tests/cases/access/kubeconfigs.yaml): it replaces the client when the credential changes, impersonates, applies
 Go's proxy rules, and logs in to proxies. Bodies are plain JSON, because the package's models reject valid objects.
 
 The package is imported on first use: that takes longer than `meshproof --help` does.

@@ -20,8 +20,8 @@ class Capability(str, Enum):
     BGP = "bgp"
     """Routes are exchanged by BGP; sessions and RIB can be read in the routing daemon."""
 
-    TUNNEL_MAP = "tunnel-map"
-    """Cilium agents program the data path from BPF maps."""
+    CILIUM = "cilium"
+    """The clusters form a Cilium Cluster Mesh."""
 
     NATIVE_ROUTING = "native-routing"
     """The VPC routes pod addresses."""
@@ -110,7 +110,7 @@ class Capability(str, Enum):
 
 ABSENT_BY_DESIGN = {
     Capability.BGP: "the design has no BGP (cni.kind, cni.bgp)",
-    Capability.TUNNEL_MAP: "cni.kind is not cilium-clustermesh",
+    Capability.CILIUM: "cni.kind is not cilium-clustermesh",
     Capability.FEDERATION: "the design has no federation (cni.federation)",
     Capability.CONTROL_PLANE: "the design has neither Typha (cni.typha) nor a clustermesh-apiserver",
     Capability.NATIVE_ROUTING: "the design has no native routing (cni.kind, cni.encapsulation)",
@@ -383,8 +383,7 @@ class Fleet:
             Capability.SHARED_DNS: self.plan.database
             or any(region.cluster_domain != CLUSTER_DOMAIN or region.clusterset_id for region in self.plan.regions),
             Capability.PROBE_TRAFFIC: self.plan.underlay.probe_traffic,
-            Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given
-            or (Capability.BGP in given and self.plan.has_typha),
+            Capability.CONTROL_PLANE: Capability.CILIUM in given or (Capability.BGP in given and self.plan.has_typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
             Capability.DATABASE_CA: Capability.DATABASE in given or self.tier >= Tier.SECRETS,
         }

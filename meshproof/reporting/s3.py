@@ -42,6 +42,6 @@ def upload_run(folder: Path, url: str) -> str:
         map_concurrently(put, names, limit=8)
         put(CHECKSUMS)
     except (BotoCoreError, ClientError, OSError, ValueError) as error:
-        remedy = "check the bucket, the AWS credentials and the permission s3:PutObject, then run `meshproof upload`"
+        remedy = "check the bucket, the AWS credentials and the permission s3:PutObject"
         raise ReportError(redact(f"cannot upload {folder} to {url}: {error}\n  remedy    {remedy}")) from None
     return f"s3://{bucket}/{prefix}"

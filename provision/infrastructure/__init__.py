@@ -109,7 +109,7 @@ def require_quota(name: str, *, needed: int, used: int, limit: int) -> None:
             f"the quota '{name}' is too low; nothing was created",
             expected=f"{needed} available",
             observed=f"{used} of {limit} in use",
-            remedy="request a quota increase, or free resources (`meshproof reap FILE`)",
+            remedy="request a quota increase, or free resources (`meshproof provision reap FILE`)",
         )
 
 

@@ -100,7 +100,7 @@ class StateDirectory:
             raise ProvisionError(
                 f"cannot read the state: {error}",
                 where=str(self._run),
-                remedy="delete this file and run `meshproof down FILE`, which finds resources by their tags",
+                remedy="delete this file and run `meshproof provision down FILE`, which finds resources by their tags",
             ) from None
 
     def write_run(self, run: ProvisioningRun) -> ProvisioningRun:

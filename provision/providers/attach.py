@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 CNI_CAPABILITIES = {
     Cni.CALICO_BGP: Capability.BGP,
-    Cni.CILIUM_CLUSTERMESH: Capability.TUNNEL_MAP,
+    Cni.CILIUM_CLUSTERMESH: Capability.CILIUM,
     Cni.NATIVE: Capability.NATIVE_ROUTING,
 }
 

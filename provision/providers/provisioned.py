@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class ProvisioningProvider(AttachProvider):
-    """Deletes only an environment that a test run created; one from `meshproof up` or `--keep` stays."""
+    """Deletes only an environment that a test run created; one from `meshproof provision up` or `--keep` stays."""
 
     _teardown: ExitStack = field(default_factory=ExitStack)
 
@@ -70,7 +70,7 @@ class ProvisioningProvider(AttachProvider):
     def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """Mark the environment as one that only `meshproof down` deletes."""
+        """Mark the environment as one that only `meshproof provision down` deletes."""
         pipeline = _pipeline(environment, progress)
         with pipeline.state.locked():
             run = pipeline.begin(keep=True)

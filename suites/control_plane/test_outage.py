@@ -49,7 +49,7 @@ def test_traffic_continues_during_outage(
     )
 
 
-@requirement("MESH-CP-010", needs=["tunnel-map", "cni-agents"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
+@requirement("MESH-CP-010", needs=["cilium", "cni-agents"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
 def test_other_clusters_stay_connected(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:
@@ -88,7 +88,7 @@ def test_new_pod_is_reachable_after_recovery(
     )
 
 
-@requirement("MESH-CP-011", needs=["tunnel-map", "cni-agents"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
+@requirement("MESH-CP-011", needs=["cilium", "cni-agents"], disrupts=disruption.STOP_MESH_CONTROL_PLANE)
 def test_ipcache_converges_after_recovery(
     plan: Plan, churn: PodChurn, control_plane: ControlPlaneOutage, evidence: Evidence
 ) -> Verdict:

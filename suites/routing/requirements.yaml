@@ -421,7 +421,7 @@ requirements:
     ground: proven
     confirm: rib
     cni: [cilium]
-    needs: [tunnel-map]
+    needs: [cilium]
     method:
       observation: >-
         Compares `cilium-dbg node list` on every node with the nodes and pod CIDRs of all clusters. With multi-pool, ENI

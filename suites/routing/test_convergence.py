@@ -94,7 +94,7 @@ def claim_and_release(
         churn.record_gap(host.region, f"the withdrawal of {block}", reason)
 
 
-@requirement("NET-ROUTE-017", needs=["tunnel-map"], disrupts=disruption.CHURN_ROUTES)
+@requirement("NET-ROUTE-017", needs=["cilium"], disrupts=disruption.CHURN_ROUTES)
 def test_ipcache_converges_within_budget(plan: Plan, churn: PodChurn, evidence: Evidence) -> Verdict:
     region, budget = plan.regions[0], plan.budgets.convergence
     existing = churn.probe_pods(on_host=False, inside=region.name)[-1]

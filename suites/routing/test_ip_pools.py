@@ -171,7 +171,7 @@ def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
     return findings
 
 
-@requirement("NET-ROUTE-014", needs=["tunnel-map"])
+@requirement("NET-ROUTE-014", needs=["cilium"])
 def test_traffic_between_clusters_is_not_masqueraded(
     plan: Plan, components: Components, reachability: ReachabilityMatrix
 ) -> Verdict:

@@ -37,7 +37,7 @@ CLUSTERMESH_APISERVER = "clustermesh-apiserver"
 RECOMMENDED_REPLICAS = 2
 
 
-@requirement("NET-ROUTE-004", needs=["tunnel-map"])
+@requirement("NET-ROUTE-004", needs=["cilium"])
 def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that every cluster has ready replicas of clustermesh-apiserver on two nodes (NET-ROUTE-004).
 
@@ -126,7 +126,7 @@ def _check_replica_spread(deployments: Sequence[Component], inventory: Inventory
     return found
 
 
-@requirement("NET-ROUTE-005", needs=["tunnel-map"])
+@requirement("NET-ROUTE-005", needs=["cilium"])
 def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that every Cilium agent is healthy and connected to its own cluster's control plane (NET-ROUTE-005)."""
     agents = {(item.region, item.node): item for item in components.components if item.node}
@@ -164,7 +164,7 @@ def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Compon
     )
 
 
-@requirement("NET-ROUTE-006", needs=["tunnel-map"])
+@requirement("NET-ROUTE-006", needs=["cilium"])
 def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent is connected to and synchronized with every remote cluster (NET-ROUTE-006).
 
@@ -255,7 +255,7 @@ def _kvstoremesh_gaps(plan: Plan, federation: Federation, unobserved_caches: set
         )
 
 
-@requirement("NET-ROUTE-007", needs=["tunnel-map"])
+@requirement("NET-ROUTE-007", needs=["cilium"])
 def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that remote cluster endpoints match current node addresses and Service ports (NET-ROUTE-007).
 

@@ -22,7 +22,7 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.suites.addressing import test_allocation as allocation
 from tests.cases import test_managed_clusters as managed
-from tests.cases.field_files.test_field_files import mesh_of
+from tests.cases.manifests.test_manifest_cases import mesh_of
 from tests.unit.analysis.cilium_world import perfect_cilium
 from tests.unit.analysis.judges import JUDGES, verdicts
 from tests.unit.analysis.underlay import cloud_world

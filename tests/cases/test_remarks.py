@@ -9,7 +9,7 @@ from meshproof.suites.dns import test_config
 from meshproof.suites.formation import test_membership, test_pods
 from meshproof.suites.policy import test_allowed
 from meshproof.suites.routing import test_ip_pools
-from tests.cases.bug_reports.test_bug_reports import Recording
+from tests.cases.tool_output.test_tool_output import Recording
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,8 @@ from meshproof.model import facts
 from meshproof.model.fleet import Fleet
 from meshproof.provision.errors import ProvisionError
 from meshproof.suites.mtu.test_encapsulation import check_encapsulated
-from tests.cases.bug_reports.test_bug_reports import recorded
 from tests.cases.harness import ROOT, judge, plan_of, read_case
+from tests.cases.tool_output.test_tool_output import recorded
 from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world, where
 
@@ -27,7 +27,7 @@ PLAN = in_one_subnet(WORLD.plan)
 
 
 def environment(**sections):
-    base = read_case(ROOT / "tests/cases/field_files/base.yaml")["environment"]
+    base = read_case(ROOT / "tests/cases/manifests/base.yaml")["environment"]
     regions = [each | {"node_cidr": str(SUBNET)} for each in base["regions"]]
     return yaml.safe_dump(base | {"regions": regions} | sections)
 
@@ -53,7 +53,7 @@ def test_settings_that_select_machines_by_subnet_are_rejected(section, key, valu
     "requirement", ["NET-ADDR-005", "NET-ADDR-008", "NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-007"]
 )
 def test_a_healthy_mesh_is_met(requirement):
-    outcome, reason = judge(requirement, PLAN, WORLD, without=["tunnel-map"])
+    outcome, reason = judge(requirement, PLAN, WORLD, without=["cilium"])
     assert outcome == "met", reason
 
 
@@ -69,7 +69,7 @@ def test_equal_node_addresses_are_violated():
 def test_the_asn_tells_a_router_from_a_stale_peer(change, outcome):
     peering = next(each for each in WORLD.configuration.peerings if each.peer_ip)
     world = WORLD.add("configuration", "peerings", replace(peering, name="further", peer_ip=SUBNET[1], **change))
-    assert judge("NET-ROUTE-007", PLAN, world, without=["tunnel-map"])[0] == outcome
+    assert judge("NET-ROUTE-007", PLAN, world, without=["cilium"])[0] == outcome
 
 
 WITHOUT_TUNNEL = pytest.mark.parametrize(
@@ -81,7 +81,7 @@ WITHOUT_TUNNEL = pytest.mark.parametrize(
 def test_routes_without_a_tunnel(shared, cross_subnet, outcome):
     plan = vary(PLAN if shared else WORLD.plan, cross_subnet=cross_subnet)
     world = WORLD.edit("forwarding", "links", lambda link: replace(link, kind="veth"))
-    assert judge("NET-ROUTE-008", plan, world, without=["tunnel-map", "native-routing"])[0] == outcome
+    assert judge("NET-ROUTE-008", plan, world, without=["cilium", "native-routing"])[0] == outcome
 
 
 @WITHOUT_TUNNEL

@@ -51,7 +51,7 @@ class Site:
     def provision(self, verb, *options, status=0):
         """Run the CLI; return stdout, or stderr if `status` is non-zero. `up` stops before it would use SSH."""
         until = ["--until", "infrastructure"] if verb == "up" else []
-        code = main([verb, str(self.file), *until, *options])
+        code = main(["provision", verb, str(self.file), *until, *options])
         out, err = self._capsys.readouterr()
         assert code == status, err
         return err if status else out

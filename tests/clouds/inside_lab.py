@@ -97,12 +97,12 @@ def design(monkeypatch, tmp_path):
 
 @contextmanager
 def on_aws(design, file):
-    """`meshproof up`, the caller's tests, `meshproof down`."""
+    """`meshproof provision up`, the caller's tests, `meshproof provision down`."""
     file.write_text(yaml.safe_dump(design | {"provider": {"kind": "aws", "account": ACCOUNT}}))
     with LabEc2().serving() as ec2, patch.dict(os.environ, ec2.environ):
-        assert python("-m", "meshproof", "up", file) == 0, ec2.bugs
+        assert python("-m", "meshproof", "provision", "up", file) == 0, ec2.bugs
         yield ec2
-        assert python("-m", "meshproof", "down", file) == 0
+        assert python("-m", "meshproof", "provision", "down", file) == 0
         assert not ec2.inventory()
         assert not ec2.bugs
 
@@ -144,13 +144,13 @@ def test_ssh(design, tmp_path):
     design |= {"provider": {"kind": "ssh", "hosts": hosts}, "ssh": login} | NO_DATABASE
     file.write_text(yaml.safe_dump(design))
     known_hosts.touch()
-    assert python("-m", "meshproof", "up", file) == 4
+    assert python("-m", "meshproof", "provision", "up", file) == 4
     known_hosts.write_text("".join(f"{n.public_address} {ssh_host(FOLDER, n).host_keys[0]}\n" for n in LAB.nodes))
 
     # A node of a foreign cluster is refused, and `down` leaves it alone.
     assert succeeds(last.name, "mkdir -p /var/lib/etcd/member")
-    assert python("-m", "meshproof", "up", file) == 4
-    assert python("-m", "meshproof", "down", file) == 0
+    assert python("-m", "meshproof", "provision", "up", file) == 4
+    assert python("-m", "meshproof", "provision", "down", file) == 0
     assert succeeds(last.name, "rmdir /var/lib/etcd/member")
 
     assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")  # provisions, verifies and tears down

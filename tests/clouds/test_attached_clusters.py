@@ -224,7 +224,7 @@ def test_dns_addon_resolves_remote_names_via_node_port(file, tmp_path):
     (tmp_path / "addons.yaml").write_text(yaml.safe_dump(data))
     generations = set()
     for _ in range(2):
-        assert main(["addons", str(tmp_path / "addons.yaml"), "--state", str(tmp_path)]) == 0
+        assert main(["provision", "addons", str(tmp_path / "addons.yaml"), "--state", str(tmp_path)]) == 0
         generations.add(kubectl(EAST, "get", "deploy/coredns", "-n=kube-system", "-o=jsonpath={.metadata.generation}"))
     assert len(generations) == 1
     pods = ("get", "pods", "-n=kube-system", "-l=k8s-app=kube-dns", "-o=name")

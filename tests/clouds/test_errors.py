@@ -160,7 +160,7 @@ def test_reap_continues_past_failed_run_and_names_it(site):
     site.double.faults = [ApiFault("DeleteVpc$", "UnauthorizedOperation", times=1)]
     error = site.provision("reap", status=4)
     assert site.double.inventory() == {"vpc": 1}
-    assert "meshproof down" not in error  # it would delete the file's environment, which has not expired
+    assert "meshproof provision down" not in error  # it would delete the file's environment, which has not expired
     assert "a (run a) is not completely deleted" in error
     assert "deleted b (run b)" in error
 

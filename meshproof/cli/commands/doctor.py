@@ -22,7 +22,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict
@@ -31,8 +31,10 @@ from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision import provider
+from meshproof.provision.addons.stage import check_design
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment
+from meshproof.provision.environment.sections.provider import ProvisionedSettings
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import extras_for, has_extra, missing_extra
 from meshproof.provision.progress import NoProgress
@@ -57,6 +59,7 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
+@click.option("--offline", is_flag=True, help="Only validate FILE. Needs no credentials, and contacts no cluster.")
 @click.option("--no-database", is_flag=True, help="Do not try CockroachDB's statements, so that no pod is created.")
 @click.option("--disruption", is_flag=True, help="Assume `run --allow-disruption`. Nothing is disrupted.")
 @click.option("--outages", type=click.Choice(["needed", "all"]), default="needed", help="As for `run`.")
@@ -67,6 +70,7 @@ _COLOURS = {"ok": "green", "warning": "yellow", "error": "red"}
 def doctor(
     *,
     file: Path,
+    offline: bool,
     no_database: bool,
     disruption: bool,
     outages: str,
@@ -80,6 +84,9 @@ def doctor(
     Only the probe pods that read from CockroachDB are created, and deleted again. Exits with 4 if a prerequisite is
     missing, otherwise with the gate's code for a run that finds no violation.
     """
+    if offline:
+        _validate(file, as_json=as_json)
+        return 0
     with StatusLine(str(file)) as status:
         status.stage("checking the clusters")
         environment = load_environment(file)
@@ -109,6 +116,25 @@ def doctor(
     return ProvisionError.exit_code if failed else gate.exit_code
 
 
+def _validate(file: Path, *, as_json: bool) -> None:
+    """Check the keys, CIDRs and waivers, without the files that they name. Raises ProvisionError."""
+    environment = load_environment(file, kubeconfigs=False)
+    if isinstance(environment.provider, ProvisionedSettings):
+        check_design(environment, files=False)
+    design = f"{pluralize(len(environment.regions), 'region')}, {environment.cni.value}"
+    valid = Diagnostic("ok", f"{environment.name} is valid: {design}, provider {environment.provider.kind}")
+    diagnostics = {str(file): [valid, *_check_extras(environment)]}
+    if as_json:
+        click.echo(json.dumps({"diagnostics": _list_diagnostics(diagnostics)}, indent=2))
+    else:
+        click.echo("\n".join(_format_diagnostics(diagnostics)), nl=False)
+
+
+def _check_extras(environment: Environment) -> list[Diagnostic]:
+    missing = (extra for extra in extras_for(environment) if not has_extra(extra))
+    return [Diagnostic("warning", str(missing_extra(extra))) for extra in missing]
+
+
 def _has_error(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> bool:
     return any(each.level == "error" for group in diagnostics.values() for each in group)
 
@@ -129,7 +155,7 @@ def connect_existing(environment: Environment) -> Fleet:
         f"provider {settings.kind} creates its own clusters",
         where=environment.name,
         expected="existing clusters: provider attach, or a named lab",
-        remedy="use `meshproof lab up` for a lab, and `meshproof plan` or `meshproof status` for other providers",
+        remedy="pass --offline; use `meshproof lab up` for a lab, and `meshproof provision` for other providers",
     )
 
 
@@ -182,9 +208,7 @@ def _check_traffic(traffic: ProbeTraffic, region: str, command: str) -> list[Dia
 def _check_file(environment: Environment, fleet: Fleet, gate: Gate) -> Iterator[Diagnostic]:
     if fleet.database:
         yield from (Diagnostic("warning", remark) for remark in coverage_remarks(fleet.plan))
-    for extra in extras_for(environment):
-        if not has_extra(extra):
-            yield Diagnostic("warning", str(missing_extra(extra)))
+    yield from _check_extras(environment)
     if gate.unneeded_exclusions:  # only a run shows whether they are met
         ids = format_list(gate.unneeded_exclusions)
         yield Diagnostic("warning", f"a run would test {ids}; keep in scope.exclude only what it finds inconclusive")
@@ -227,11 +251,14 @@ def _as_data(
         requirements.append(
             {"id": row.requirement.id, "prediction": prediction, "reason": reason, "fails_gate": gate.blocks(row)}
         )
-    listed = [{"subject": subject, **asdict(each)} for subject, group in diagnostics.items() for each in group]
     questions = [
         {"name": each.question, "prediction": _PREDICTIONS[each.answer], "step": each.step} for each in answers
     ]
-    return {"questions": questions, "diagnostics": listed, "requirements": requirements}
+    return {"questions": questions, "diagnostics": _list_diagnostics(diagnostics), "requirements": requirements}
+
+
+def _list_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> list[dict[str, str]]:
+    return [{"subject": subject, **asdict(each)} for subject, group in diagnostics.items() for each in group]
 
 
 def _format_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> Iterator[str]:

@@ -11,14 +11,16 @@ from typing import Any
 
 import click
 
-from meshproof.cli.commands.results import sign, upload
 from meshproof.cli.pytest_runner import PASS_THROUGH, pytest_command
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.extras import require_extra
 from meshproof.provision.provider import resolve_environment
 from meshproof.reporting.allure.page import build_allure
 from meshproof.reporting.errors import ReportError
+from meshproof.reporting.integrity import SIGNATURE, sign_checksums
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
 from meshproof.reporting.metrics import push_metrics
+from meshproof.reporting.s3 import upload_run
 from meshproof.storage.run_folder import has_environment_state, list_runs
 
 _MAX_RUN_S = 24 * 3600
@@ -70,12 +72,11 @@ def _publish(
     s3: str | None,
     pushgateway: str | None,
 ) -> None:
-    invoke = click.get_current_context().invoke
     if allure:  # it can be built later from any copy of the run, so its failure does not fail the job
         _attempt(lambda: click.echo(f"Allure report: {build_allure(run)}"))
     succeeded = [
-        not signing_key or _attempt(partial(invoke, sign, run=run.folder, key=signing_key)),
-        not s3 or _attempt(partial(invoke, upload, run=run.folder, url=s3)),
+        not signing_key or _attempt(partial(_sign, run.folder, signing_key)),
+        not s3 or _attempt(partial(_upload, run.folder, s3)),
         not pushgateway or _attempt(partial(push_metrics, run, pushgateway)),
     ]
     if not all(succeeded):
@@ -84,6 +85,16 @@ def _publish(
     for folder in list_runs(run.folder.parent, run.compliance.environment.name)[retain:] if retain else ():
         if folder.name not in needed and not _in_use(folder):
             shutil.rmtree(folder)
+
+
+def _sign(folder: Path, key: Path) -> None:
+    sign_checksums(folder, key)
+    click.echo(f"signed: {folder / SIGNATURE}")
+
+
+def _upload(folder: Path, url: str) -> None:
+    require_extra("aws")
+    click.echo(f"uploaded: {upload_run(folder.resolve(), url)}")
 
 
 def _in_use(folder: Path) -> bool:

@@ -1,11 +1,10 @@
-"""`meshproof report`, `diff`, `sign`, `verify-report` and `upload`: work with the folder of a finished run."""
+"""`meshproof report`, `diff` and `verify-report`: work with the folder of a finished run."""
 
 from pathlib import Path
 
 import click
 
 from meshproof.cli.output import StatusLine, json_option
-from meshproof.provision.extras import require_extra
 from meshproof.reporting.allure.page import build_allure
 from meshproof.reporting.drift import compare_runs, format_drift
 from meshproof.reporting.integrity import (
@@ -13,12 +12,10 @@ from meshproof.reporting.integrity import (
     CHECKSUMS,
     SIGNATURE,
     covers_environment,
-    sign_checksums,
     verify_checksums,
     verify_signature,
 )
 from meshproof.reporting.loader import load_run
-from meshproof.reporting.s3 import upload_run
 from meshproof.reporting.writer import JUNIT, RENDERERS, restore_reports
 from meshproof.storage.run_folder import ENVIRONMENT
 from meshproof.storage.serialization import to_json
@@ -69,17 +66,6 @@ def diff(before: Path, after: Path, as_json: bool) -> int:
 @click.command()
 @click.argument("run", type=click.Path(path_type=Path))
 @click.option(
-    "--key", required=True, type=click.Path(path_type=Path), help="A private SSH key, or a public key in ssh-agent."
-)
-def sign(run: Path, key: Path) -> None:
-    """Sign the SHA256SUMS of the run folder RUN with `ssh-keygen -Y`. A modified folder is rejected."""
-    sign_checksums(run, key)
-    click.echo(f"signed: {run / SIGNATURE}")
-
-
-@click.command()
-@click.argument("run", type=click.Path(path_type=Path))
-@click.option(
     "--allowed-signers",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Require a signature by a key in this file; see ALLOWED SIGNERS in ssh-keygen(1).",
@@ -98,15 +84,3 @@ def verify_report(run: Path, allowed_signers: Path | None) -> None:
         click.echo(f"{ALLURE_PAGE} is not covered; `meshproof report` rebuilds it.")
     if any((run / ENVIRONMENT).glob("*")) and not covers_environment(names):
         click.echo(f"{ENVIRONMENT}/ is not covered, and can contain private keys.")
-
-
-@click.command()
-@click.argument("run", type=click.Path(path_type=Path))
-@click.argument("url", metavar="s3://BUCKET[/PREFIX]")
-def upload(run: Path, url: str) -> None:
-    """Upload the run folder RUN to PREFIX/RUN_ID/. A modified folder is rejected.
-
-    Credentials, region and endpoint (AWS_ENDPOINT_URL_S3) are found as by the AWS CLI.
-    """
-    require_extra("aws")
-    click.echo(f"uploaded: {upload_run(run.resolve(), url)}")

@@ -113,7 +113,7 @@ def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **para
             raise ProvisionError(
                 f"{kind.name} {name} exists {len(matches)} times",
                 observed=", ".join(item[kind.id_field] for item in matches),
-                remedy="`meshproof down FILE` deletes all of them",
+                remedy="`meshproof provision down FILE` deletes all of them",
             )
         return matches[0] if matches else None
 

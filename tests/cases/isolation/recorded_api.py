@@ -4,7 +4,7 @@ import json
 import re
 
 from meshproof.kube.errors import ApiError
-from tests.cases.field_files.fake_cluster import merged
+from tests.cases.manifests.fake_cluster import merged
 
 
 class RecordedApi:

@@ -16,10 +16,10 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Cni, PolicyRole
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime.clusters import Clusters
-from tests.cases.bug_reports.test_bug_reports import Recording
-from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import judge, read_case, twins
 from tests.cases.isolation.recorded_api import RecordedApi
+from tests.cases.manifests.fake_cluster import merged
+from tests.cases.tool_output.test_tool_output import Recording
 from tests.topologies import vary
 
 HERE = Path(__file__).parent

@@ -19,7 +19,7 @@ from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.reporting.model import Answer
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy.test_denied import check_undeclared_ports
-from tests.cases.bug_reports.test_bug_reports import Recording, recorded
+from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.paths import ROOT
 from tests.topologies import vary
 

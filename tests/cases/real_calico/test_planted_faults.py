@@ -17,8 +17,8 @@ from meshproof.probes.observers.calico.configuration import read_filter
 from meshproof.probes.observers.policy import objects
 from meshproof.storage.facts import write_facts
 from meshproof.suites.policy import test_coverage, test_propagation, test_rules
-from tests.cases.bug_reports.test_bug_reports import Recording, recorded
 from tests.cases.harness import ROOT
+from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.unit.analysis.diagnosis.causes import causes_of
 from tests.unit.analysis.judges import JUDGES
 

@@ -7,7 +7,7 @@ import pytest
 from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.suites.control_plane.test_health import test_components_are_healthy as check
-from tests.cases.bug_reports.test_bug_reports import Recording
+from tests.cases.tool_output.test_tool_output import Recording
 from tests.topologies import vary
 
 

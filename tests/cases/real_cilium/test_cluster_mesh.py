@@ -20,7 +20,7 @@ from meshproof.probes.observers.cilium.forwarding import read_tunnels
 from meshproof.probes.observers.cilium.kvstore import classify_access
 from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.provision.addons.cilium import wait_for_mesh
-from tests.cases.bug_reports.test_bug_reports import Recording
+from tests.cases.tool_output.test_tool_output import Recording
 
 AGENT = AgentPod("eastus", "crdb-eastus-node2", {})
 EAST, WEST, NORTH = (f"crdb-cilium-{region}" for region in ("eastus", "westus", "northeurope"))

@@ -14,8 +14,8 @@ from meshproof.probes.observers.cilium import federation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.suites.routing.test_sync import test_identities_are_synchronized as federation_verdict
-from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.isolation.recorded_api import RecordedApi
+from tests.cases.tool_output.test_tool_output import Recording
 
 IDENTITIES = json.loads((Path(__file__).parent / "identity-list.json").read_text())
 OPT_IN = {"ConfigMap kube-system/cilium-config": {"data": {"clustermesh-default-global-namespace": "false"}}}

@@ -12,9 +12,9 @@ from meshproof.model.cidr import covers
 from meshproof.probes.observers.calico.addressing import read_blocks, read_pool
 from meshproof.probes.observers.calico.configuration import read_identity
 from meshproof.suites.routing.test_routes import test_nodes_have_routes_to_all_remote_blocks
-from tests.cases.bug_reports.test_bug_reports import Recording
-from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import read_case, twins
+from tests.cases.manifests.fake_cluster import merged
+from tests.cases.tool_output.test_tool_output import Recording
 from tests.kernel_routes import read_routes
 
 

@@ -8,8 +8,8 @@ from meshproof.model.facts import FibRoute, Forwarding
 from meshproof.model.verdict import Outcome
 from meshproof.storage.facts import read_facts, write_facts
 from meshproof.suites.routing.test_routes import check_node_routes as check_native_routes
-from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.harness import judge
+from tests.cases.tool_output.test_tool_output import Recording
 
 BIRD = """BIRD 3.1.8 ready.
 Table master4:

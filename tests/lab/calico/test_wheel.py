@@ -77,8 +77,8 @@ def test_validate_replay_and_attach(lab, control, folder, request):
         assert (report["run"]["version"], report["run"]["commit"]) == (VERSION, None)
         return {row["id"]: row["verdict"] for row in report["requirements"] if row["tests"]}
 
-    assert "meshproof[capture]" in meshproof("validate prod.yaml")
-    assert "meshproof[aws]" in meshproof("plan provision-aws.yaml", 4)
+    assert "meshproof[capture]" in meshproof("doctor prod.yaml --offline")
+    assert "meshproof[aws]" in meshproof("provision plan provision-aws.yaml", 4)
     assert "meshproof[lab]" in meshproof("lab list", 4)
     assert "meshproof[lab]" in meshproof("run lab", 4)
 

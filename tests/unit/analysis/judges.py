@@ -49,7 +49,7 @@ def _judges(cni: Cni, *, without: set[str]) -> Judges:
     return by_requirement(selected, vars)
 
 
-JUDGES = _judges(Cni.CALICO_BGP, without={"native-routing", "tunnel-map", "federation"})
+JUDGES = _judges(Cni.CALICO_BGP, without={"native-routing", "cilium", "federation"})
 CILIUM_JUDGES = _judges(Cni.CILIUM_CLUSTERMESH, without={"native-routing", "bgp"})
 
 

@@ -37,7 +37,7 @@ def test_help_imports_no_command():
 
 
 @pytest.mark.parametrize(
-    ("line", "word"), [("val", "validate"), ("run --allow", "--allow-disruption"), ("lab sh", "shell")]
+    ("line", "word"), [("prov", "provision"), ("run --allow", "--allow-disruption"), ("lab sh", "shell")]
 )
 def test_completion(line, word, monkeypatch, capsys):
     assert main(["completion", "zsh"]) == 0
@@ -83,9 +83,9 @@ def test_rerun_failed_does_not_take_the_environment_for_a_run(arguments, environ
         (["run"], 4, "Name an environment file"),
         (["run", "--rerun-failed", "."], 4, "Name an environment file"),
         (["replay", "nowhere"], 4, "does not exist"),
-        (["validate", "nowhere.yaml"], 4, "nowhere.yaml"),
-        (["validate", MINIMAL], 4, "kubeconfig"),
-        (["validate", MINIMAL, "--no-credentials"], 0, "is valid"),
+        (["doctor", "nowhere.yaml"], 4, "nowhere.yaml"),
+        (["doctor", MINIMAL], 4, "kubeconfig"),
+        (["doctor", MINIMAL, "--offline"], 0, "is valid"),
         (["rbac", MINIMAL, "--region", "mars"], 4, "us-east-1, us-east-2"),
         (["heal", MINIMAL], 4, "minimal may still have an outage"),
         (["kubeconfig", MINIMAL, "--duration", "31d"], 4, "from 10m to 720h"),
@@ -114,7 +114,7 @@ def test_exit_code_and_message(arguments, code, message, capsys, monkeypatch, tm
 
 @pytest.mark.parametrize("path", ["x" * 300, "~no-such-user/prod.yaml"], ids=["stat fails", "unknown user"])
 def test_inaccessible_path_is_a_usage_error(path):
-    assert [main([*command.split(), path]) for command in ("plan", "report", "policy lint")] == [4, 4, 2]
+    assert [main([*command.split(), path]) for command in ("provision plan", "report", "policy lint")] == [4, 4, 2]
     with pytest.raises(ProvisionError, match="--env"):
         resolve_environment(path)
 
@@ -127,7 +127,7 @@ def test_lint_rejects_invalid_utf8_on_standard_input(errors, monkeypatch):
 
 def test_validate_reports_unknown_home_directory(tmp_path, capsys):
     (tmp_path / "prod.yaml").write_text("kubeconfig: ~.kube/config")
-    assert main(["validate", str(tmp_path / "prod.yaml")]) == 4
+    assert main(["doctor", str(tmp_path / "prod.yaml")]) == 4
     assert "unknown home directory" in capsys.readouterr().err
 
 

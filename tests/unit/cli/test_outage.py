@@ -75,7 +75,7 @@ def test_takes_the_options_of_a_run(plan, options, code, text):
 
 
 def test_lists_the_disruptions_of_all_checks(plan, monkeypatch):
-    capabilities = frozenset(Capability) - {Capability.TUNNEL_MAP, Capability.NATIVE_ROUTING}
+    capabilities = frozenset(Capability) - {Capability.CILIUM, Capability.NATIVE_ROUTING}
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: replace(FLEET, capabilities=capabilities))
     _, text = plan()
     for requirement in ("DNS-011", "DNS-014", "DNS-015", "DNS-016", "ROUTE-017", "ROUTE-021", "POL-017", "CP-010"):

@@ -18,7 +18,7 @@ from meshproof.provision.outages import OutageError, jobs
 from tests.paths import ROOT
 
 EAST = "us-east-1"
-REFUSALS = yaml.safe_load((ROOT / "tests/cases/discovery/admission-refusals.yaml").read_text())
+REFUSALS = yaml.safe_load((ROOT / "tests/cases/access/admission-refusals.yaml").read_text())
 NODE = {"metadata": {"name": "a"}, "spec": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
 

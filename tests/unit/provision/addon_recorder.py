@@ -15,7 +15,7 @@ from meshproof.provision.addons.stage import install_addons
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import StepContext, StepRunner
-from tests.cases.field_files.fake_cluster import merged
+from tests.cases.manifests.fake_cluster import merged
 
 ROOT = Path(__file__).parents[3]
 COREFILES = ROOT / "tests/unit/analysis/dns/corefiles"

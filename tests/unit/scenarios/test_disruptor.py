@@ -20,7 +20,7 @@ from tests.paths import ROOT
 from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, modelled
 
 SHARED = {Capability.DNS_DISRUPTION, Capability.CNI_DISRUPTION, Capability.NODE_DISRUPTION}
-CALICO = frozenset(Capability) - {Capability.TUNNEL_MAP, Capability.NATIVE_ROUTING}
+CALICO = frozenset(Capability) - {Capability.CILIUM, Capability.NATIVE_ROUTING}
 
 
 @pytest.fixture

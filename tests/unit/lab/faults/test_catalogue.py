@@ -14,7 +14,7 @@ from meshproof.model.catalogue import load_catalogue
 ROOT = Path(__file__).parents[4]
 CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}
 FAULTS = [pytest.param(fault, id=f"{profile}-{fault.name}") for profile in CATALOGUE for fault in CATALOGUE[profile]]
-MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map", "encryption"}, "azure-cilium": {"bgp", "encryption"}}
+MISSING_CAPABILITIES = {"aws-calico": {"cilium", "encryption"}, "azure-cilium": {"bgp", "encryption"}}
 COCKROACHDB_ONLY = {
     "DB-FORM-007",
     "DB-FORM-013",

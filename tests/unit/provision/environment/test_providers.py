@@ -1,4 +1,4 @@
-"""`meshproof plan` and the provider validation that needs no cloud. tests/clouds/ covers the rest."""
+"""`meshproof provision plan` and the provider validation that needs no cloud. tests/clouds/ covers the rest."""
 
 from dataclasses import replace
 from ipaddress import IPv4Network
@@ -30,7 +30,7 @@ SAMPLES = Path(__file__).resolve().parents[4] / "examples/environments"
 )
 def test_plans_samples(provider, line, capsys):
     sample = SAMPLES / f"provision-{provider}.yaml"
-    assert main(["plan", str(sample)]) == 0
+    assert main(["provision", "plan", str(sample)]) == 0
     assert line in capsys.readouterr().out
     check_addons(load_environment(sample, kubeconfigs=False))
 
@@ -93,8 +93,8 @@ def test_plans_samples(provider, line, capsys):
 def test_rejects_invalid_settings(provider, old, new, message, tmp_path, capsys):
     file = tmp_path / "mesh.yaml"
     file.write_text((SAMPLES / f"provision-{provider}.yaml").read_text().replace(old, new))
-    for command in ("plan", "validate"):
-        assert main([command, str(file)]) == 4
+    for command in (["provision", "plan"], ["doctor", "--offline"]):
+        assert main([*command, str(file)]) == 4
         assert message in capsys.readouterr().err
 
 
@@ -116,7 +116,7 @@ def test_single_node_needs_current_waivers_and_a_budget(waivers, max_cost, messa
         for name, year in waivers.items()
     ]
     file.write_text(yaml.safe_dump(data))
-    assert main(["plan", str(file)]) == (4 if message else 0)
+    assert main(["provision", "plan", str(file)]) == (4 if message else 0)
     assert message in capsys.readouterr().err
 
 
@@ -130,7 +130,7 @@ def test_single_node_needs_current_waivers_and_a_budget(waivers, max_cost, messa
     ],
 )
 def test_usage_errors(arguments, message, capsys):
-    assert main(arguments) == 4
+    assert main(["provision", *arguments]) == 4
     assert message in capsys.readouterr().err
 
 
@@ -193,8 +193,8 @@ def test_two_regions_are_refused_only_with_cockroachdb(tmp_path, capsys):
     file, data = tmp_path / "mesh.yaml", yaml.safe_load((SAMPLES / "provision-aws.yaml").read_text())
     data["regions"].pop()
     file.write_text(yaml.safe_dump(data))
-    assert main(["plan", str(file)]) == 4
+    assert main(["provision", "plan", str(file)]) == 4
     assert "would violate DB-FORM-014" in capsys.readouterr().err
     del data["database"], data["policy"]
     file.write_text(yaml.safe_dump(data))
-    assert main(["plan", str(file)]) == 0
+    assert main(["provision", "plan", str(file)]) == 0

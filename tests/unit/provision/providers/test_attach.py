@@ -211,7 +211,7 @@ def test_capabilities_follow_the_environment_file(attach: Attach) -> None:
 
 def test_cluster_mesh_implies_federation(attach: Attach) -> None:
     """Without this capability, the MESH-CP kvstore requirements would apply to no real Cluster Mesh."""
-    assert {Capability.TUNNEL_MAP, Capability.FEDERATION} <= attach(attached("azure-cilium")).capabilities
+    assert {Capability.CILIUM, Capability.FEDERATION} <= attach(attached("azure-cilium")).capabilities
 
 
 def test_supports_every_capability(attach: Attach, tmp_path: Path, cloud_facts: str) -> None:

@@ -21,8 +21,8 @@ from meshproof.probes.observers.cilium.api import config_map, list_agents
 from meshproof.probes.observers.observer import merge_facts
 from meshproof.probes.preflight import roles
 from meshproof.provision.environment.errors import EnvironmentFileError
-from tests.cases.bug_reports.test_bug_reports import Recording, recorded
 from tests.cases.harness import judge, plan_of
+from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.kernel_routes import read_routes
 from tests.topologies import vary
 

@@ -19,9 +19,9 @@ from meshproof.provision.addons.credentials import node_certificate
 from meshproof.provision.addons.dns import alias_zone
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.pki import node_certificate_sans
-from tests.cases.field_files.fake_cluster import merged
-from tests.cases.field_files.test_field_files import BASE, dns, dns_answers, fake_mesh
 from tests.cases.harness import judge, read_case
+from tests.cases.manifests.fake_cluster import merged
+from tests.cases.manifests.test_manifest_cases import BASE, dns, dns_answers, fake_mesh
 from tests.checks import checks_on
 
 CONFIGURATION = (1, 2, 4, 5, 11, 14, 16)

@@ -44,8 +44,8 @@ from meshproof.probes.observers.tls.certificates import describe_certificates
 from meshproof.probes.observers.tls.secrets import observe_files, observe_secrets
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.suites.formation.test_pods import test_all_pods_are_ready_and_healthy as check_pods
-from tests.cases.field_files.fake_cluster import DraftCluster, FakeCluster, merged
 from tests.cases.harness import judge, plan_of, read_case, twins
+from tests.cases.manifests.fake_cluster import DraftCluster, FakeCluster, merged
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 HERE = Path(__file__).parent

@@ -48,7 +48,7 @@ class Recording:
         return recorded(families()[family].kind, facts_file(self.folder / "facts", family))
 
     def judge(self, requirement):
-        absent = ["bgp" if "cilium" in self.folder.name else "tunnel-map"]
+        absent = ["bgp" if "cilium" in self.folder.name else "cilium"]
         absent += [] if self.plan.vpc_routes_pods else ["native-routing"]
         return judge(requirement, self.plan, self, without=absent)
 

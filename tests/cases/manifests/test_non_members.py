@@ -18,9 +18,9 @@ from meshproof.probes.observers.policy.objects import _read_endpoints
 from meshproof.probes.runtime.workloads import without_non_members
 from meshproof.storage.facts import facts_file, read_facts
 from meshproof.suites.policy.test_denied import check_undeclared_ports
-from tests.cases.field_files.fake_cluster import merged
-from tests.cases.field_files.test_field_files import BASE, fake_mesh
 from tests.cases.harness import judge
+from tests.cases.manifests.fake_cluster import merged
+from tests.cases.manifests.test_manifest_cases import BASE, fake_mesh
 from tests.paths import ROOT
 
 IDLE = {

@@ -1,4 +1,4 @@
-"""`meshproof plan`, `up`, `status`, `down` and `reap`: preview, create, describe and delete environments."""
+"""`meshproof provision`: preview, create, describe and delete environments."""
 
 import json
 import os
@@ -11,9 +11,10 @@ from pathlib import Path
 
 import click
 
-from meshproof.cli.output import echo_tables, json_option
+from meshproof.cli.output import StatusLine, echo_tables, json_option
+from meshproof.model.fleet import ClusterHandle
 from meshproof.model.values import serialize_memory
-from meshproof.provision.addons.stage import check_design
+from meshproof.provision.addons.stage import check_design, install_addons, selected_addons, with_database_access
 from meshproof.provision.cloud.tags import EXPIRES_TAG
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.sections.provider import CloudSettings
@@ -22,10 +23,15 @@ from meshproof.provision.infrastructure.cost import describe_cost, require_budge
 from meshproof.provision.outages.guard import interrupt_on_termination
 from meshproof.provision.pipeline import ADDONS, Pipeline
 from meshproof.provision.provider import STAGES
-from meshproof.provision.steps import ProgressLog
+from meshproof.provision.steps import ProgressLog, StepRunner
 
 
-@click.command()
+@click.group()
+def provision() -> None:
+    """Create and delete clusters on AWS, Azure or your own machines."""
+
+
+@provision.command()
 @click.argument("file", type=click.Path())
 def plan(file: str) -> None:
     """Show the resources that `up FILE` would create, and their estimated cost. Needs no credentials."""
@@ -50,13 +56,13 @@ def plan(file: str) -> None:
         require_budget(settings, pipeline.node_count)
 
 
-@click.command()
+@provision.command()
 @click.argument("file", type=click.Path())
 @click.option("--until", type=click.Choice(STAGES), default=STAGES[-1], help="The last stage to run.")
 def up(file: str, until: str) -> None:
     """Create or resume the environment of FILE. It remains until `down`, even if a stage fails."""
     pipeline = _load_pipeline(file)
-    resume, delete = (f"meshproof {verb} {shlex.quote(file)}" for verb in ("up", "down"))
+    resume, delete = (f"meshproof provision {verb} {shlex.quote(file)}" for verb in ("up", "down"))
     with pipeline.state.locked(), interrupt_on_termination():
         run = pipeline.begin(keep=True, until=until)
         advice = f"the partial environment still exists: `{resume}` resumes, `{delete}` deletes it"
@@ -72,7 +78,7 @@ def up(file: str, until: str) -> None:
     echo_tables(fields, _node_addresses(pipeline), {"next": verify if until == ADDONS else resume, "delete": delete})
 
 
-@click.command()
+@provision.command()
 @click.argument("file", type=click.Path())
 @json_option
 def status(file: str, as_json: bool) -> None:
@@ -102,7 +108,7 @@ def status(file: str, as_json: bool) -> None:
     echo_tables(fields, _node_addresses(pipeline) if local else {}, counts)
 
 
-@click.command()
+@provision.command()
 @click.argument("file", type=click.Path())
 def down(file: str) -> None:
     """Delete every resource that is tagged as part of the environment of FILE."""
@@ -112,7 +118,7 @@ def down(file: str) -> None:
     echo_tables(deleted, {pipeline.plan.name: "removed; nothing is left" if deleted else "nothing to remove"})
 
 
-@click.command()
+@provision.command()
 @click.argument("file", type=click.Path())
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
 def reap(file: str, dry_run: bool) -> None:
@@ -122,6 +128,28 @@ def reap(file: str, dry_run: bool) -> None:
     verb = "would delete" if dry_run else "deleted"
     lines = (f"{verb} {r.region} {r.kind} {r.id} ({r.environment}, expired {r.tags[EXPIRES_TAG]})" for r in expired)
     click.echo("\n".join(lines) or "nothing has expired")
+
+
+@provision.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--state", required=True, type=click.Path(path_type=Path), help="Directory for CAs, keys and logs.")
+def addons(file: Path, state: Path) -> None:
+    """Install the CNI, DNS stub zones, CockroachDB and its network policy in the clusters of FILE."""
+    environment, folder = load_environment(file), state.absolute()
+    clusters = [
+        ClusterHandle(region.name, str(environment.kubeconfig_of(region)), environment.context_of(region))
+        for region in environment.regions
+    ]
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise ProvisionError(f"cannot create the directory: {error.strerror}", where=f"--state {folder}") from None
+    with StatusLine(environment.name) as line:
+        install_addons(environment, clusters, folder, StepRunner(folder / "logs", line))
+    click.echo(f"{environment.name}: installed {', '.join(selected_addons(environment)) or 'nothing'}")
+    database = with_database_access(environment, folder).database
+    if database and database.access and database != environment.database:
+        click.echo(f"To verify the database, set database.access to {json.dumps(database.access.dump())}")
 
 
 def _load_pipeline(file: str) -> Pipeline:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.cases.field_files.fake_cluster import merged
-from tests.cases.field_files.test_field_files import BASE, database
+from tests.cases.manifests.fake_cluster import merged
+from tests.cases.manifests.test_manifest_cases import BASE, database
 
 JOIN = "--join=" + ",".join(f"cockroachdb-{n}.cockroachdb.{name}" for name in ("east", "west", "north") for n in (0, 1))
 

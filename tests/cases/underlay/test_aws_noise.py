@@ -12,7 +12,7 @@ from tests.topologies import aws_calico
 
 HERE = Path(__file__).parent
 NOISE = read_case(HERE / "aws_noise.yaml")
-HEALTHY = json.loads(read_case(HERE.parent / "bug_reports/controls/aws-one-subnet.yaml")["answers"])
+HEALTHY = json.loads(read_case(HERE.parent / "tool_output/controls/aws-one-subnet.yaml")["answers"])
 
 
 def facts_with(added):

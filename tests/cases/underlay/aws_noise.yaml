@@ -1,4 +1,4 @@
-# Items in EC2 responses that must not change the facts. Each is added to bug_reports/controls/aws-one-subnet.yaml.
+# Items in EC2 responses that must not change the facts. Each is added to tool_output/controls/aws-one-subnet.yaml.
 ipv6-only-subnet:
   Subnets: &ipv6 [{SubnetId: subnet-6, VpcId: vpc-1, Ipv6Native: true}]
 ipv6-only-instance:
