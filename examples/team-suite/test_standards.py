@@ -1,6 +1,6 @@
-"""One check on built-in facts, and one on the suite's own."""
+"""An `assert` on built-in facts, and a verdict with findings on the suite's own."""
 
-from meshproof import Finding, NodeRef, ObjectRef, Verdict, conclude, gap_findings, requirement
+from meshproof import Finding, ObjectRef, Verdict, conclude, requirement
 from meshproof.model.facts import Inventory
 
 from .observers import StorageClasses
@@ -10,18 +10,9 @@ LATE_BINDING = "WaitForFirstConsumer"
 
 
 @requirement("ACME-001")
-def test_nodes_have_zones(inventory: Inventory) -> Verdict:
-    return conclude(
-        expected=f"every node has the label {ZONE}",
-        examined=len(inventory.nodes),
-        what="nodes",
-        violations=[
-            Finding(NodeRef(node.region, node.name), "a zone label", "it has no zone label")
-            for node in inventory.nodes
-            if not node.label(ZONE)
-        ],
-        gaps=gap_findings(inventory.gaps, "nodes"),
-    )
+def test_nodes_have_zones(inventory: Inventory) -> None:
+    unlabelled = [node.name for node in inventory.nodes if not node.label(ZONE)]
+    assert not unlabelled, f"no zone label on {', '.join(unlabelled)}"
 
 
 @requirement("ACME-002")
@@ -35,5 +26,5 @@ def test_volumes_bind_late(storage_classes: StorageClasses) -> Verdict:
             for each in storage_classes.items
             if each.binding_mode != LATE_BINDING
         ],
-        gaps=gap_findings(storage_classes.gaps),
+        gaps=storage_classes.gaps,
     )

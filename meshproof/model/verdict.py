@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import Protocol
 
 from meshproof.model.layer import Layer
 
@@ -100,6 +101,13 @@ class Finding:
             object.__setattr__(self, "cause", str(self.setting))
 
 
+class MissingFact(Protocol):
+    """A `Gap`, whose module imports this one."""
+
+    def as_finding(self) -> Finding:
+        """Return it as a finding."""
+
+
 @dataclass(frozen=True)
 class Verdict:
     """A check's result for one requirement.
@@ -146,8 +154,8 @@ def conclude(
     expected: str,
     examined: int,
     violations: Iterable[Finding] = (),
-    gaps: Iterable[Finding] = (),
-    reference_gaps: Iterable[Finding] = (),
+    gaps: Iterable[Finding | MissingFact],
+    reference_gaps: Iterable[Finding | MissingFact] = (),
     what: str = "objects",
     measured: str = "",
     cause: str | None = None,
@@ -163,7 +171,8 @@ def conclude(
         expected: the required state in one sentence.
         examined: the number of objects examined.
         violations: observed deviations from the plan. Advisories are reported last.
-        gaps: required facts that are missing.
+        gaps: required facts that are missing, such as `inventory.gaps`. It has no default, because a check that
+            omits it would be met although a cluster was not read.
         reference_gaps: gaps in reference data, such as the node list. These void all violations: "belongs to no node"
             proves nothing if a cluster's nodes could not be listed.
         what: a plural noun phrase for the examined objects ("node pairs").
@@ -172,8 +181,9 @@ def conclude(
         remedy: the corrective action, if it depends on the facts; defaults to the remedy in the catalogue.
         warnings: remarks that do not affect the outcome.
     """
-    violated, missing = tuple(sorted(violations, key=lambda each: bool(each.advisory))), tuple(gaps)
-    if unread := tuple(reference_gaps):
+    violated = tuple(sorted(violations, key=lambda each: bool(each.advisory)))
+    missing = _as_findings(gaps)
+    if unread := _as_findings(reference_gaps):
         violated, missing = (), tuple(dict.fromkeys((*unread, *missing)))
     if violated:
         first = violated[0]
@@ -219,6 +229,10 @@ def conclude(
         remedy=None,
         warnings=tuple(warnings),
     )
+
+
+def _as_findings(gaps: Iterable[Finding | MissingFact]) -> tuple[Finding, ...]:
+    return tuple(gap if isinstance(gap, Finding) else gap.as_finding() for gap in gaps)
 
 
 @dataclass(kw_only=True)

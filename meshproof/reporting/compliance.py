@@ -342,7 +342,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     check, findings = row.deciding_check, list(dict.fromkeys(each.finding for each in cause.findings))
     observed, text = row.reason, check.cause if check else ""
     if check and len(findings) < len(check.violations):
-        part = conclude(expected=check.expected, examined=check.examined, violations=findings)
+        part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
     return {
         "layer": cause.layer.value,

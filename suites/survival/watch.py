@@ -128,6 +128,8 @@ def _check_loss(record: Outage, region: str) -> Verdict:
     lost = record.at(Milestone.EFFECTIVE)
     returned = record.at(Milestone.HEALED)
     if lost and returned:
-        return conclude(expected=expected, examined=1, what="expected losses", measured=f"{returned - lost:.1f} s")
+        return conclude(
+            expected=expected, examined=1, what="expected losses", measured=f"{returned - lost:.1f} s", gaps=()
+        )
     observed = "it was lost, but its return was not observed" if lost else "the expected loss was not observed"
     return conclude(expected=expected, examined=0, gaps=[Finding(RegionRef(region), expected, observed)])

@@ -49,15 +49,7 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
         ValueError: the family has no such part.
         TypeError: parts are named, but `gaps` is not the field of a `FactFamily`.
     """
-    return [
-        Finding(_gap_subject(gap), "to be observed", gap.error, reason=gap.reason) for gap in select_gaps(gaps, *parts)
-    ]
-
-
-def _gap_subject(gap: Gap) -> str:
-    if gap.node:
-        return Subject(f"{gap.region}: {gap.subject}", NodeRef(gap.region, gap.node))
-    return ObjectRef(gap.region, gap.subject) if gap.region else gap.subject
+    return [gap.as_finding() for gap in select_gaps(gaps, *parts)]
 
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:

@@ -7,7 +7,8 @@ from dataclasses import dataclass, fields
 from typing import Any, ClassVar, cast
 
 from meshproof.model.errors import ObservationError, gap_reason
-from meshproof.model.verdict import GapReason
+from meshproof.model.subjects import NodeRef, ObjectRef, Subject
+from meshproof.model.verdict import Finding, GapReason
 
 
 @dataclass(frozen=True)
@@ -40,6 +41,15 @@ class Gap:
     def of_node(cls, region: str, node: str, what: str, error: object, parts: tuple[str, ...] = ()) -> Gap:
         """Like `of`, with the subject "node NODE: WHAT"."""
         return cls.of(region, f"node {node}: {what}", error, parts, node)
+
+    def as_finding(self) -> Finding:
+        """Return it as a finding of a verdict, located at its node or in its region."""
+        subject = self.subject
+        if self.node:
+            subject = Subject(f"{self.region}: {self.subject}", NodeRef(self.region, self.node))
+        elif self.region:
+            subject = ObjectRef(self.region, self.subject)
+        return Finding(subject, "to be observed", self.error, reason=self.reason)
 
     def as_error(self, context: str = "") -> ObservationError:
         """Return an error with the same reason, for what depends on the missing fact. `context` precedes the text."""

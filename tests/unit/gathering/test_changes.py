@@ -193,7 +193,7 @@ def test_failure_without_a_related_change_is_final(log):
 
 def test_final_violation_keeps_its_place(log):
     subject = NodeRef(REGION, "node-1")
-    verdict = conclude(expected="an answer", examined=1, violations=[Finding(subject, "an answer", "none")])
+    verdict = conclude(expected="an answer", examined=1, violations=[Finding(subject, "an answer", "none")], gaps=())
     Simulation(log, []).repeats(Failure("test_it", verdict.observed, verdict))
     kept = log.final_violation("test_it")
     assert (kept, locate(kept.findings[0].subject)) == (verdict, subject.location)
@@ -258,7 +258,7 @@ def test_client_churn_delays_a_violation_only_once(log):
 
 
 def test_violation_that_recurs_during_client_churn_stands(log):
-    verdict = conclude(expected="an answer", examined=1, violations=[Finding("a pod", "an answer", "none")])
+    verdict = conclude(expected="an answer", examined=1, violations=[Finding("a pod", "an answer", "none")], gaps=())
     run = Simulation(log, [(second, second + 2) for second in range(100)], Dependency.WORKLOADS)
     failure = Failure("test_it", verdict.observed, verdict)
     assert (run.repeats(failure), log.final_violation("test_it")) == (True, None)
@@ -296,7 +296,9 @@ AGENT = pod(
 
 
 def violated(*subjects, observed="none"):
-    verdict = conclude(expected="an answer", examined=1, violations=[Finding(x, "one", observed) for x in subjects])
+    verdict = conclude(
+        expected="an answer", examined=1, violations=[Finding(x, "one", observed) for x in subjects], gaps=()
+    )
     return Failure("test_it", verdict.observed, verdict)
 
 

@@ -159,7 +159,7 @@ def test_the_root_cause_is_what_fails_the_gate(tmp_path):
 
 def test_a_verdict_states_the_finding_that_fails_the_gate():
     findings = Finding("a", "", "at risk", advisory=True), Finding("b", "", "broken")
-    assert conclude(expected="", examined=2, violations=findings).observed == "b: broken (and 1 more)"
+    assert conclude(expected="", examined=2, violations=findings, gaps=()).observed == "b: broken (and 1 more)"
 
 
 @pytest.mark.parametrize(

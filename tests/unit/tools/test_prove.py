@@ -40,7 +40,7 @@ def test_reports_totals_and_coverage_per_profile(tmp_path):
 
 def test_a_waived_violation_does_not_place_a_fault(tmp_path):
     violations = [Finding(subject, "2", "fewer") for subject in ("single reflector of east", "cluster west")]
-    (tmp_path / "verdict.json").write_text(to_json(conclude(expected="2", examined=2, violations=violations)))
+    (tmp_path / "verdict.json").write_text(to_json(conclude(expected="2", examined=2, violations=violations, gaps=())))
     report = {"requirements": [{"id": "NET-ROUTE-004", "evidence": [{"path": "./verdict.json"}]}]}
     waiver = Waiver("NET-ROUTE-004", "single *", "accepted", "network team", date.max)
     assert prove.SuiteRun(tmp_path, report, [waiver]).places("NET-ROUTE-004") == ["cluster west"]

@@ -23,7 +23,7 @@ from meshproof.probes.observers.cilium.api import split_outputs
 
 def check(nodes):
     violations = [Finding(node["name"], "Ready", "not Ready") for node in nodes]
-    return conclude(expected="all nodes are Ready", examined=1, violations=violations)
+    return conclude(expected="all nodes are Ready", examined=1, violations=violations, gaps=())
 
 
 @pytest.mark.parametrize(("swallows", "flips"), [(False, 0), (True, 5)])

@@ -105,6 +105,8 @@ def test_blocked_bgp_port_explains_only_a_session_that_needs_it(fault, expected)
     world = fault(HEALTHY)
     effects = blocked_port_effects(world.plan, world.routing, PortRole.BGP, sources=[EAST], targets=[OHIO])
     port = Finding(PathRef(RegionRef(EAST), RegionRef(OHIO)), "an unfiltered port", "no answer", effects=effects)
-    causes = causes_of(verdicts(world) | {"NET-UNDR-011": conclude(expected="", examined=1, violations=[port])})
+    causes = causes_of(
+        verdicts(world) | {"NET-UNDR-011": conclude(expected="", examined=1, violations=[port], gaps=())}
+    )
     assert [cause.requirement for cause in causes] == expected
     assert not any(cause.explains for cause in causes[1:])

@@ -115,9 +115,9 @@ def test_region_is_not_found_in_another_name(subject):
 
 def test_verdict_layer_is_lowest_finding_layer():
     rib, fib = (Finding("a", "b", "c", layer=layer) for layer in (Layer.RIB, Layer.FIB))
-    assert conclude(expected="", examined=1, violations=[fib, rib]).layer is Layer.RIB
-    assert conclude(expected="", examined=1, violations=[fib, Finding("a", "b", "c")]).layer is None
-    assert conclude(expected="", examined=1).layer is None
+    assert conclude(expected="", examined=1, violations=[fib, rib], gaps=()).layer is Layer.RIB
+    assert conclude(expected="", examined=1, violations=[fib, Finding("a", "b", "c")], gaps=()).layer is None
+    assert conclude(expected="", examined=1, gaps=()).layer is None
 
 
 # --- the database -------------------------------------------------------------------------------------------------
