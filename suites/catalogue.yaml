@@ -202,7 +202,12 @@ commands:
     - >-
       {kubectl_calico} get remoteclusterconfigurations.crd.projectcalico.org
       || {kubectl_calico} get remoteclusterconfigurations.projectcalico.org
-  kvstore: ["{cilium} cilium-dbg troubleshoot clustermesh"]
+  # With KVStoreMesh, an agent connects only to its own cluster's kvstore.
+  kvstore:
+    - >-
+      {kubectl_cilium} -n {cilium_namespace} exec deployment/clustermesh-apiserver -c kvstoremesh
+      -- /usr/bin/clustermesh-apiserver kvstoremesh-dbg troubleshoot
+      || {cilium} cilium-dbg troubleshoot clustermesh
   cni-health:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols"
     - "{cilium} cilium-health status"

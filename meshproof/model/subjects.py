@@ -33,16 +33,37 @@ class InOutage:
 
 
 @dataclass(frozen=True)
+class Traffic:
+    """Traffic that fails on a path.
+
+    Attributes:
+        protocol: "TCP", "UDP", "ICMP" or "SCTP".
+        port: 0 means any.
+        only_port: another port works between the same two pods.
+    """
+
+    protocol: str
+    port: int = 0
+    only_port: bool = False
+
+    def overlaps(self, other: Traffic) -> bool:
+        """Return whether one fault can affect both."""
+        any_port = not (self.port and other.port) and not (self.only_port or other.only_port)
+        return self.protocol == other.protocol and (any_port or self.port == other.port)
+
+
+@dataclass(frozen=True)
 class Location:
     """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end.
 
-    `is_link` means that the places are the two ends of a path without a direction.
+    `is_link` means that the places are the two ends of a path without a direction. No `traffic` means any.
     """
 
     places: tuple[Place, ...] = ()
     targets: tuple[Place, ...] = ()
     outage: InOutage | None = None
     is_link: bool = field(default=False, compare=False)
+    traffic: tuple[Traffic, ...] = ()
 
     @property
     def has_both_ends(self) -> bool:
@@ -56,18 +77,26 @@ class Subject(str):
     location: Location
 
     def __new__(cls, text: str, *about: object) -> Self:
-        """Collect the places of `about`; values other than places, outages and subjects have none."""
+        """Collect the places of `about`; values other than places, outages, traffic and subjects have none."""
         subject = str.__new__(cls, text)
         places: list[Place] = []
         targets: list[Place] = []
+        traffic: list[Traffic] = []
         outage, is_link = None, False
         for each in about:
             location = Location((each,)) if isinstance(each, Place) else locate(each)
             places += location.places
             targets += location.targets
+            traffic += [each] if isinstance(each, Traffic) else location.traffic
             is_link |= location.is_link
             outage = each if isinstance(each, InOutage) else outage or location.outage
-        subject.location = Location(tuple(dict.fromkeys(places)), tuple(dict.fromkeys(targets)), outage, is_link)
+        subject.location = Location(
+            places=tuple(dict.fromkeys(places)),
+            targets=tuple(dict.fromkeys(targets)),
+            outage=outage,
+            is_link=is_link,
+            traffic=tuple(dict.fromkeys(traffic)),
+        )
         return subject
 
     def __add__(self, other: str) -> Subject:

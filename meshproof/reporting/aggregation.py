@@ -1,15 +1,14 @@
 """The results of checks, aggregated into one verdict per requirement, with violations linked to their causes."""
 
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import (
     LocatedFinding,
     RootCause,
     Violation,
-    divide_by_hop,
-    divide_by_mechanism,
-    divide_by_place,
+    divide_findings,
     find_causes,
     find_root_causes,
     locate_violation,
@@ -21,7 +20,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
-from meshproof.model.subjects import InOutage, Location, Place
+from meshproof.model.subjects import InOutage, Location
 from meshproof.model.verdict import Finding, GapReason, Outcome, worst_outcome
 from meshproof.reporting.model import count_verdicts
 from meshproof.storage.evidence import EvidenceRecord
@@ -197,7 +196,7 @@ def aggregate_results(
     narrowed: bool,
     problem: str | None = None,
     deselected: Sequence[SelectedCheck] = (),
-    nodes: Collection[Place] = (),
+    topology: Topology | None = None,
     traces: Sequence[Trace] = (),
 ) -> RunResults:
     """Combine the selected checks and their results into one result per requirement.
@@ -211,7 +210,7 @@ def aggregate_results(
         narrowed: the command line selected only some of the checks.
         problem: the environment setup or teardown error.
         deselected: the checks that the command line excluded.
-        nodes: the nodes that are not route reflectors.
+        topology: None if the clusters are unknown.
         traces: those of the flows that failed.
     """
     phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
@@ -238,8 +237,9 @@ def aggregate_results(
     ]
     met = {row.requirement.id for row in rows if row.verdict is Outcome.MET}
     rows = [_without_contradicted_timeouts(row, met) for row in rows]
-    violated = _divide_violations(catalogue, rows, nodes, traces)
-    linked = tuple(_with_causes(row, violated, nodes) for row in rows)
+    topology = topology or Topology()
+    violated = _divide_violations(catalogue, rows, topology, traces)
+    linked = tuple(_with_causes(row, violated, topology) for row in rows)
     causes = find_root_causes(violated)
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
 
@@ -306,33 +306,38 @@ def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable
 
 
 def _divide_violations(
-    catalogue: Catalogue, rows: Sequence[RequirementResult], nodes: Collection[Place], traces: Sequence[Trace]
+    catalogue: Catalogue, rows: Sequence[RequirementResult], topology: Topology, traces: Sequence[Trace]
 ) -> list[Violation]:
     """Return the violations, divided into the parts that can have different causes."""
     outcomes = {row.requirement.id: row.verdict for row in rows}
-    violated: list[Violation] = []
-    for row in (each for each in rows if each.verdict is Outcome.VIOLATED):
-        entry = catalogue.with_controls(row.requirement, outcomes)
-        findings = row.deciding_check.violations if row.deciding_check else ()
-        violated += divide_by_mechanism(entry, findings, nodes) or [
-            replace(_as_violation(row, nodes), requirement=entry)
-        ]
-    losses = traced_losses(traces)
-    return [part for each in divide_by_place(violated, nodes) for part in divide_by_hop(each, losses, nodes)]
+    findings = {
+        catalogue.with_controls(row.requirement, outcomes): _violations(row)
+        for row in rows
+        if row.verdict is Outcome.VIOLATED
+    }
+    return divide_findings(findings, topology, traced_losses(traces))
 
 
-def _as_violation(row: RequirementResult, nodes: Collection[Place]) -> Violation:
+def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:
+    check = row.deciding_check
+    if check and check.violations:
+        return check.violations
+    finding = Finding("", row.expected, row.reason, layer=check.layer if check else None)
+    return [LocatedFinding(finding, each) for each in (check and check.locations) or [Location()]]
+
+
+def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
     deciding_check = row.deciding_check
     if deciding_check is None:
         return Violation(row.requirement)
-    return locate_violation(row.requirement, deciding_check.layer, deciding_check.locations, nodes)
+    return locate_violation(row.requirement, deciding_check.layer, deciding_check.locations, topology)
 
 
-def _with_causes(row: RequirementResult, violated: Sequence[Violation], nodes: Collection[Place]) -> RequirementResult:
+def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology: Topology) -> RequirementResult:
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return row
     if (check := row.deciding_check) and (check.gap_reason or not check.started):
         return row
-    parts = [each for each in violated if each.requirement.id == row.requirement.id] or [_as_violation(row, nodes)]
+    parts = [each for each in violated if each.requirement.id == row.requirement.id] or [_as_violation(row, topology)]
     causes = [cause for part in parts for cause in find_causes(part, violated) if cause != row.requirement.id]
     return replace(row, follows_from=tuple(dict.fromkeys(causes)))

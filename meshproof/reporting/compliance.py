@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
-from meshproof.analysis.routing.expected import is_reflector, planned_nodes
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
@@ -36,7 +35,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
-from meshproof.model.subjects import Location, Place
+from meshproof.model.subjects import Location
 from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
@@ -307,15 +306,6 @@ def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     return tuple(found)
 
 
-def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[Place]:
-    """Return the nodes that are not route reflectors; empty if the run has no inventory."""
-    if fleet is None:
-        return frozenset()
-    nodes = planned_nodes(fleet.plan, read_family(run, "inventory", Inventory((), (), ())))
-    leaves = (node for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
-    return frozenset(Place(node.region, node.name) for node in leaves)
-
-
 def _gathered(run: Run, *families: str) -> bool:
     return all(facts_file(run.facts, family).exists() for family in families)
 
@@ -351,7 +341,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "setting": _setting(cause.findings),
         "title": row.requirement.title,
         "observed": observed,
-        "where": list(dict.fromkeys(each.subject for each in findings)),
+        "where": list(dict.fromkeys(each.subject for each in findings if each.subject)),
         "confirm": report.confirm(row, cause.findings),
         "remedy": _remedy(check, cause.findings),
         "explains": list(cause.explains),

@@ -304,7 +304,6 @@ requirements:
       cilium: The path must allow ICMP, TCP 4240 and the tunnel port.
     layer: policy  # end-to-end probes, like NET-POD; session for an undeclared peer
     symptom_of: [pod-traffic-loss, route-loss]
-    causes: [NET-ROUTE-016]
 
   MESH-CP-017:
     title: No node has pods, interfaces or settings of another known CNI plugin.

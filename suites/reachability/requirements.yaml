@@ -215,7 +215,6 @@ requirements:
     layer: encapsulation  # measured relative to the underlay
     per_path: true
     symptom_of: [slow-pod-traffic, wrong-path]
-    causes: [NET-MTU-003, NET-MTU-010]
 
   NET-POD-013:
     title: Pod throughput between regions is at least the planned fraction of node throughput.
@@ -236,7 +235,6 @@ requirements:
     layer: encapsulation  # measured relative to the underlay
     per_path: true
     symptom_of: [slow-pod-traffic, wrong-path]
-    causes: [NET-MTU-003, NET-MTU-010]
 
   NET-POD-015:
     title: No node, link, direction or ECMP path loses significantly more packets between pods than the loss budget.

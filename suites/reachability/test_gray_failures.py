@@ -45,6 +45,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Budgets, Cni, Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
+from meshproof.model.subjects import Subject, Traffic
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
 CONFIDENCE = 0.99
@@ -73,7 +74,7 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
         "loss on the return path, a full conntrack table, or a limit on new connections",
     ),
     (
-        "UDP echoes",
+        Subject("UDP echoes", Traffic("UDP")),  # comes last, so TCP is known to pass
         lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
         2,
         localize_connections,
@@ -176,7 +177,8 @@ def _lossy_places(loss: PacketLoss, budget: float, *, skip: set[_Link]) -> Itera
         for place in find_places(pods, packets * budget):
             observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
             layer = path_layer(in_underlay(place, cells, packets * budget))
-            yield Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer)
+            subject = Subject(place.name, place.name, what)
+            yield Finding(subject, f"at most {budget:.2%} in each direction", observed, cause, layer)
             explained.update(map(_ends, place.pairs))
 
 

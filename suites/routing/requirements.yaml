@@ -490,5 +490,5 @@ requirements:
       for rejected connections and for configuration or credentials that changed since its previous start.
     layer: session
     symptom_of: [route-loss]
-    causes: [route-loss]
+    causes: [slow-convergence, failover-failure]
     depends_on: [NET-POD-002]

@@ -21,7 +21,6 @@ requirements:
       Check `regions[].network` in the environment file. If the file is correct, identify the VPC that contains the
       nodes, and delete or retag the others.
     layer: underlay
-    causes: [underlay-outage]
 
   NET-UNDR-002:
     title: Every node subnet has a default route to the internet, directly or through a NAT gateway.
@@ -152,7 +151,7 @@ requirements:
     remedy: Route the remote VPC CIDR through the peering instead of an internet or NAT gateway.
     layer: underlay
     symptom_of: [underlay-outage]
-    causes: [pod-traffic-loss, wrong-path]
+    causes: [wrong-path]
 
   NET-UNDR-008:
     title: Removing the peering of the first two regions disconnects that pair on the underlay and no other pair.

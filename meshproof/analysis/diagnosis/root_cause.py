@@ -4,7 +4,7 @@ One violation follows from another only if all of these hold:
 
 1. The catalogue links the two requirements. `causes` holds only for effects in a higher layer, and a check can
    assign its violation to another layer. `explains` holds whatever the layers are.
-2. Their findings concern the same objects: a region, and for findings about paths a pair of regions and a node.
+2. The path and the traffic of a finding of each overlap. What has ended before a measurement has no `effects`.
 3. No control contradicts the link (`Catalogue.with_controls`), and traces do not place the two at different hops.
 
 A finding can narrow these links: see `Finding.setting`, `effects` and `symptom_of`. The findings of one requirement are
@@ -16,13 +16,14 @@ that affects service, then to the lowest layer.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import product
+from itertools import chain, product
 
+from meshproof.analysis.diagnosis.overlap import Extent, Topology
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.model.catalogue import Level, Requirement
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
-from meshproof.model.subjects import Location, Place
+from meshproof.model.subjects import Location, Traffic
 from meshproof.model.verdict import Finding, Setting, lowest_layer
 
 _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
@@ -42,25 +43,26 @@ class Violation:
 
     Attributes:
         layer: the layer assigned by the check; None means that of the requirement.
-        regions: the regions named in the findings; empty means any region.
-        pairs: unordered region pairs, if every finding concerns paths between regions.
-        nodes: the nodes, if every finding concerns individual nodes.
-        local: every finding concerns a path within one region.
+        extents: what its findings concern.
+        sends: the traffic of its check, which a cause in the network must affect; empty if unknown.
         setting: that of all its findings, as are `effects` and `symptom_of`.
         losses: where its paths lose packets, if all of them were traced.
     """
 
     requirement: Requirement
     layer: Layer | None = None
-    regions: frozenset[str] = frozenset()
-    pairs: frozenset[frozenset[str]] = frozenset()
-    nodes: frozenset[Place] = frozenset()
-    local: bool = False
+    extents: frozenset[Extent] = frozenset({Extent()})
+    sends: tuple[Traffic, ...] = ()
     setting: Setting | None = None
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
     losses: frozenset[TracedLoss] = frozenset()
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
+
+    @property
+    def regions(self) -> set[str]:
+        """The regions that its findings name."""
+        return {region for each in self.extents for region in each.regions}
 
     @property
     def layer_index(self) -> int:
@@ -112,70 +114,84 @@ def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, 
     return _ids(sorted(_causes(effect, violated), key=lambda other: other.layer_index))
 
 
-def divide_by_mechanism(
-    requirement: Requirement, findings: Sequence[LocatedFinding], leaves: Collection[Place]
+def divide_findings(
+    violated: Mapping[Requirement, Sequence[LocatedFinding]], topology: Topology, losses: Sequence[TracedLoss] = ()
 ) -> list[Violation]:
-    """Return one violation for each group of a requirement's findings that have the same causal links."""
-    groups = grouped(((each.finding.setting, each.finding.effects, each.finding.symptom_of), each) for each in findings)
-    return [_from_findings(requirement, group, leaves) for group in groups.values()]
+    """Return a violation for each group of a requirement's findings that can have a cause of its own."""
+    groups: list[list[Violation]] = []
+    for requirement, findings in violated.items():
+        parts = (part for each in findings for part in _parts(requirement, each, topology, losses))
+        groups += grouped(((part.setting, part.effects, part.symptom_of), part) for part in parts).values()
+    candidates = list(map(_join, groups))
+    return [_join(fault) for parts in groups for same in _by_cause(parts, candidates) for fault in _by_hop(same)]
 
 
-def divide_by_place(violated: Sequence[Violation], leaves: Collection[Place]) -> Iterator[Violation]:
-    """Yield the violations, with a separate one for failed paths that the causes of the others do not touch."""
-    for item in violated:
-        causes = _causes(item, violated) if item.requirement.per_path else []
-        near: list[LocatedFinding] = []
-        elsewhere: list[LocatedFinding] = []
-        for each in _by_region_pair(item.findings) if causes else ():
-            single = _from_findings(item.requirement, [each], leaves)
-            is_near = any(_same_objects(cause, single) for cause in causes)
-            (near if is_near else elsewhere).append(each)
-        if near and elsewhere:
-            yield from (_from_findings(item.requirement, group, leaves) for group in (near, elsewhere))
-        else:
-            yield item
+def locate_violation(
+    requirement: Requirement, layer: Layer | None, locations: Sequence[Location], topology: Topology
+) -> Violation:
+    """Build an undivided Violation from the locations of its findings."""
+    extents = (x for each in locations or [Location()] for x in topology.extents(each, data_path=requirement.per_path))
+    return Violation(requirement, layer, frozenset(extents))
 
 
-def divide_by_hop(item: Violation, losses: Sequence[TracedLoss], leaves: Collection[Place]) -> list[Violation]:
-    """Return one violation for each fault that traces tell apart, or `item` if they do not cover its findings.
+def _parts(
+    requirement: Requirement, located: LocatedFinding, topology: Topology, losses: Sequence[TracedLoss]
+) -> Iterator[Violation]:
+    """Yield a violation for each extent of a finding."""
+    finding = located.finding
+    for extent in topology.extents(located.location, data_path=requirement.per_path):
+        yield Violation(
+            requirement,
+            finding.layer,
+            extents=frozenset({extent}),
+            sends=topology.traffic.get(requirement.layer, ()),
+            setting=finding.setting,
+            effects=finding.effects,
+            symptom_of=finding.symptom_of,
+            losses=frozenset(loss for loss in losses if requirement.id in loss.requirements and loss.is_on(extent)),
+            findings=(located,),
+        )
+
+
+def _join(parts: Sequence[Violation]) -> Violation:
+    findings = tuple(dict.fromkeys(each for part in parts for each in part.findings))
+    losses = [part.losses for part in parts]
+    return replace(
+        parts[0],
+        layer=lowest_layer([each.finding for each in findings]),
+        extents=frozenset().union(*(part.extents for part in parts)),
+        losses=frozenset().union(*losses) if all(losses) else frozenset(),
+        findings=findings,
+    )
+
+
+def _by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> Collection[list[Violation]]:
+    """Separate the failed paths that the causes of the others do not touch."""
+    causes = _causes(_join(parts), candidates) if parts[0].requirement.per_path and not parts[0].setting else []
+    return grouped((any(_overlaps(cause, part) for cause in causes), part) for part in parts).values()
+
+
+def _by_hop(parts: list[Violation]) -> list[list[Violation]]:
+    """Separate the faults that traces tell apart.
 
     A fault of a whole cluster loses packets at many hops, so a sample of its paths must not divide it.
     """
-    own = [loss for loss in losses if item.requirement.id in loss.requirements]
-    traced = [(each, frozenset(loss for loss in own if loss.is_on(each.location))) for each in item.findings]
-    if not traced or not all(found for _, found in traced):
-        return [item]
-    faults: list[frozenset[TracedLoss]] = []
-    for _, found in traced:
-        same = [fault for fault in faults if _may_share_hop(fault, found)]
-        faults = [*(fault for fault in faults if fault not in same), found.union(*same)]
-    groups = grouped((fault, each) for each, found in traced for fault in faults if found <= fault)
-    return [replace(_from_findings(item.requirement, group, leaves), losses=fault) for fault, group in groups.items()]
+    if not all(part.losses for part in parts):
+        return [parts]
+    faults: list[list[Violation]] = []
+    for traced in (replace(part, losses=frozenset({x})) for part in parts for x in sorted(part.losses, key=repr)):
+        same = [fault for fault in faults if any(_is_lost_alike(traced, other) for other in fault)]
+        faults = [*(fault for fault in faults if fault not in same), [*chain(*same), traced]]
+    return faults
 
 
-def _may_share_hop(one: Collection[TracedLoss], other: Collection[TracedLoss]) -> bool:
-    return not (one and other) or any(a.may_be_same_fault(b) for a, b in product(one, other))
+def _is_lost_alike(one: Violation, other: Violation) -> bool:
+    return _may_share_hop(one, other) and any(a.shares_traffic(b) for a, b in product(one.extents, other.extents))
 
 
-def _by_region_pair(findings: Sequence[LocatedFinding]) -> Iterator[LocatedFinding]:
-    """Yield a finding about paths between several regions once for each pair of them."""
-    for each in findings:
-        sources = grouped((place.region, place) for place in each.location.places)
-        targets = grouped((place.region, place) for place in each.location.targets)
-        pairs = [(a, b) for a, b in product(sources, targets) if a != b]
-        if not pairs:
-            yield each
-        for a, b in pairs:
-            yield replace(each, location=Location(tuple(sources[a]), tuple(targets[b])))
-
-
-def _from_findings(requirement: Requirement, group: Sequence[LocatedFinding], leaves: Collection[Place]) -> Violation:
-    first = group[0].finding
-    layer = lowest_layer([each.finding for each in group])
-    located = locate_violation(requirement, layer, [each.location for each in group], leaves)
-    return replace(
-        located, setting=first.setting, effects=first.effects, symptom_of=first.symptom_of, findings=tuple(group)
-    )
+def _may_share_hop(one: Violation, other: Violation) -> bool:
+    pairs = list(product(one.losses, other.losses))
+    return not pairs or any(a.may_be_same_fault(b) for a, b in pairs)
 
 
 def _ids(violations: Sequence[Violation]) -> tuple[str, ...]:
@@ -194,40 +210,11 @@ def _may_be_same_fault(one: Violation, other: Violation) -> bool:
     a, b = one.requirement, other.requirement
     if one.setting != other.setting and (a is b or (one.setting and other.setting)):
         return False
-    if one.layer_index != other.layer_index or not (_same_objects(one, other) and _same_objects(other, one)):
+    if one.layer_index != other.layer_index or not (_overlaps(one, other) and _overlaps(other, one)):
         return False
     is_linked = a.id in b.higher_layer_effects or b.id in a.higher_layer_effects
     shares_failure_mode = not {*a.causes, *a.symptom_of}.isdisjoint({*b.causes, *b.symptom_of})
     return is_linked or shares_failure_mode or (a.area, a.affects_service) == (b.area, b.affects_service)
-
-
-def locate_violation(
-    requirement: Requirement, layer: Layer | None, locations: Sequence[Location], leaves: Collection[Place]
-) -> Violation:
-    """Build a Violation from the locations of its findings. `leaves` are the nodes that are not route reflectors."""
-    if not all(each.places or each.targets for each in locations):
-        return Violation(requirement, layer)
-    places = frozenset(place for each in locations for place in (*each.places, *each.targets))
-    pairs = [_region_pairs(each) for each in locations]
-    return Violation(
-        requirement,
-        layer,
-        frozenset(place.region for place in places),
-        frozenset().union(*pairs) if all(pairs) else frozenset(),
-        places if places.issubset(leaves) else frozenset(),
-        local=bool(locations) and all(map(_is_local_path, locations)),
-    )
-
-
-def _is_local_path(location: Location) -> bool:
-    regions = {place.region for place in (*location.places, *location.targets)}
-    return bool(location.places and location.targets) and len(regions) == 1
-
-
-def _region_pairs(location: Location) -> set[frozenset[str]]:
-    """Return the pairs of regions that paths connect; empty for other locations, and if a path can be local."""
-    near, far = ({place.region for place in end} for end in (location.places, location.targets))
-    return set(map(frozenset, product(near, far))) if near.isdisjoint(far) else set()
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:
@@ -256,7 +243,8 @@ def _explains(cause: Violation, effect: Violation) -> bool:
         return False
     if effect.symptom_of:
         # A fault between two regions does not explain something within one of them.
-        is_elsewhere = len(cause.pairs) == 1 and len(effect.regions) == 1 and not cause.setting
+        is_link = len(cause.regions) == 2 and all(each.is_remote_path for each in cause.extents)
+        is_elsewhere = is_link and len(effect.regions) == 1 and not cause.setting
         return effect.symptom_of in _broken_by(cause.requirement) and not is_elsewhere
     if _directly_linked(effect, cause):
         return False
@@ -277,23 +265,35 @@ def _broken_by(requirement: Requirement) -> frozenset[str]:
 
 
 def _may_affect(cause: Violation, effect: Violation) -> bool:
-    return (cause.effects is None or effect.requirement.id in cause.effects) and _same_objects(cause, effect)
+    return (cause.effects is None or effect.requirement.id in cause.effects) and _overlaps(cause, effect)
 
 
-def _same_objects(cause: Violation, effect: Violation) -> bool:
-    """Return whether the affected objects can overlap. An empty set matches any object."""
-    if not _may_share_hop(cause.losses, effect.losses):
-        return False
+def _overlaps(cause: Violation, effect: Violation) -> bool:
+    """Return whether the path and the traffic of a finding of `effect` pass through one of `cause`."""
+    return _may_share_hop(cause, effect) and any(
+        _is_on_path(cause, fault, effect, found) and _affects_traffic(cause, fault, found.traffic or effect.sends)
+        for fault, found in product(cause.extents, effect.extents)
+    )
+
+
+def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Extent) -> bool:
     session = _LAYER_INDEX[Layer.SESSION]
     # Sessions between regions and paths within one do not depend on each other. A missing route can affect both.
-    if cause.pairs and effect.local and session in (cause.layer_index, effect.layer_index):
+    if fault.is_remote_path and found.is_local_path and session in (cause.layer_index, effect.layer_index):
         return False
-    named: list[tuple[frozenset[object], frozenset[object]]] = [(cause.regions, effect.regions)]
     if effect.requirement.per_path:
-        named += [(cause.pairs, effect.pairs), (cause.nodes, effect.nodes)]
-    elif effect.layer_index == session:
-        named.append((cause.pairs, effect.pairs))
-    return not any(left and right and left.isdisjoint(right) for left, right in named)
+        return fault.shares_path(found)
+    if effect.layer_index == session and fault.is_remote_path and found.is_remote_path:
+        return fault.regions == found.regions
+    # A DNS query or a transaction also passes nodes that its finding does not name.
+    return not (fault.ends and found.ends and fault.regions.isdisjoint(found.regions))
+
+
+def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
+    """A port that works is a control for the layers that do not tell ports apart."""
+    if traffic and all(each.only_port for each in traffic) and cause.layer_index < _LAYER_INDEX[Layer.NAT]:
+        return False
+    return fault.shares_traffic(Extent(traffic=traffic))
 
 
 def _transitive_effects(cause: Violation, causes: Mapping[Violation, set[Violation]]) -> set[Violation]:

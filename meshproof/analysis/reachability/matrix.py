@@ -39,7 +39,7 @@ from meshproof.model.sampling import (
     group_pairs,
     required_pairs,
 )
-from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
+from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef, Subject, Traffic
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 DIRECT_PATH_TTL = 62
@@ -169,10 +169,11 @@ class MatrixView:
         for protocols, sources, targets in groups[:MAX_FINDINGS]:
             pairs = [pair for pair in product(sorted(sources), targets) if pair in failures]
             names = format_list(protocol.value.upper() for protocol in protocols)
+            traffic = (Traffic(protocol.name) for protocol in protocols)
             findings.append(
                 Finding(
                     PathRef(self.describe(sorted(sources)), self.describe(targets))
-                    + (f" ({names})" if len(protocols) < len(tallies) else ""),
+                    + Subject(f" ({names})" if len(protocols) < len(tallies) else "", *traffic),
                     f"a response over {names}",
                     _summarize_failures([probe for pair in pairs for probe in failures[pair]]),
                     self._likely_cause(pairs, tallies),

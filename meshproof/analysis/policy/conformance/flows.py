@@ -19,7 +19,7 @@ from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
-from meshproof.model.subjects import PathRef
+from meshproof.model.subjects import PathRef, Subject, Traffic
 from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_tested
 
 CaseKey = Callable[[ObservedFlow], Hashable]
@@ -343,8 +343,13 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
     outcome = OUTCOME_TEXT.get(first.trial.outcome, first.trial.outcome.value)
     prediction = predictor.explain(first)
     observed = f"{format_flows(group)}: {outcome} in {len(group)} of {pluralize(len(same_pair), 'connection')}"
+    working = {(x.source, x.target, x.trial.protocol) for x in same_pair if x.result is FlowResult.PASSED}
+    traffic = (
+        Traffic(x.trial.protocol, x.trial.port, only_port=(x.source, x.target, x.trial.protocol) in working)
+        for x in group
+    )
     return Finding(
-        flow_subject(first),
+        flow_subject(first) + Subject("", *traffic),
         f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
         None if not prediction else _PATH_BROKEN if predictor.disagrees(first) else "the policy objects deny the flow",

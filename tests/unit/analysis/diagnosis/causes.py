@@ -1,19 +1,19 @@
 """Run the root cause analysis on verdicts, as a report does."""
 
+from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import (
     LocatedFinding,
-    divide_by_mechanism,
-    divide_by_place,
+    divide_findings,
     find_root_causes,
 )
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.subjects import locate
 
 
-def causes_of(verdicts, leaves=()):
+def causes_of(verdicts):
     """Return the root causes for verdicts by requirement id."""
-    violated = []
-    for entry in load_catalogue().select(verdicts):
-        findings = [LocatedFinding(each, locate(each.subject)) for each in verdicts[entry.id].violations]
-        violated += divide_by_mechanism(entry, findings, leaves)
-    return find_root_causes(list(divide_by_place(violated, leaves)))
+    findings = {
+        entry: [LocatedFinding(each, locate(each.subject)) for each in verdicts[entry.id].violations]
+        for entry in load_catalogue().select(verdicts)
+    }
+    return find_root_causes(divide_findings(findings, Topology()))

@@ -4,11 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts import Inventory, ProbeOutcome
 from meshproof.model.facts.trace import Trace
-from meshproof.model.subjects import NodeRef, PathRef, Place, RegionRef, locate
+from meshproof.model.subjects import LinkRef, NodeRef, PathRef, Place, PodRef, RegionRef, Subject, Traffic, locate
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.storage.selection import SelectedCheck
@@ -16,6 +18,18 @@ from tests.unit.analysis.test_trace import FLOW, attempt
 
 A, B, C = map(RegionRef, "abc")
 PODS, LOSS, DATABASE = "NET-POD-002", "NET-POD-015", "NET-POL-005"
+A1, A2, B1, B2 = (NodeRef(name[0], name) for name in ("a1", "a2", "b1", "b2"))
+TOPOLOGY = replace(
+    Topology.of(TOPOLOGIES["aws-calico"]("demo", database=True).plan, Inventory((), (), ())),
+    hosts={("a", "db"): "a2", ("b", "db"): "b2"},
+)
+"""Every node is a route reflector."""
+TCP, UDP = Traffic("TCP"), Traffic("UDP")
+SQL, ONLY_SQL, ONLY_HTTP = (
+    Traffic("TCP", 26257),
+    Traffic("TCP", 26257, only_port=True),
+    Traffic("TCP", 8080, only_port=True),
+)
 
 
 def causes(violations, *, others=Outcome.MET, traces=()):
@@ -26,7 +40,9 @@ def causes(violations, *, others=Outcome.MET, traces=()):
         outcome = Outcome.VIOLATED if found else others
         checks.append(CheckResult(entry.id, entry.id, "call", outcome, "", 0, violations=found))
     selected = [SelectedCheck(each.nodeid, each.requirement, needs_environment=True) for each in checks]
-    results = aggregate_results(load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False, traces=traces)
+    results = aggregate_results(
+        load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False, traces=traces, topology=TOPOLOGY
+    )
     return sorted(each.requirement for each in (results.root_cause, *results.other_causes))
 
 
@@ -57,6 +73,42 @@ def test_paths_to_one_region_explain_nothing_between_the_others(cause, effect):
     assert causes([fault, (effect, PathRef(A, B))]) == [cause, effect]
 
 
+def path(source, target, *traffic):
+    return PathRef(source, target) + Subject("", *traffic)
+
+
+@pytest.mark.parametrize(
+    ("cause", "effect", "count"),
+    [
+        # The path
+        (("NET-POD-019", path(B, A2)), ("NET-POD-022", A1), 2),
+        (("NET-POD-019", path(B, A2)), ("NET-POD-022", A2), 1),
+        ((PODS, path(A1, B1)), (DATABASE, path(PodRef("a", "db"), PodRef("b", "db"))), 2),
+        ((PODS, path(A2, B2)), (DATABASE, path(PodRef("a", "db"), PodRef("b", "db"))), 1),
+        ((LOSS, LinkRef(A1, B)), (PODS, path(B1, A2)), 2),
+        ((LOSS, LinkRef(A1, B)), (PODS, path(B1, A1)), 1),
+        ((LOSS, LinkRef(A, B)), (PODS, path(A, C)), 2),
+        (("NET-ROUTE-006", path(A1, B1)), (PODS, path(A2, B2)), 1),
+        # The protocol and the port
+        ((PODS, path(A, B, UDP)), (DATABASE, path(A, B, SQL)), 2),
+        ((PODS, path(A, B, TCP)), (DATABASE, path(A, B, SQL)), 1),
+        ((PODS, path(A, B, UDP)), ("NET-DNS-006", A), 1),
+        ((PODS, path(A, B, UDP)), ("DB-FORM-010", A), 2),
+        ((DATABASE, path(A, B, ONLY_HTTP)), ("DB-FORM-010", A), 2),
+        ((DATABASE, path(A, B, ONLY_SQL)), ("DB-FORM-010", A), 1),
+        (("NET-POL-009", path(A, A, Traffic("UDP", 53))), ("DB-FORM-010", A), 1),
+        # Another port as the control
+        ((PODS, path(A, B, TCP, UDP)), (DATABASE, path(A, B, ONLY_SQL)), 2),
+        (("NET-ROUTE-008", path(A, B)), (DATABASE, path(A, B, ONLY_SQL)), 2),
+        (("NET-POL-003", A), (DATABASE, path(A, B, ONLY_SQL)), 1),
+        # The time: the restart comes after the probes.
+        (("NET-ROUTE-021", A), (PODS, path(A, B)), 2),
+    ],
+)
+def test_a_cause_shares_the_path_the_traffic_and_the_time(cause, effect, count):
+    assert len(causes([cause, effect])) == count
+
+
 def failed_flow(requirement, text):
     """Return a violation and its trace for "SOURCE TARGET POINTS". A node's first letter is its region."""
     source, target, points = text.split()
@@ -81,8 +133,9 @@ def failed_flow(requirement, text):
         pytest.param("a1 b1 0", LOSS, "a1 b1 012", 2, id="both ends of one path"),
         pytest.param("a1 b1 0", PODS, "c1 a1 01234", 1, id="request and reply on one node"),
         pytest.param("a1 b1 012", PODS, "c1 b2 012", 1, id="one rule in a cluster"),
-        pytest.param("a1 b1 012", PODS, "b1 a1 012", 1, id="one rule at both ends"),
+        pytest.param("a1 b1 012", PODS, "b1 a1 012", 2, id="a filter in each cluster"),
         pytest.param("a1 b1 0", PODS, "b2 a2 01234", 1, id="a cluster lacks a route"),
+        pytest.param("a1 b1 01", PODS, "a2 c1 01", 2, id="two links"),
         pytest.param("a1 b1 01", PODS, "c1 a1 012345", 1, id="the uplink of a node"),
     ],
 )

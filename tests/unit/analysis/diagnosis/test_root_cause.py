@@ -6,6 +6,7 @@ from graphlib import TopologicalSorter
 
 import pytest
 
+from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import (
     RootCause,
     Violation,
@@ -79,13 +80,13 @@ def test_judge_can_override_layer():
 
 
 def test_cause_and_effect_share_region():
-    east, west = frozenset({"east"}), frozenset({"west"})
+    east, west = ClusterRef("east"), ClusterRef("west")
     violations = [
-        violation("NET-ADDR-013", regions=east),
-        violation("NET-ROUTE-005", regions=west),
-        violation("NET-POD-002", regions=west | east),
-        violation("NET-POD-006", regions=west),
-        violation("NET-POD-008", regions=west),
+        located("NET-ADDR-013", east),
+        located("NET-ROUTE-005", west),
+        located("NET-POD-002", west, east),
+        located("NET-POD-006", west),
+        located("NET-POD-008", west),
     ]
     cause = find_root_cause(violations)
     assert cause is not None
@@ -95,12 +96,14 @@ def test_cause_and_effect_share_region():
 
 
 def located(requirement: str, *subjects: str, leaves=()) -> Violation:
-    return locate_violation(load_catalogue().get(requirement), None, [locate(each) for each in subjects], leaves)
+    return locate_violation(
+        load_catalogue().get(requirement), None, [locate(each) for each in subjects], Topology(frozenset(leaves))
+    )
 
 
 def test_subject_without_region_matches_any():
-    assert located("NET-POD-002", NodeRef("eastus", "node-1"), "10.0.0.0/24").regions == frozenset()
-    assert located("NET-POD-002").regions == frozenset()
+    for effect in (located("NET-POD-002", NodeRef("eastus", "node-1"), "10.0.0.0/24"), located("NET-POD-002")):
+        assert find_causes(effect, [located("NET-ROUTE-005", ClusterRef("westus")), effect]) == ("NET-ROUTE-005",)
 
 
 @pytest.mark.parametrize(

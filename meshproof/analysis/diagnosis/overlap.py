@@ -1,0 +1,128 @@
+"""Decide whether the path and the traffic of one finding pass through those of another."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import product
+
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
+from meshproof.analysis.routing.expected import is_reflector, planned_nodes
+from meshproof.model.facts import Inventory
+from meshproof.model.formatting import grouped
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import Location, Place, Traffic
+
+
+@dataclass(frozen=True)
+class End:
+    """Some nodes of a region. Without `nodes`, it can be any of them."""
+
+    region: str
+    nodes: frozenset[str] = frozenset()
+
+    def overlaps(self, other: "End") -> bool:
+        """Return whether the two can have a node in common."""
+        return self.shares_node(other) or (self.region == other.region and not (self.nodes and other.nodes))
+
+    def shares_node(self, other: "End") -> bool:
+        """Return whether both name the same node."""
+        return self.region == other.region and not self.nodes.isdisjoint(other.nodes)
+
+
+@dataclass(frozen=True)
+class Extent:
+    """What a finding concerns. An empty attribute is unknown, and overlaps anything.
+
+    Attributes:
+        ends: one for nodes or a region, and two for a path.
+        is_link: the path has no direction.
+    """
+
+    ends: tuple[End, ...] = ()
+    traffic: tuple[Traffic, ...] = ()
+    is_link: bool = False
+
+    @property
+    def regions(self) -> set[str]:
+        """The regions of its ends."""
+        return {end.region for end in self.ends}
+
+    @property
+    def is_remote_path(self) -> bool:
+        """Whether it is a path between two regions."""
+        return len(self.ends) == 2 and self.ends[0].region != self.ends[1].region
+
+    @property
+    def is_local_path(self) -> bool:
+        """Whether it is a path within one region."""
+        return len(self.ends) == 2 and not self.is_remote_path
+
+    def shares_traffic(self, other: "Extent") -> bool:
+        """Return whether both can concern one protocol and port."""
+        pairs = list(product(self.traffic, other.traffic))
+        return not pairs or any(one.overlaps(two) for one, two in pairs)
+
+    def shares_path(self, other: "Extent") -> bool:
+        """Return whether both can concern one node, or one pair of nodes.
+
+        Probes are sampled, so two paths between the same regions also overlap if only one node is the same.
+        """
+        if not (self.is_remote_path and other.is_remote_path):
+            return not (self.ends and other.ends) or any(a.overlaps(b) for a, b in product(self.ends, other.ends))
+        pairs = [(a, b) for a, b in product(self.ends, other.ends) if a.region == b.region]
+        return len(pairs) == 2 and (all(a.overlaps(b) for a, b in pairs) or any(a.shares_node(b) for a, b in pairs))
+
+
+@dataclass(frozen=True)
+class Topology:
+    """What root cause analysis knows about the clusters.
+
+    Attributes:
+        leaves: the nodes that are not route reflectors.
+        hosts: the node of each pod, by (region, name).
+        traffic: what the checks of a layer send.
+    """
+
+    leaves: frozenset[Place] = frozenset()
+    hosts: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    traffic: Mapping[Layer, tuple[Traffic, ...]] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, plan: Plan, inventory: Inventory) -> "Topology":
+        """Return the topology of a run. The inventory can be empty."""
+        leaves = (node for node in planned_nodes(plan, inventory) if not is_reflector(plan.region(node.region), node))
+        sql_ports = (plan.database.sql_port, plan.database.rpc_port) if plan.database else ()
+        hosts = grouped(((pod.region, pod.name), pod.node) for pod in inventory.pods)
+        return cls(
+            leaves=frozenset(Place(node.region, node.name) for node in leaves),
+            hosts={pod: nodes[0] or "" for pod, nodes in hosts.items() if len(nodes) == 1},  # a place has no namespace
+            traffic={
+                Layer.DNS: (Traffic("UDP", DNS_PORT), Traffic("TCP", DNS_PORT)),
+                # The database's own queries can be denied. A loss of all UDP would also violate a DNS requirement.
+                Layer.SQL: (*(Traffic("TCP", port) for port in sql_ports), Traffic("UDP", DNS_PORT, only_port=True)),
+            },
+        )
+
+    def extents(self, location: Location, *, data_path: bool) -> Iterator[Extent]:
+        """Yield what a finding concerns, for each of its regions or pairs of regions.
+
+        Unless it is about the `data_path`, a route reflector and the target of a path stand for their whole region,
+        because other nodes depend on them.
+        """
+        sources, targets = location.places, location.targets
+        if location.is_link and len(sources) == 2:
+            sources, targets = sources[:1], sources[1:]
+        near, far = self._ends(sources), self._ends(targets)
+        if not data_path:
+            near = [end if self._are_leaves(end) else End(end.region) for end in near]
+            far = [End(end.region) for end in far]
+        paths: list[tuple[End, ...]] = list(product(near, far))
+        for ends in paths or [(end,) for end in (*near, *far)] or [()]:
+            yield Extent(ends, location.traffic, is_link=location.is_link)
+
+    def _ends(self, places: Iterable[Place]) -> list[End]:
+        nodes = grouped((each.region, each.node or self.hosts.get((each.region, each.pod), "")) for each in places)
+        return [End(region, frozenset(names if all(names) else ())) for region, names in nodes.items()]
+
+    def _are_leaves(self, end: End) -> bool:
+        return all(Place(end.region, node) in self.leaves for node in end.nodes)
