@@ -24,6 +24,7 @@ CLIENT_PORTS = "32768-60999"
 PROBE_PORTS = "20000-25999"
 """The listeners of the probe pods, and no Service."""
 
+_FLOW = {"name": "database-to-peers", "from": "database", "to": "database", "port": DATABASE_PORT}
 _ECHO = """
 import socket, sys
 tcp, udp = socket.create_server(("", int(sys.argv[1])), backlog=4096), socket.socket(type=socket.SOCK_DGRAM)
@@ -50,9 +51,8 @@ def generate(lab: LabTopology, seed: int) -> Fault:
     """Return the fault "seed-N". It depends on the seed and the lab's profile."""
     random = Random(f"{lab.profile}/{seed}")  # noqa: S311 - it must be reproducible
     regions, action = random.sample(lab.regions, 2), random.choice(("drop", "reject", "lose", "misroute", "rewrite"))
-    # Loss is measured only between probe pods, and those do not exist yet when a fault is planted.
-    database = action != "lose" and random.choice((True, False))
-    reply = random.choice((True, False))
+    database, reply = random.choice((True, False)), random.choice((True, False))
+    # The probe pods do not exist yet when a fault is planted.
     hops = list(Hop) if database else [Hop.SOURCE_NODE, Hop.NETWORK, Hop.TARGET_NODE]
     if database and action == "misroute":  # a pod routes only what it sends
         hops.remove(Hop.SOURCE_POD if reply else Hop.TARGET_POD)
@@ -68,12 +68,16 @@ def generate(lab: LabTopology, seed: int) -> Fault:
         reply=reply,
         hop=random.choice(hops),
         action=action,
+        in_flows=database and (action == "lose" or random.choice((True, False))),  # no policy check measures loss
     ).fault()
 
 
 @dataclass(frozen=True)
 class _Choice:
-    """What a seed has chosen. The traffic is that of the `database` pods, or else that to `PROBE_PORTS`."""
+    """What a seed has chosen. The traffic is that of the `database` pods, or else that to `PROBE_PORTS`.
+
+    The environment file declares the former under `policy` and, with `in_flows`, also under `flows`.
+    """
 
     lab: LabTopology
     seed: int
@@ -85,6 +89,7 @@ class _Choice:
     reply: bool
     hop: Hop
     action: str
+    in_flows: bool
 
     def fault(self) -> Fault:
         """Return the fault, with a listener for its confirmation."""
@@ -96,12 +101,19 @@ class _Choice:
             name=f"{PREFIX}{self.seed}",
             summary=f"{self.action} at {self._location}: {'replies' if self.reply else 'requests'} of {flow}",
             layer=Layer.FIB if self.action == "misroute" else Layer.POLICY,
-            requirement="NET-POL-005" if self.database else "NET-POD-015" if self.action == "lose" else "NET-POD-002",
+            requirement=self._requirement,
             steps=(*(() if self.database else (echo,)), *self._steps()),
             confirm=self._confirm,
             database=self.database,
+            flows=(_FLOW,) if self.in_flows else (),
             hop=Hop.NETWORK.value if self.hop is Hop.NETWORK else place,
         )
+
+    @property
+    def _requirement(self) -> str:
+        if self.database:
+            return "NET-FLOW-001" if self.in_flows else "NET-POL-005"
+        return "NET-POD-015" if self.action == "lose" else "NET-POD-002"
 
     @property
     def _port(self) -> int:

@@ -218,6 +218,7 @@ class Fault:
         place: if set, the requirement must name this node, link or direction, and no other. "*" stands for the
             generated part of a pod's name.
         options: additional options for the run.
+        flows: entries that the run's environment file has under `flows`, besides the lab's own.
         hop: if set, what a trace must name: a node, "REGION/POD" or "network".
         parts: the independent faults that it consists of; see `together`.
     """
@@ -232,6 +233,7 @@ class Fault:
     database: bool = False
     place: str = ""
     options: tuple[str, ...] = ()
+    flows: tuple[dict[str, object], ...] = ()
     hop: str = ""
     parts: tuple["Fault", ...] = ()
 
@@ -281,6 +283,7 @@ def together(*faults: Fault) -> Fault:
         follows=frozenset(name for each in faults for name in (each.requirement, *each.follows)),
         database=any(each.database for each in faults),
         options=tuple(option for each in faults for option in each.options),
+        flows=tuple({flow["name"]: flow for each in faults for flow in each.flows}.values()),
         parts=faults,
     )
 

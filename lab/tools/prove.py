@@ -28,6 +28,8 @@ from pathlib import Path
 from typing import Any, TypeAlias
 from zlib import crc32
 
+import yaml
+
 from meshproof.lab import launcher, state
 from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
@@ -331,7 +333,7 @@ class TrialLab:
             for part in fault.parts or (fault,):
                 wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
             with self._events(fault.name):
-                run = self.run_suites(*self._selection(fault), *fault.options)
+                run = self.run_suites(*self._selection(fault), *fault.options, *self._declare_flows(fault))
         except FaultError as failure:
             error = str(failure)
         try:
@@ -341,6 +343,15 @@ class TrialLab:
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         return run, error
+
+    def _declare_flows(self, fault: Fault) -> tuple[str, ...]:
+        """Return pytest arguments for a copy of the environment file with the fault's flows, if it has any."""
+        if not fault.flows:
+            return ()
+        document = yaml.safe_load(self.control.folder.environment.read_text())
+        document["flows"] += fault.flows
+        (file := self._reports / "environment.yaml").write_text(yaml.safe_dump(document, sort_keys=False))
+        return "--env", str(file)
 
     def _events(self, trial: str) -> AbstractContextManager[object]:
         """Each trial has its own events, whichever trials precede it."""

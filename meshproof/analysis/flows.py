@@ -7,8 +7,10 @@ from enum import Enum
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
 from meshproof.analysis.policy.probe_policies import is_probe_policy
+from meshproof.analysis.trace import analyse_trace, is_routing_fault
 from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome, forwards
-from meshproof.model.facts.flows import FlowAttempt, Flows
+from meshproof.model.facts.flows import LOST_HANDSHAKES, FlowAttempt, Flows
+from meshproof.model.facts.trace import Trace
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import qualify_name
 from meshproof.model.plan import Encapsulation, Plan
@@ -30,6 +32,7 @@ class FlowLayer(Enum):
     POLICY_OR_FILTER = "policy rule or packet filter"
     LISTENER = "listener"
     SERVICE = "Service"
+    LOSS = "packet loss"
     LATENCY = "latency"
 
 
@@ -40,9 +43,21 @@ class FlowVerdict:
     flow: DeclaredFlow
     region: str
     outcome: Outcome
-    observed: str
+    evidence: str
     layer: FlowLayer | None = None
     probe: ObservedFlow | None = None
+
+    @property
+    def observed(self) -> str:
+        """The layer, if any, and the evidence."""
+        return f"{self.layer.value}: {self.evidence}" if self.layer else self.evidence
+
+    def with_trace(self, trace: Trace) -> "FlowVerdict":
+        """Return the verdict with the layer "route" if a trace of `probe` shows that, unless policy denies the flow."""
+        loss = analyse_trace(trace).loss
+        if self.layer not in (None, FlowLayer.POLICY) and loss and is_routing_fault(trace, loss):
+            return replace(self, layer=FlowLayer.ROUTE)
+        return self
 
 
 _Result = tuple[Outcome, str, FlowLayer | None]
@@ -70,7 +85,7 @@ class FlowEvaluator:
                     if flow.closed and frontend and frontend.trial.outcome in _FAILURES:
                         continue
                     outcome, text, layer = self._evaluate(flow, attempt)
-                    text = f"{f'{layer.value}: ' if layer else ''}{text} [{self._ends(flow, attempt)}]"
+                    text = f"{text} [{self._ends(flow, attempt)}]"
                     probe = None if attempt.trial is None else self._trials[attempt.trial]
                     results.append(FlowVerdict(flow, region, outcome, text, layer, probe))
                     connections.setdefault((attempt.source, attempt.trial), set()).add(outcome)
@@ -83,7 +98,7 @@ class FlowEvaluator:
             share = f" ({alike} of {len(connections)} connections)" if alike and len(connections) > 1 else ""
             unprobed = [text for name, home, text in self._flows.unprobed if (name, home) == (flow.name, region)]
             limits = ", ".join(unprobed + ["IPv6"] * self._plan.dual_stack)
-            yield replace(worst, observed=worst.observed + share + (limits and f"; not probed: {limits}"))
+            yield replace(worst, evidence=worst.evidence + share + (limits and f"; not probed: {limits}"))
 
     def _rtt(self, attempt: FlowAttempt) -> float:
         return 0 if attempt.trial is None else self._flows.trials[attempt.trial].rtt or 0
@@ -122,6 +137,9 @@ class FlowEvaluator:
 
     def _open(self, flow: DeclaredFlow, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
         trial = probe.trial
+        if attempt.unanswered >= LOST_HANDSHAKES:
+            text = f"open, but {attempt.unanswered} of {attempt.handshakes} further SYNs got no answer"
+            return Outcome.VIOLATED, text, FlowLayer.LOSS
         if trial.outcome is ProbeOutcome.OPEN:
             text = f"open, RTT {(trial.rtt or 0) * 1000:.2f} ms"
             budget = f", budget {flow.latency.total_seconds() * 1000:g} ms" if flow.latency else ""

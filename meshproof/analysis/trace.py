@@ -6,12 +6,12 @@ not captured counts only at a point that is known to be observable.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import pairwise
 
-from meshproof.model.facts import ProbeOutcome
-from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket
+from meshproof.model.facts import ProbeOutcome, forwards
+from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket, TracedRoute
 from meshproof.model.subjects import Place
 
 MIN_FAILURES = 2
@@ -111,6 +111,17 @@ def place_of(flow: TracedFlow, hop: Hop) -> Place | None:
     return end if hop in (Hop.SOURCE_POD, Hop.TARGET_POD) else Place(end.region, end.node)
 
 
+def routes_at(trace: Trace, loss: Loss) -> list[TracedRoute]:
+    """Return the routing decisions for the lost packet on the nodes that may have lost it."""
+    places = [place_of(trace.flow, hop) for hop in loss.hops]
+    return [each for each in trace.routes if each.reply == loss.reply and Place(each.region, each.node) in places]
+
+
+def is_routing_fault(trace: Trace, loss: Loss) -> bool:
+    """Return whether a node sent the lost packet the wrong way, or has a route that discards it."""
+    return loss.kind is LossKind.MISROUTED or not all(forwards(each.route) for each in routes_at(trace, loss))
+
+
 class _Path:
     """The capture points of a trace by number, and the numbers of those that are observable."""
 
@@ -144,6 +155,10 @@ class _Path:
         packet = self.captured(attempt).get(departure)
         if packet and first <= departure + 2 and self._is_misrouted(packet, arrived=first == departure + 2):
             return Loss(LossKind.MISROUTED, (ROUND_TRIP[departure],), reply)
+        if first == departure + 2:  # the node that should deliver it may have sent it on
+            onward = replace(self.points[first - 1], outgoing=True)
+            if any((each.point, each.reply) == (onward, reply) for each in attempt.packets):
+                return Loss(LossKind.MISROUTED, (ROUND_TRIP[first],), reply)
         kind = LossKind.DROPPED if dropped else LossKind.REJECTED
         return Loss(kind, self.hops(first, last), None if dropped and first <= FIRST_REPLY <= last else reply)
 

@@ -103,7 +103,7 @@ class _Tracing:
 
     def _find_failures(self) -> None:
         policies = self._clusters.policies() or Policies((), ())
-        readers = FailureFinder(self._clusters.fleet.plan, policies, self._probe_set).readers
+        readers = FailureFinder(self._clusters.fleet, policies, self._probe_set).readers
         # Many checks also need the reachability matrix, but only to rule out a partition.
         by_family = grouped((next((x for x in readers if x in check.families), ""), check) for check in self._checks)
         for family in (x for x in readers if x in by_family and facts_file(self._run.facts, x).exists()):

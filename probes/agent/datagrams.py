@@ -31,6 +31,7 @@ class DatagramBatch(Batch):
         super().__init__(spec)
         self.nonce = bytes.fromhex(spec["mark"]) if "mark" in spec else os.urandom(8)
         self.interval = self.timeout / self.tries
+        self.any_sender = set(spec.get("any_sender", ()))
         self.sent: dict[int, list[float]] = {}
         # Retransmission timers. The interval is constant, so appending keeps them sorted.
         self.due: deque[tuple[float, int]] = deque()
@@ -128,14 +129,23 @@ class DatagramBatch(Batch):
             index, attempt, outcome, columns = reply
             if not 0 <= index < len(self.targets) or attempt >= len(self.sent.get(index, ())):
                 continue
-            if address[0] != self.targets[index][0]:
-                self.remarks[index] = "the answer came from %s; none from the target" % address[0]
+            stranger = self.other_sender(index)
+            if stranger and index not in self.any_sender:
+                self.remarks[index] = "the answer came from %s; none from the target" % stranger
                 continue
             if outcome != OPEN:
                 self.remarks[index] = columns["detail"]
                 continue
             rtt = max(0.0, self.arrived - self.sent[index][attempt])
             self.finish(index, OPEN, rtt=rtt, sends=attempt + 1, **columns)
+
+    def other_sender(self, index: int) -> str:
+        """Return the address or port for which a connected socket would discard the reply; "" if it would not."""
+        address, port = self.sender[:2]
+        if address != self.targets[index][0]:
+            return str(address)
+        is_icmp = self.sock.proto in (socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)
+        return "" if is_icmp or port == self.targets[index][1] else "port %d" % port
 
     def read_errors(self) -> int:
         """Drain the error queue and return the number of entries."""

@@ -39,7 +39,8 @@ def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
     - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.
     - `window`: the maximum of probes in flight. `timeout`: per probe. `source`, `source_port`: what to bind.
     - `max_failures`: after that many, the remaining probes are inconclusive.
-    - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce.
+    - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce;
+      `any_sender`, the indexes of targets whose reply counts from any address and port, as it disproves a denial.
     - DNS over UDP only: `forms`, [[record type, whether to use EDNS], ...], which the queries take in turn.
 
     Columns: `outcome`, `detail`, `sends`, `answer`, `ttl` (of an echo reply), `offender` (sender of an ICMP error),

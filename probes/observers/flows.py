@@ -18,18 +18,19 @@ from meshproof.kube.labels import OWNED
 from meshproof.model.changes import Dependency
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeOutcome
-from meshproof.model.facts.flows import FlowAttempt, Flows, NodeRoute
-from meshproof.model.fleet import Capability
+from meshproof.model.facts.flows import LOST_HANDSHAKES, FlowAttempt, Flows, NodeRoute
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.flows import DeclaredFlow, FlowEnd
-from meshproof.model.formatting import NodeKey
+from meshproof.model.formatting import NodeKey, grouped
 from meshproof.model.plan import CLIENT, DATABASE, PolicyRole
+from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy import flows as sending
 from meshproof.probes.observers.policy import pods as test_pods
-from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
+from meshproof.probes.observers.policy.flows import ONE_SYN_S, FlowEndpoint, FlowSpec
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of, is_ready
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
@@ -52,6 +53,9 @@ _REPLICA_LABELS = ("/pod-name", "/pod-index", "/job-completion-index")
 
 RTT_SAMPLES = 5
 """A connection is too slow only if this many in a row are."""
+
+HANDSHAKES, HANDSHAKES_AFTER_LOSS = 6, 20
+"""They find the loss of every second packet 98 times in 100, and report a loss of 1% once in 10,000."""
 
 
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
@@ -121,7 +125,8 @@ class FlowProber:
         trials = self._confirm_delays(planned, list(batch.trials))
         pairs = zip(self._specs, trials, strict=True)
         failed = [trial for spec, trial in pairs if spec.must_pass and trial.outcome not in sending.PASSED]
-        attempts, gaps = tuple(each for _, each in planned), (*dict.fromkeys(self._gaps), *batch.gaps)
+        attempts = tuple(self._count_losses(planned, trials))
+        gaps = (*dict.fromkeys(self._gaps), *batch.gaps)
         routes, unprobed = self._routes(probes, failed), tuple(sorted(self._unprobed))
         return Flows(batch.participants(self._endpoints), tuple(trials), attempts, routes, unprobed, gaps)
 
@@ -173,22 +178,27 @@ class FlowProber:
         self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
     ) -> tuple[Participant, ProbePod]:
         """Return a probe pod that has the role or no role, or else start a test pod. Raises ProbeError."""
+        fleet = self._clusters.fleet
         name, nodes = role.name if role else "", test_pods.pick_nodes(probes, region)
         if not nodes:
             raise ProbeError(str(probes.absence(region)), probes.absence(region).gap_reason)
         for pod in probes.pods if role is None or name == CLIENT else ():
-            if pod.region == region and not pod.on_host and (known := self._describe(pod, probes)).role == name:
+            if (
+                pod.region == region
+                and not pod.on_host
+                and (known := probe_participant(fleet, pod, probes)).role == name
+            ):
                 return known, pod
         kind = PeerKind.ROLE if name else PeerKind.NO_ROLE
-        planned = test_pods.define_test_pod(self._clusters.fleet, region, nodes[0], name, kind=kind)
-        pod = replace(planned.pod, namespace=look_alike_namespace(self._clusters.fleet, role))
+        planned = test_pods.define_test_pod(fleet, region, nodes[0], name, kind=kind)
+        pod = replace(planned.pod, namespace=look_alike_namespace(fleet, role))
         cleanup.callback(test_pods.delete_test_pods, self._clusters, [pod])
         ports = [UNDECLARED_PORT]
         running, gaps = test_pods.start_test_pods(self._clusters, probes, [replace(planned, pod=pod)], ports)
         if not running:
             raise ProbeError(gaps[0].error, gaps[0].reason)
         pod = running[0].pod
-        return replace(self._describe(pod, probes), kind=kind, role=name, listening=running[0].listeners), pod
+        return replace(probe_participant(fleet, pod, probes), kind=kind, role=name, listening=running[0].listeners), pod
 
     def _find_targets(self, cluster: Cluster, sender: tuple[DeclaredFlow, FlowAttempt]) -> list[_Target] | str:
         """Return the addresses of a flow's target for one pod, or why there is none. Raises ProbeError."""
@@ -332,6 +342,49 @@ class FlowProber:
                 trials[index] = replace(trials[index], rtt=min(filter(None, (trials[index].rtt, trial.rtt))))
         return trials
 
+    def _count_losses(
+        self, planned: Sequence[tuple[DeclaredFlow, FlowAttempt]], trials: Sequence[FlowTrial]
+    ) -> Iterator[FlowAttempt]:
+        """Yield the attempts, with further handshakes of the open TCP flows. Retransmission hides loss in one."""
+        indexes = {each.trial for flow, each in planned if flow.protocol == "tcp" and not flow.closed}
+        by_source = grouped(
+            (trial.source, index)
+            for index, trial in enumerate(trials)
+            if index in indexes and trial.outcome is ProbeOutcome.OPEN
+        )
+
+        def sample(cluster: Cluster, source: int) -> dict[int, list[str]]:
+            own = {index: trials[index] for index in by_source[source]}
+            first = self._connect(cluster, own, count=HANDSHAKES, max_failures=1)
+            lossy = {index: own[index] for index in own if ProbeOutcome.DROPPED in first[index]}
+            second = self._connect(cluster, lossy, count=HANDSHAKES_AFTER_LOSS, max_failures=LOST_HANDSHAKES - 1)
+            return {index: first[index] + second.get(index, []) for index in own}
+
+        results = dict(self._clusters.each(by_source, lambda source: self._node(source)[0], sample))
+        for flow, each in planned:
+            if each.trial is None or each.trial not in by_source.get(each.source, ()):
+                yield each
+            elif isinstance(result := results[each.source], ProbeError):
+                self._gap(flow, self._node(each.source)[0], result)
+                yield each
+            else:
+                lost, answered = map(result[each.trial].count, (ProbeOutcome.DROPPED, ProbeOutcome.OPEN))
+                yield replace(each, handshakes=lost + answered, unanswered=lost)
+
+    def _connect(
+        self, cluster: Cluster, trials: dict[int, FlowTrial], *, count: int, max_failures: int
+    ) -> dict[int, list[str]]:
+        """Repeat trials of one source and return the outcomes. One connection at a time fills no accept queue."""
+        if not trials:
+            return {}
+        targets = ((str(self._endpoints[each.target].participant.ip), each.port, "") for each in trials.values())
+        batches = [
+            BatchSpec(kind="connect", targets=[each] * count, timeout=ONE_SYN_S, window=1, max_failures=max_failures)
+            for each in targets
+        ]
+        result = run_operation(cluster, self.sender(trials[min(trials)].source), ops.probe(batches=batches))
+        return {index: column(batch, "outcome") for index, batch in zip(trials, result["batches"], strict=True)}
+
     def _routes(self, probes: ProbeSet, trials: Sequence[FlowTrial]) -> tuple[NodeRoute, ...]:
         """Look up the routes at both ends. They only explain a failure, so one that cannot be read is left out."""
         hosts = {(pod.region, pod.node): pod for pod in probes.on_hosts()}
@@ -366,25 +419,9 @@ class FlowProber:
         has_look_alike = role.name == CLIENT or not role.namespaces
         return lasting_pods(running, role, self._clusters) if has_look_alike else running
 
-    def _describe(self, pod: ProbePod, probes: ProbeSet) -> Participant:
-        assert pod.address is not None
-        role = CLIENT if client_role(self._clusters.fleet) and pod in probes.clients() else ""
-        kind = PeerKind.NODE if pod.on_host else PeerKind.ROLE if role else PeerKind.NO_ROLE
-        labels = ((OWNED, "true"),)
-        return Participant(
-            region=pod.region,
-            kind=kind,
-            name=pod.name,
-            address=pod.address,
-            role=role,
-            node=pod.node,
-            namespace=pod.namespace,
-            labels=labels,
-        )
-
     def _probes_at(self, node: NodeKey, probes: ProbeSet) -> dict[int, ProbePod]:
         pods = (pod for pod in probes.pods if (pod.region, pod.node) == node)
-        return {self._add(self._describe(pod, probes), pod): pod for pod in pods}
+        return {self._add(probe_participant(self._clusters.fleet, pod, probes), pod): pod for pod in pods}
 
     def _add(self, participant: Participant, pod: ProbePod | None = None) -> int:
         """Return the index of an endpoint. A target without an agent may be a DNS server, and needs a name to query."""
@@ -405,6 +442,24 @@ class FlowProber:
     def _gap(self, flow: DeclaredFlow, region: str, error: object) -> None:
         gap = Gap.of(region, f"flow {flow.name}", error, ("attempts",))
         self._gaps.append(replace(gap, flow=flow.name))
+
+
+def probe_participant(fleet: Fleet, pod: ProbePod, probes: ProbeSet) -> Participant:
+    """Return a ready probe pod as network policy sees it."""
+    assert pod.address is not None
+    role = CLIENT if client_role(fleet) and pod in probes.clients() else ""
+    kind = PeerKind.NODE if pod.on_host else PeerKind.ROLE if role else PeerKind.NO_ROLE
+    labels = ((OWNED, "true"),)
+    return Participant(
+        region=pod.region,
+        kind=kind,
+        name=pod.name,
+        address=pod.address,
+        role=role,
+        node=pod.node,
+        namespace=pod.namespace,
+        labels=labels,
+    )
 
 
 def _name(resource: KubeObject) -> str:

@@ -14,11 +14,11 @@ requirements:
         For each entry of `flows`, in every source region, connects to the target: from up to two real pods with
         `probes.workload_access`, otherwise from a look-alike pod. A role or Service is represented by three pods per
         region, and one of each further workload. A failure is repeated with twice the timeout, and a slow connection up
-        to four times.
-      met: Every TCP handshake completes and every UDP datagram is answered, with a lowest RTT within `latency`.
+        to four times. An open TCP connection is repeated six times, and 20 more if a SYN gets no answer.
+      met: Every TCP flow connects and every UDP datagram is answered, with a lowest RTT within `latency`.
       violated: >-
-        The target has no address, or a connection fails or is too slow. For UDP, silence counts only if the target
-        answers another probe. The finding names the layer.
+        The target has no address, a connection fails or is too slow, or four SYNs to one address get no answer. For
+        UDP, silence counts only if the target answers another probe. The finding names the layer.
       inconclusive: >-
         A probe or a look-alike pod failed, policy may treat the look-alike unlike the real pods, or UDP gets no answer
         from anywhere.

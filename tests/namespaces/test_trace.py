@@ -8,14 +8,17 @@ from io import BytesIO
 import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
+from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import NftFilter
 from meshproof.lab.faults.steps.node import chain, ip_add
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
+from meshproof.probes.observers.trace import tracer
 from meshproof.probes.observers.trace.tracer import trace_flow
-from meshproof.probes.runtime.agent_client import start_port_listeners
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_operation, start_port_listeners
 from meshproof.reporting.traces.text import format_trace
 from tests.namespaces.mesh import LAB
 from tests.namespaces.test_tunnels import SECOND, A, B, geneve, prepare_ends, wireguard  # noqa: F401 - fixtures
@@ -64,6 +67,12 @@ LOSSES = {
     "controls too, source": (rule(A.netns, "drop"), DROPPED, [Hop.SOURCE_NODE], False),
     "controls too, target": (rule(B.netns, "drop"), DROPPED, [Hop.TARGET_NODE, Hop.TARGET_POD], None),
     "one peer": (rule(B.netns, f"ip saddr {SOURCE} drop"), DROPPED, [Hop.TARGET_NODE], False),
+    "sent on": (
+        ip_add(B.netns, "route", f"{TARGET} via {SECOND.gateway} table local"),
+        MISROUTED,
+        [Hop.TARGET_NODE],
+        False,
+    ),
     "no tunnel route": (ip_add(A.netns, "route", f"{TARGET} via 10.0.1.1"), MISROUTED, [Hop.SOURCE_NODE], False),
 }
 
@@ -110,6 +119,30 @@ def test_flow_is_followed_through_snat_without_payload(trace, protocol):
 def test_changed_field(trace, location, text, change):
     (line,) = (each for each in format_trace(trace(rule(location, text, "postrouting"))) if "  changed" in each)
     assert f"{change} {location.removeprefix('pod-')}" in line
+
+
+def test_retransmitted_reply_does_not_hide_the_loss(trace, mesh, monkeypatch):
+    send = tracer._send
+
+    def send_and_await_retransmissions(cluster, sender):
+        outcomes = send(cluster, sender)
+        half_open = ["ss", "-Htn", "state", "syn-recv", f"dport >= {sender.ports[0]} dport <= {sender.ports[-1]}"]
+        wait_for(lambda: not mesh.run(TARGET_POD, half_open).out, timedelta(minutes=1), "the retransmissions")
+        return outcomes
+
+    monkeypatch.setattr(tracer, "_send", send_and_await_retransmissions)
+    facts = trace(rule(B.netns, f"{REPLY} ct mark 0 ct mark set 1 drop"))
+    assert analyse_trace(facts).loss == Loss(DROPPED, (Hop.TARGET_NODE,), reply=True)
+
+
+@pytest.mark.parametrize(("any_sender", "outcome"), [([], "dropped"), ([0], "open")])
+def test_reply_from_another_port_only_disproves_a_denial(mesh, any_sender, outcome):
+    server = mesh.pods[B.region]
+    targets = [(str(TARGET), server.udp_port, server.identity)]
+    operation = ops.probe(batches=[{"kind": "udp", "targets": targets, "timeout": 1, "any_sender": any_sender}])
+    with mesh.applied(rule(B.netns, f"udp sport {server.udp_port} udp sport set 9")):
+        (batch,) = run_operation(mesh, mesh.pods[A.region], operation)["batches"]
+    assert column(batch, "outcome") == [outcome]
 
 
 def test_node_without_capture_is_not_blamed(trace):

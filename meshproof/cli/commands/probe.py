@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 import click
 
-from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
+from meshproof.analysis.flows import FlowEvaluator, FlowLayer, FlowVerdict
 from meshproof.analysis.policy.conformance.observed import FlowResult
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.cli.commands.doctor import connect_existing
@@ -92,19 +92,21 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
         if may_trace(clusters.fleet):
             traced = trace_flow(clusters, probes_on(set()), flow, prober.sender(verdict.probe.trial.source))
             return replace(traced, policy=predictor.describe(verdict.probe))
-        if verdict.layer and verdict.probe.result is FlowResult.BLOCKED:
+        if verdict.layer is FlowLayer.LOSS or (verdict.layer and verdict.probe.result is FlowResult.BLOCKED):
             raise ProbeError(NEEDS_CAPTURE)
         return None
 
     for gap in policies.gaps[:1]:
         click.echo(escape_controls(redact(f"Warning: network policy was not fully read: {gap.error}")), err=True)
     for verdict, traced in clusters.each(verdicts, lambda verdict: verdict.region, trace):
-        for line in _format_result(verdict, labels.get(verdict.outcome, verdict.outcome.value), traced):
+        label = labels.get(Outcome.MET if verdict.layer is FlowLayer.LOSS else verdict.outcome, verdict.outcome.value)
+        for line in _format_result(verdict, label, traced):
             click.echo(escape_controls(redact(line)))
     return worst_outcome(each.outcome for each in verdicts)
 
 
 def _format_result(verdict: FlowVerdict, label: str, trace: Trace | ProbeError | None) -> Iterator[str]:
+    verdict = verdict.with_trace(trace) if isinstance(trace, Trace) else verdict
     headline = f"{verdict.region}: {label}: {verdict.observed}"
     if isinstance(trace, Trace):
         yield headline.replace(f"; {trace.policy}", "") if trace.policy else headline  # it has a line of its own

@@ -5,6 +5,9 @@ from dataclasses import dataclass
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.policy import FlowTrial, Participant
 
+LOST_HANDSHAKES = 4
+"""So many unanswered SYNs show that a flow loses packets. Probing it stops there."""
+
 
 @dataclass(frozen=True)
 class NodeRoute:
@@ -32,6 +35,7 @@ class FlowAttempt:
         resolver: likewise, a query from the source to cluster DNS, if the target is a DNS name.
         path: likewise, a connection between the probe pods on the nodes of the two ends.
         frontend: the target is the ClusterIP of a Service whose backends have attempts of their own.
+        handshakes: further connections of an open TCP flow, with one SYN each. `unanswered` of them timed out.
     """
 
     flow: str
@@ -42,6 +46,8 @@ class FlowAttempt:
     resolver: int | None = None
     path: int | None = None
     frontend: bool = False
+    handshakes: int = 0
+    unanswered: int = 0
 
 
 @dataclass(frozen=True)

@@ -7,10 +7,13 @@ from meshproof.analysis.trace import (
     ROUND_TRIP,
     FieldChange,
     Hop,
+    Loss,
     PointResult,
     TraceResult,
     analyse_trace,
+    is_routing_fault,
     place_of,
+    routes_at,
 )
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import Trace, TracedFlow
@@ -42,16 +45,21 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     if loss is None:
         return f"{sum(each.outcome is ProbeOutcome.OPEN for each in trace.attempts)} of {total} probes answered"
     share = f" ({result.lost} of {total} probes)" if result.lost < total else ""
-    places = [place_of(flow, hop) for hop in loss.hops]
-    routes = (each for each in trace.routes if each.reply == loss.reply and Place(each.region, each.node) in places)
     changes = result.changes[:1] if flow.target.node else ()  # SNAT is usual on the way out of the clusters
     return "; ".join(
         (
             f"{_DIRECTIONS[loss.reply]} {loss.kind.value} {_describe_hops(flow, loss.hops)}{share}",
-            *(f"ip rule {rule}" for each in routes for rule in each.rules),
+            *(f"ip rule {rule}" for rule in _suspect_rules(trace, loss)),
             *(f"changed: {_describe_change(flow, change)}" for change in changes),
         )
     )
+
+
+def _suspect_rules(trace: Trace, loss: Loss) -> list[str]:
+    """A rule without selectors also routes the flows that work, so it matters only if the route is wrong."""
+    rules = [rule for each in routes_at(trace, loss) for rule in each.rules]
+    selective = [rule for rule in rules if " from all " not in rule]
+    return rules if not selective and is_routing_fault(trace, loss) else selective
 
 
 def name_hop(flow: TracedFlow, hop: Hop) -> str:

@@ -27,6 +27,9 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 TIMEOUT_S = 1.3
 """Covers one SYN retransmission, which the kernel sends after 1 s."""
 
+ONE_SYN_S = 0.9
+"""Below TCP's initial retransmission timeout (RFC 6298), so that an attempt is one packet."""
+
 POLL_TIMEOUT_S = 0.5
 TRIES = 2
 WINDOW = 512
@@ -289,6 +292,7 @@ class _SourcePlan:
                         tries=tries,
                         window=WINDOW,
                         mark=f"{self.mark}{phase:04x}",
+                        any_sender=[index for index, flow in enumerate(flows) if not flow.must_pass],
                     )
                     for kind, flows in self.batches(phase)
                 ]

@@ -187,6 +187,7 @@ def _sweep_pair(
                     timeout=TIMEOUT_S,
                     tries=UDP_TRIES,
                     window=len(udp) or 1,
+                    any_sender=list(range(len(udp))),
                 )
             ]
         ),

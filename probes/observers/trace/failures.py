@@ -3,14 +3,14 @@
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from ipaddress import IPv4Address
 from typing import Any
 
-from meshproof.analysis.flows import FlowEvaluator
+from meshproof.analysis.flows import FlowEvaluator, FlowLayer
 from meshproof.analysis.policy.conformance.observed import ObservedFlow, intent_of, is_intended, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model.facts import (
     Enforcement,
+    FlowTrial,
     PacketLoss,
     Participant,
     Policies,
@@ -20,9 +20,9 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.flows import Flows
 from meshproof.model.facts.trace import TracedFlow
+from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import NodeKey
-from meshproof.model.plan import Plan
-from meshproof.model.subjects import Place
+from meshproof.probes.observers.flows import probe_participant
 from meshproof.probes.observers.trace.tracer import traceable_flow
 from meshproof.probes.runtime.probe_pods import ProbeSet, first_on_each_node
 
@@ -37,15 +37,16 @@ class FailedFlow:
     """A flow, and a function that returns its `Trace.policy`."""
 
     flow: TracedFlow
-    policy: Callable[[], str] = str
+    policy: Callable[[], str]
 
 
 class FailureFinder:
     """Has `readers` for the fact families with probes that a trace can repeat, the most specific first."""
 
-    def __init__(self, plan: Plan, policies: Policies, probe_set: ProbeSet) -> None:
-        self._plan, self._policies = plan, policies
+    def __init__(self, fleet: Fleet, policies: Policies, probe_set: ProbeSet) -> None:
+        self._plan, self._policies = fleet.plan, policies
         self._pods = {pod.node_key: pod for pod in first_on_each_node(probe_set)}
+        self._participants = {node: probe_participant(fleet, pod, probe_set) for node, pod in self._pods.items()}
         self.readers: dict[str, Callable[[Any], Iterator[FailedFlow]]] = {
             "flows": self._declared,
             "enforcement": self._allowed,
@@ -56,16 +57,20 @@ class FailureFinder:
     def _declared(self, facts: Flows) -> Iterator[FailedFlow]:
         evaluator = FlowEvaluator(self._plan, facts, self._policies)
         verdicts = (verdict for flow in self._plan.flows for verdict in evaluator.verdicts(flow))
-        return self._with_policy(facts.participants, (each.probe for each in verdicts if each.layer and each.probe))
+        failed = (each.probe for each in verdicts if each.probe and each.layer not in (None, FlowLayer.LATENCY))
+        return self._with_policy(facts.participants, failed)
 
     def _allowed(self, facts: Enforcement) -> Iterator[FailedFlow]:
         probes, intent = resolve_trials(facts.participants, facts.trials), intent_of(self._plan)
-        return self._with_policy(facts.participants, (x for x in probes if x.direct and is_intended(intent, x)))
+        failed = (
+            each for each in probes if each.trial.outcome in _FAILED and each.direct and is_intended(intent, each)
+        )
+        return self._with_policy(facts.participants, failed)
 
     def _with_policy(self, ends: tuple[Participant, ...], probes: Iterable[ObservedFlow]) -> Iterator[FailedFlow]:
         predictor = PolicyPredictor(self._plan, self._policies, ends)
         for probe in probes:
-            if probe.trial.outcome in _FAILED and (flow := traceable_flow(self._plan, probe)):
+            if flow := traceable_flow(self._plan, probe):
                 yield FailedFlow(flow, partial(predictor.describe, probe))
 
     def _unreachable(self, facts: ReachabilityMatrix) -> Iterator[FailedFlow]:
@@ -84,13 +89,8 @@ class FailureFinder:
 
     def _between(self, source: NodeKey, target: NodeKey, protocol: ProbeProtocol) -> Iterator[FailedFlow]:
         """Yield the flow between the current probe pods of two nodes. Those in the facts may have been replaced."""
-        if (client := self._pods.get(source)) and (server := self._pods.get(target)):
-            flow = TracedFlow(
-                source=Place(*source, client.name),
-                source_address=IPv4Address(client.address),
-                target=Place(*target, server.name),
-                target_address=IPv4Address(server.address),
-                protocol=protocol,
-                port=server.tcp_port if protocol is ProbeProtocol.TCP else server.udp_port,
-            )
-            yield FailedFlow(flow)
+        if source in self._pods and (server := self._pods.get(target)):
+            ends = self._participants[source], self._participants[target]
+            port = server.tcp_port if protocol is ProbeProtocol.TCP else server.udp_port
+            trial = FlowTrial(0, 1, protocol.name, port, ProbeOutcome.DROPPED)
+            yield from self._with_policy(ends, [ObservedFlow(*ends, trial)])

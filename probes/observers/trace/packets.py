@@ -23,6 +23,7 @@ class Headers:
     Attributes:
         identity: what NAT leaves unchanged: the sequence number of TCP, or the IP ID and the length of UDP.
         opens: it can be a request: a SYN or a datagram.
+        timestamp: TCP's TSval, if any, in which a retransmission differs.
     """
 
     source: SocketAddress
@@ -32,6 +33,7 @@ class Headers:
     fields: tuple[tuple[str, str], ...]
     encapsulation: Encapsulation
     tunnel_endpoint: IPv4Address | None
+    timestamp: int | None
 
 
 @dataclass(frozen=True)
@@ -86,6 +88,7 @@ def decode(data: bytes) -> Headers | None:
         fields=tuple((name, str(value)) for name, value in fields.items()),
         encapsulation=encapsulation,
         tunnel_endpoint=None if ip is outer else IPv4Address(outer.dst),
+        timestamp=dict(segment.options).get("Timestamp", (None,))[0] if is_tcp else None,
     )
 
 

@@ -22,6 +22,7 @@ from meshproof.probes.messages import BatchSpec, CaptureState, FlowRoutesResult,
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.mtu.capture import encode_pcap, header_filter
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.observers.policy.flows import ONE_SYN_S
 from meshproof.probes.observers.trace.packets import Frame, decode, find_exchange
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_probe, run_without_control
@@ -30,9 +31,6 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_eac
 
 ATTEMPTS = 12
 """Enough to locate the loss of every second packet."""
-
-TIMEOUT_S = 0.9
-"""Below TCP's initial retransmission timeout (RFC 6298), so that an attempt is one packet."""
 
 SOURCE_PORTS = range(49152, 60900)
 """Ephemeral both in Linux and in RFC 6335, so that a stateless filter admits the replies."""
@@ -190,7 +188,7 @@ class _Tracer:
 def _send(cluster: Cluster, sender: _Sender) -> list[ProbeOutcome]:
     address = str(sender.pod.address)
     batches = [
-        BatchSpec(kind=kind, targets=[target], source=address, source_port=port, timeout=TIMEOUT_S, tries=1)
+        BatchSpec(kind=kind, targets=[target], source=address, source_port=port, timeout=ONE_SYN_S, tries=1)
         for port, (kind, target) in zip(sender.ports, sender.probes, strict=True)
     ]
     result = run_without_control(cluster, sender.pod, ops.probe(batches=batches))
@@ -211,11 +209,29 @@ def _attempts(
     """Yield each conclusive attempt with its frames. Those of other connections are discarded here."""
     for port, outcome in zip(sender.ports, outcomes, strict=True):
         requests, replies = find_exchange(frames, (str(sender.pod.address), port))
+        if outcome is ProbeOutcome.DROPPED:
+            replies = _without_retransmissions(requests, replies)
         own = [*requests, *replies]
-        late = outcome is ProbeOutcome.DROPPED and _transit_seconds(sender.pod, own) > TIMEOUT_S / 2
+        late = outcome is ProbeOutcome.DROPPED and _transit_seconds(sender.pod, own) > ONE_SYN_S / 2
         if outcome is not ProbeOutcome.INCONCLUSIVE and not late:
             kept = (each for each in own if each.point and not (each.point.uplink and sender.other_path))
             yield TraceAttempt(outcome, tuple(each.as_fact(reply=each in replies) for each in kept)), own
+
+
+def _without_retransmissions(requests: Sequence[Frame], replies: Sequence[Frame]) -> list[Frame]:
+    """Omit the SYN-ACKs that the target repeated after the attempt had ended. They may pass where the first did not.
+
+    A kernel answers at once, so they are those that no node captured soon after the request. If the target's node did
+    not capture the request, they cannot be told from a slow reply.
+    """
+    requested = {(each.point.region, each.point.node): each.seconds for each in requests if each.point}
+    prompt = {
+        each.headers.timestamp
+        for each in replies
+        if each.point and each.seconds - requested.get((each.point.region, each.point.node), each.seconds) < ONE_SYN_S
+    }
+    delivered = any(each.point and each.point.outgoing and not each.point.uplink for each in requests)
+    return [each for each in replies if not delivered or each.headers.timestamp in (None, *prompt)]
 
 
 def _transit_seconds(pod: ProbePod, frames: Sequence[Frame]) -> float:

@@ -12,11 +12,13 @@ import pytest
 from meshproof.analysis.flows import FlowEvaluator, FlowLayer
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, LabelledNamespace, Policies, PolicyObject, ProbeOutcome
+from meshproof.model.facts.trace import Trace, TracedRoute
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import PolicyPlan, PolicyRole, Waiver
 from meshproof.model.verdict import Outcome
 from meshproof.model.waivers import apply_waivers
+from meshproof.probes.agent.batch import Batch
 from meshproof.probes.observers import flows as observer
 from meshproof.probes.observers.policy.flows import PROTOCOLS, TrialBatch
 from meshproof.probes.observers.policy.objects import _read_endpoints
@@ -25,6 +27,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.flows import test_flows as checks
 from tests.topologies import aws_calico
+from tests.unit.analysis.test_trace import FLOW, attempt
 
 EAST, OTHER = "us-east-1", "us-east-2"
 OPEN, REFUSED, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.DROPPED
@@ -46,7 +49,7 @@ class Network(Clusters):
         self.rtts, self.records, self.policies, self.unread = iter(()), {}, [], ()
         self.regions_count, self.access, self.hosts, self.created, self.deleted = 3, True, True, [], []
         self.edit = lambda region, pods, service: None
-        self.icmp = None
+        self.icmp, self.handshakes = None, iter(())
         monkeypatch.setattr(observer.sending, "probe_flows", self.send)
         monkeypatch.setattr(observer.sending, "quick_probe", self.send)
         monkeypatch.setattr(observer.sending, "await_flows", lambda *_, within: None)
@@ -145,7 +148,14 @@ class Network(Clusters):
 
         return TrialBatch(tuple(map(trial, specs)))
 
+    def connect(self, batch):
+        while batch.pending:
+            batch.finish(batch.outcome.index(None), "dropped" if next(self.handshakes, ".") == "x" else "open")
+        return batch.result()
+
     def operate(self, _cluster, _pod, operation):
+        if operation["op"] == "probe":
+            return {"batches": [self.connect(Batch(spec)) for spec in operation["batches"]]}
         if operation["op"] == "route_get":
             return {"routes": [self.route, "via 10.0.1.1 dev eth0"][: len(operation["lookups"])]}
         records = {(name, "AAAA" if ":" in value else "A"): value for name, value in self.records.items()}
@@ -459,3 +469,19 @@ def test_a_udp_port_without_a_listener_is_no_positive_control(network):
 def test_the_verdict_has_the_slowest_connection_and_the_budget(network):
     network.rtts = iter([0.001, 0.07, 0.02])
     assert "RTT 70.00 ms, budget 80 ms" in network.verdict("api", latency=timedelta(milliseconds=80)).observed
+
+
+@pytest.mark.parametrize(
+    ("handshakes", "text"),
+    [("x", "open, RTT"), ("xxx", "open, RTT"), (".....x.x.xx", "packet loss: open, but 4 of 11 further SYNs")],
+)
+def test_only_repeated_loss_violates_an_open_flow(network, handshakes, text):
+    network.handshakes = iter(handshakes)
+    assert network.verdict(f"api@{OTHER}").observed.startswith(text)
+
+
+@pytest.mark.parametrize(("route", "layer"), [("dev tunl0", "packet filter"), ("blackhole", "route")])
+def test_trace_corrects_the_layer(network, route, layer):
+    network.answer = failing(DROPPED, web_to_api)
+    trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", OPEN),), (TracedRoute("r", "a", False, route),))
+    assert network.verdict("api").with_trace(trace).observed.startswith(f"{layer}: ")

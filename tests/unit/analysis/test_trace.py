@@ -6,8 +6,9 @@ import pytest
 
 from meshproof.analysis.trace import analyse_trace
 from meshproof.model.facts import ProbeOutcome, ProbeProtocol
-from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket
+from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket, TracedRoute
 from meshproof.model.subjects import Place
+from meshproof.reporting.traces.text import format_trace
 
 ENDS = Place("r", "a", "client"), IPv4Address("10.0.0.1"), Place("r", "b", "<server>"), IPv4Address("10.0.0.2")
 FLOW = TracedFlow(*ENDS, ProbeProtocol.TCP, 80)
@@ -38,3 +39,17 @@ def test_hidden_point_is_never_blamed(captured, control, hops):
 
 def test_one_lost_packet_is_no_loss():
     assert analyse_trace(Trace(FLOW, (attempt("0"), attempt("01234567", ProbeOutcome.OPEN)))).loss is None
+
+
+@pytest.mark.parametrize(
+    ("route", "rules", "named"),
+    [
+        ("dev tunl0", ["9: from all lookup 1"], []),
+        ("blackhole", ["9: from all lookup 1"], ["9: from all lookup 1"]),
+        ("blackhole", ["8: dport 80 lookup 2", "9: from all lookup 1"], ["8: dport 80 lookup 2"]),
+    ],
+)
+def test_summary_names_only_suspect_rules(route, rules, named):
+    routes = (TracedRoute("r", "a", False, route, tuple(rules)),)
+    trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), routes)
+    assert next(format_trace(trace)).split("; ip rule ")[1:] == named
