@@ -101,7 +101,7 @@ prove: ## Inject every fault in the catalogue and verify that it is detected (re
 	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.prove $(ARGS)
 
-proof-table: ## Regenerate the manual's table of trials; ARGS=reports/proof.json adds those of `make prove`
+proof-table: ## Add the trials of `make prove` to the manual's results: ARGS=reports/proof.json
 	@.ci/setup.sh --dev
 	@$(PYTHON_BIN) -m meshproof.lab.tools.proof_table $(ARGS)
 

@@ -80,6 +80,7 @@ nav:
       - internals/bootstrap.md
       - internals/history-checking.md
       - internals/fault-injection.md
+      - internals/trials.md  # generated
       - internals/api-failure-sweep.md
       - internals/performance.md
       - internals/scalability.md

@@ -1,4 +1,4 @@
-"""MkDocs hooks: generate the requirement pages and the command reference, and check links to source files."""
+"""MkDocs hooks: generate the pages of requirements, commands and trials, and check links to source files."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
 from meshproof.cli.main import cli
+from meshproof.lab.tools.proof_table import published_trials, render_page
 from meshproof.model.catalogue import Catalogue, Requirement, load_catalogue
 from meshproof.reporting.manual import requirement_page
 
@@ -26,6 +27,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     for name, text in _catalogue_pages(catalogue, Path(config.docs_dir)):
         files.append(File.generated(config, f"reference/requirements/{name}.md", content=_link_names(text, catalogue)))
     files.append(File.generated(config, "reference/commands.md", content="\n".join(_command_reference())))
+    files.append(File.generated(config, "internals/trials.md", content=render_page(published_trials())))
     return files
 
 

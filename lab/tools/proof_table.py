@@ -1,4 +1,4 @@
-"""Add the trials of `make prove` to the published results, and generate their table in the manual.
+"""Add the trials of `make prove` to the published results, of which the manual's build makes a table.
 
     python -m meshproof.lab.tools.proof_table [PROOF_JSON ...]
 
@@ -22,9 +22,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.formatting import grouped
 from meshproof.storage.files import write_text
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/internals/fault-injection.md"
-TRIALS = PAGE.with_name("trials.jsonl")
-MARKER = "<!-- `make proof-table` generates the rest of this page. -->\n"
+TRIALS = Path(__file__).resolve().parents[2] / "docs/internals/trials.jsonl"
 
 _K3S_TEST = "tests/unit/analysis/test_cilium_faults.py::test_fault_violates_only_expected_requirements"
 WITHOUT_FAULT = {
@@ -69,9 +67,9 @@ def unproven(trials: Iterable[FaultTrial]) -> list[str]:
 
 
 def render_page(trials: Sequence[FaultTrial]) -> str:
-    """Return `PAGE` with the table of these trials after `MARKER`."""
-    introduction = PAGE.read_text().partition(MARKER)[0]
-    return introduction + MARKER + "".join(f"{line}\n" for line in (*_totals(trials), *_tables(trials)))
+    """Return the manual's page for these trials, as Markdown."""
+    heading = ("# Results of fault injection", "", "See [how to read them](fault-injection.md#results).")
+    return "".join(f"{line}\n" for line in (*heading, *_totals(trials), *_tables(trials)))
 
 
 def _faults() -> dict[tuple[str, str], Fault]:
@@ -97,7 +95,7 @@ def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
 def _tables(trials: Sequence[FaultTrial]) -> Iterator[str]:
     faults = _faults()
     for area, requirements in grouped((each.area_name, each.id) for each in load_catalogue().requirements).items():
-        yield from ("", f"### {area}", "", "| Requirement | Fault | Trial | Reported at |", "| --- " * 4 + "|")
+        yield from ("", f"## {area}", "", "| Requirement | Fault | Trial | Reported at |", "| --- " * 4 + "|")
         for requirement in requirements:
             yield from (f"| {requirement} | {' | '.join(row)} |" for row in _rows(requirement, trials, faults))
 
@@ -146,7 +144,7 @@ def _json_line(trial: FaultTrial) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Write `TRIALS` and `PAGE`, and return the exit code."""
+    """Write `TRIALS`, and return the exit code."""
     parser = argparse.ArgumentParser(prog="proof-table", description="Publish the results of `make prove`.")
     parser.add_argument("files", nargs="*", type=Path, metavar="PROOF_JSON", help="results to add, oldest first")
     try:
@@ -156,7 +154,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 4
     trials = merged([*published_trials(), *added])
     write_text(TRIALS, "".join(map(_json_line, trials)))
-    write_text(PAGE, render_page(trials))
     print(f"{len(trials)} trials; requirements without a detected fault: {', '.join(unproven(trials)) or 'none'}")
     return 0
 

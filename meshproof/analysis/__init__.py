@@ -1,1 +1,1 @@
-"""Pure functions that compare observed cluster state (facts) with the declared design (plan) and return verdicts."""
+"""Pure logic that checks and observers share: parsers, policy semantics, history checking and diagnosis."""

@@ -6,14 +6,14 @@ import pytest
 
 from meshproof.lab.tools import proof_table
 from meshproof.lab.tools.proof import FaultTrial
-from meshproof.lab.tools.proof_table import PAGE, WITHOUT_FAULT, merged, published_trials, render_page, unproven
+from meshproof.lab.tools.proof_table import WITHOUT_FAULT, merged, published_trials, render_page, unproven
 from tests.paths import ROOT
 
 DETECTED = FaultTrial("one-way-drop", "aws-calico", "NET-POD-002", "pod", detected=True, places=["a", "b", "c"])
 
 
-def test_page_is_current():
-    assert PAGE.read_text() == render_page(published_trials()), "run `make proof-table`"
+def test_published_trials_are_of_existing_faults():
+    assert merged(published_trials()) == published_trials(), "run `make proof-table`"
 
 
 def test_every_requirement_has_a_detected_fault_or_a_reason():
