@@ -26,7 +26,9 @@ requirements:
       Check the entry in `flows`. If it is correct, repair the layer that the finding names. `meshproof probe` repeats
       one flow.
     layer: service
-    symptom_of: [pod-traffic-loss, slow-pod-traffic, dns-failure, declared-flows-denied, database-listener-down]
+    per_path: true
+    symptom_of:
+      [pod-traffic-loss, slow-pod-traffic, dns-failure, declared-flows-denied, database-listener-down, NET-POL-005, NET-POL-012]
 
   NET-FLOW-002:
     title: Every flow that is declared closed is blocked from each of its regions.

@@ -1,11 +1,11 @@
 """Verify the connections that the environment file declares under `flows`."""
 
-from meshproof import requirement
+from meshproof import NodeRef, PathRef, Subject, requirement
 from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
 from meshproof.model.facts import Policies
 from meshproof.model.facts.flows import Flows
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import RegionRef
+from meshproof.model.subjects import RegionRef, Traffic
 from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable
 
 
@@ -29,7 +29,7 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
     def finding(each: FlowVerdict) -> Finding:
         gaps = (gap for gap in flows.gaps if gap.region == each.region and gap.flow in ("", each.flow.name))
         reason = next((gap.reason for gap in gaps if each.outcome is Outcome.INCONCLUSIVE), None)
-        return Finding(f"{each.flow.name} from " + RegionRef(each.region), state, each.observed, reason=reason)
+        return Finding(_subject(each), state, each.observed, reason=reason)
 
     return conclude(
         expected=expected,
@@ -40,3 +40,12 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
         gaps=(finding(each) for each in verdicts if each.outcome is Outcome.INCONCLUSIVE),
         warnings=[f"{finding(each).subject}: {each.outcome.value}: {each.observed}" for each in verdicts],
     )
+
+
+def _subject(verdict: FlowVerdict) -> Subject:
+    """Name the flow. The path and the port of its probe tell which other violations can be the cause."""
+    text, probe = f"{verdict.flow.name} from {verdict.region}", verdict.probe
+    if probe is None or not probe.target.node:
+        return Subject(text, RegionRef(verdict.region))
+    path = PathRef(*(NodeRef(end.region, end.node) for end in (probe.source, probe.target)))
+    return Subject(text, path, Traffic(probe.trial.protocol, probe.trial.port))

@@ -611,12 +611,15 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
         if each.discarded or (forwards(each.reference) and each.route != each.reference):
             wrong[each.pair.source].append(each)
     violations = []
+    all_ports = {port for each in lookups for port in each.ports}
     for node, found in wrong.items():
         first = found[0]
+        ports = {port for each in found for port in each.ports}
+        traffic = (Traffic("TCP", port, only_port=True) for port in sorted(ports) if ports != all_ports)
         targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in found}))
         violations.append(
             Finding(
-                PathRef(qualify_name(node), targets),
+                PathRef(qualify_name(node), targets) + Subject("", *traffic),
                 first.reference if forwards(first.reference) else "a route that forwards",
                 f"the route {f'from {first.origin} ' if first.origin else ''}to {first.address} "
                 f"port {format_list(first.ports)} is {first.route}",

@@ -291,7 +291,8 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
 
 def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
     """A port that works is a control for the layers that do not tell ports apart."""
-    if traffic and all(each.only_port for each in traffic) and cause.layer_index < _LAYER_INDEX[Layer.NAT]:
+    affects_all_ports = not fault.traffic and cause.layer_index < _LAYER_INDEX[Layer.NAT]
+    if affects_all_ports and traffic and all(each.only_port for each in traffic):
         return False
     return fault.shares_traffic(Extent(traffic=traffic))
 

@@ -97,9 +97,12 @@ def path(source, target, *traffic):
         ((DATABASE, path(A, B, ONLY_HTTP)), ("DB-FORM-010", A), 2),
         ((DATABASE, path(A, B, ONLY_SQL)), ("DB-FORM-010", A), 1),
         (("NET-POL-009", path(A, A, Traffic("UDP", 53))), ("DB-FORM-010", A), 1),
+        ((DATABASE, path(A, B, ONLY_SQL)), ("NET-FLOW-001", path(A2, B2, SQL)), 1),
+        ((DATABASE, path(A, B, ONLY_HTTP)), ("NET-FLOW-001", path(A2, B2, SQL)), 2),
         # Another port as the control
         ((PODS, path(A, B, TCP, UDP)), (DATABASE, path(A, B, ONLY_SQL)), 2),
         (("NET-ROUTE-008", path(A, B)), (DATABASE, path(A, B, ONLY_SQL)), 2),
+        (("NET-POD-023", path(A, B, ONLY_SQL)), (DATABASE, path(A, B, ONLY_SQL)), 1),
         (("NET-POL-003", A), (DATABASE, path(A, B, ONLY_SQL)), 1),
         # The time: the restart comes after the probes.
         (("NET-ROUTE-021", A), (PODS, path(A, B)), 2),
