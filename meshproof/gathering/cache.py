@@ -22,11 +22,10 @@ from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive, contain_errors
 from meshproof.model.catalogue import Catalogue
-from meshproof.model.changes import Dependency, Observation, RepeatedFacts
+from meshproof.model.changes import Dependency, Observation
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families, needs_of, predecessors
-from meshproof.probes.runtime.agent_client import SENT
 from meshproof.storage.changes import ChangeLog
 from meshproof.storage.facts import GATHERING, facts_file, read_facts, read_failure, write_facts, write_failure
 from meshproof.storage.files import write_json
@@ -263,7 +262,7 @@ class Prefetch:
             self._await_observers()
             changes = ChangeLog(self._run)
             while changes.read().changes and (names := self._doubtful_families()):
-                self._repeat(names | (self._observations.keys() & {"crashes"}))  # any probe may cause one
+                self._repeat(names | {name for name in self._observations if families()[name].covers_run})
 
     def _doubtful_families(self) -> set[str]:
         failures = {} if self._stopped.is_set() else self._find_failures()
@@ -272,12 +271,11 @@ class Prefetch:
 
     def _repeat(self, names: Collection[str]) -> None:
         log.info("gathering again: %s", ", ".join(sorted(names)))
-        self._repeating, before = True, sum(SENT)
+        self._repeating = True
         self._facts.prepare_repetition(names)
         self._threads = self._start_observers(names)
         self._await_observers()
         self._repeating = False
-        ChangeLog(self._run).add_repetition(RepeatedFacts(tuple(sorted(names)), sum(SENT) - before))
 
     def _sleep(self, seconds: float) -> None:
         if self._stopped.wait(seconds):

@@ -33,6 +33,7 @@ from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
 from meshproof.probes.runtime.replacement import replace_lost_pods
 from meshproof.provision.environment.model import Environment
@@ -92,6 +93,7 @@ class LiveSource:
         self._lease = ExitStack()
         self._clusters: Clusters | None = None
         self._monitor: ChangeMonitor | None = None
+        self._measurements: dict[str, MeasurementCache] = {}
 
     @cached_property
     def provider(self) -> Provider:
@@ -219,17 +221,21 @@ class LiveSource:
             raise RequirementInconclusive(self.probe_denial(run, fleet) or reason)
 
     def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
-        """Bring the probe pods up to date, and have the database waited for again."""
+        """Bring the probe pods up to date, decide which measurements stand, and have the database waited for again."""
         self.clusters(run, fleet).repetition += 1
         (run.facts / database_readiness.SETTLED).unlink(missing_ok=True)
         with _lock_probe_set(run):
             self._replace_probes(run, fleet, redeploy=True, reconnect="idle" in names)
+        changes = ChangeLog(run).read().changes
+        for family in self._measurements.keys() & names:
+            self._measurements[family].prepare_repetition(changes)
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Gather one family with its observer."""
         probe_set = self.intact_probe_set(run, fleet)
+        measurements = self._measurements.setdefault(family, MeasurementCache(families()[family].depends_on))
         try:
-            facts = observe(family, self.clusters(run, fleet), probe_set)
+            facts = observe(family, self.clusters(run, fleet).with_measurements(measurements), probe_set)
         finally:
             self._flush_changes()  # a check must not find the facts before the changes
         if family == "database":

@@ -51,8 +51,7 @@ class ChangeTracker:
     @property
     def changes(self) -> list[ClusterChange]:
         """The changes so far."""
-        found = [*self._changes, *filter(None, [self._disconnection])]
-        return [replace(each, node_only=False) if each.node in self._reflectors else each for each in found]
+        return [*self._changes, *filter(None, [self._disconnection])]
 
     def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
         """Note the change that an object is undergoing when the run begins."""
@@ -102,6 +101,8 @@ class ChangeTracker:
         index = self._unfinished.get(_subject(kind, item))
         if index is not None and not self._changes[index].node:
             node, node_only = lifecycle.node_of(item, is_node=kind == NODES)
+            if node in self._reflectors and not _is_own(item):  # a probe pod reflects no routes
+                node_only = False
             self._changes[index] = replace(self._changes[index], node=node, node_only=node_only)
 
     def _follow_blocks(self, pod: KubeObject, now: datetime) -> None:
@@ -245,7 +246,7 @@ class ChangeMonitor:
         since = cluster.view.mark(PODS, NODES)
         if cluster.view not in self._trackers:
             tracker = ChangeTracker(self._clusters.fleet.plan, region, run_label(self._clusters.run_id), self._log)
-            for kind in (PODS, NODES):
+            for kind in (NODES, PODS):  # the nodes say which pods are route reflectors
                 for item in cluster.items(kind):
                     tracker.add_existing(kind, item, datetime.now(UTC))
             with self._lock:
@@ -256,7 +257,7 @@ class ChangeMonitor:
     def _read_updates(self, view: ClusterView, tracker: ChangeTracker) -> None:
         now = datetime.now(UTC)
         tracker.set_connected(now, connected=view.is_current(PODS, NODES) or view.is_watch_denied(PODS, NODES))
-        for kind in (PODS, NODES):
+        for kind in (NODES, PODS):
             for update in view.changes(kind, self._read_until[view, kind]):
                 tracker.update(kind, update.before, update.after, now)
                 self._read_until[view, kind] = math.nextafter(update.at, math.inf)

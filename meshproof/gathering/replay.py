@@ -10,9 +10,10 @@ from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.gathering.source import Source
 from meshproof.model.errors import MeshproofError, RequirementInconclusive
-from meshproof.model.facts import Crashes, Policies
+from meshproof.model.facts import Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
+from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.provision.progress import Progress
 from meshproof.storage.facts import RECORDED, facts_file, read_facts, write_facts
@@ -100,9 +101,9 @@ class Recording:
         """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Raise RequirementInconclusive: this is only called for a family that was not recorded."""
-        if family == "crashes":  # its checks are supplementary, so an older recording keeps its verdicts
-            return Crashes()
+        """Raise RequirementInconclusive for a family that was not recorded, unless it is the history of the run."""
+        if families()[family].covers_run:
+            return families()[family].kind()
         raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts", GapReason.UNRECORDED)
 
 

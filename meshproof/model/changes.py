@@ -104,14 +104,6 @@ class DiscardedResult:
 
 
 @dataclass(frozen=True)
-class RepeatedFacts:
-    """The families of one repetition, and the probes that the controller sent meanwhile; see `count_probes`."""
-
-    families: tuple[str, ...]
-    probes: int
-
-
-@dataclass(frozen=True)
 class FinalViolation:
     """The violations of a check that no change explains. They stand even if its facts are gathered again."""
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from meshproof.logs import ignore_errors, log
-from meshproof.model.changes import ClusterChange, DiscardedResult, FinalViolation, RepeatedFacts, merge_violations
+from meshproof.model.changes import ClusterChange, DiscardedResult, FinalViolation, merge_violations
 from meshproof.model.verdict import Verdict
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.files import write_files, write_text
@@ -24,7 +24,6 @@ class History:
     violations: tuple[FinalViolation, ...] = ()
     unsettled: tuple[str, ...] = ()
     """The checks whose last repetition also failed during a change."""
-    repetitions: tuple[RepeatedFacts, ...] = ()
 
 
 class ChangeLog:
@@ -61,11 +60,6 @@ class ChangeLog:
         """Return the violations that were recorded for a check."""
         verdicts = [each.located_verdict() for each in self.read().violations if each.check == check]
         return reduce(merge_violations, verdicts) if verdicts else None
-
-    def add_repetition(self, repeated: RepeatedFacts) -> None:
-        """Record the cost of a repetition."""
-        log.info("repeated %d probes", repeated.probes)
-        self._extend("repetitions", repeated)
 
     def add_unsettled(self, *checks: str) -> None:
         """Record the checks that have run out of repetitions."""

@@ -27,7 +27,14 @@ _CNI_WORKLOADS = ("calico-node", "calico-typha", "cilium", "clustermesh-apiserve
 _NODE_RESTARTED = ("Unknown", "ContainerStatusUnknown")
 
 
-@observer("crashes", phase=Phase.LAST, after=["performance", "idle"], needs=(), depends_on=Dependency.WORKLOADS)
+@observer(
+    "crashes",
+    phase=Phase.LAST,
+    after=["performance", "idle"],
+    needs=(),
+    depends_on=Dependency.WORKLOADS,
+    covers_run=True,
+)
 def observe_crashes(clusters: Clusters, _probe_set: ProbeSet) -> Crashes:
     """Look back over the run after its last probe, which may have caused a crash, and before its first disruption."""
 

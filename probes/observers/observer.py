@@ -63,6 +63,7 @@ class Family:
     needs: frozenset[Capability]
     rbac: Callable[[RbacScope], Iterable[RbacRule]]
     depends_on: Dependency
+    covers_run: bool
 
 
 _declared: dict[str, Family] = {}
@@ -79,6 +80,7 @@ def observer(
     needs: Iterable[str] = ("probe-pods",),
     rbac: Sequence[RbacRule] | Callable[[RbacScope], Iterable[RbacRule]] = (),
     depends_on: Dependency = Dependency.SERVICES,
+    covers_run: bool = False,
 ) -> Callable[[ObserverT], ObserverT]:
     """Declare the function that gathers a fact family, in probes/observers/ or in a suite's observers.py.
 
@@ -95,6 +97,8 @@ def observer(
             none for read-only, "probe-pods" for probes, "cni-agents" for node-access, and "secrets".
         rbac: its permissions beyond those for the probe pods, or a function that returns them for one cluster.
         depends_on: if one of these objects changes meanwhile and a check fails, the function is called again.
+        covers_run: its facts are the history of the run, not a state. It is gathered again after every repetition, is
+            no precondition of an outage, and is empty if a recording lacks it, so all its fields need defaults.
 
     Raises:
         ValueError: the name is taken, a capability is unknown, the function has no return annotation, or its facts
@@ -125,6 +129,7 @@ def observer(
             needs=capabilities,
             rbac=rules,
             depends_on=depends_on,
+            covers_run=covers_run,
         )
         return function
 

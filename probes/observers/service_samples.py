@@ -13,10 +13,12 @@ from meshproof.analysis.dns.zones import DEFINITIVE_RCODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
+from meshproof.model.formatting import grouped
 from meshproof.probes.messages import BatchResult, BatchSpec, ProbeResult
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
 
@@ -46,21 +48,25 @@ def sample_services(
     clusters: Clusters, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
 ) -> tuple[tuple[ServiceSample, ...], list[Gap]]:
     """Sample the paths from one probe pod per node. Errors become gaps of the part "samples"."""
-    by_node: defaultdict[tuple[str, str], list[ServicePath]] = defaultdict(list)
-    for path in paths:
-        by_node[path.sample.source].append(path)
+    batch: Batch[ServicePath, ServiceSample] = clusters.measurements.begin(
+        dict.fromkeys(paths),
+        describe=lambda path: Measurement(path, path.sample.source),
+        passed=lambda sample: not sample.failures,
+    )
+    by_node = grouped((path.sample.source, path) for path in batch.pending)
 
     def run(cluster: Cluster, pod: ProbePod) -> list[ServiceSample]:
         within = timedelta(seconds=2 * REQUESTS * TIMEOUT_S)
         return sample_paths(partial(run_operation, cluster, pod, within=within), by_node[pod.region, pod.node])
 
-    samples: list[ServiceSample] = []
+    samples = list(batch.kept.values())
     gaps: list[Gap] = []
     for pod, result in clusters.each([x for x in pods if (x.region, x.node) in by_node], lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, f"samples from node {pod.node}", result, ("samples",), node=pod.node))
         else:
             samples += result
+            batch.record(zip(by_node[pod.node_key], result, strict=True))
     return tuple(samples), gaps
 
 

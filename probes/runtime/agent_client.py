@@ -36,9 +36,6 @@ ROUND_MARK = b"\x1eROUND "
 MULTIPLEX_COMMAND = [*COMMAND, "multiplex"]
 """Serves concurrent requests until stdin closes, because an exec and an interpreter cost more than most requests."""
 
-SENT: list[int] = []
-"""The number of probes in each request of this process."""
-
 
 class AgentCrashed(ProbeError):  # noqa: N818
     """The agent could not start, or raised an exception. The message names the bug, or has the end of its stderr."""
@@ -118,7 +115,6 @@ def run_agent(
         )
     else:
         execute = partial(cluster.exec, namespace, pod, COMMAND, stdin=agent_program() + payload)
-    SENT.append(sum(map(count_probes, operations)))
     attempts = 0
 
     def attempt() -> AgentResult:
@@ -133,14 +129,6 @@ def run_agent(
         errors = [each["error"] for each in result["operations"] if each.get("error")]
         entry.result = result["control_failure"] or "; ".join(errors) or "ok"
     return AgentRun(tuple(result["operations"]), result["control_failure"], attempts - 1)
-
-
-def count_probes(operation: Operation[object]) -> int:
-    """Return the number of ports, targets or queries of an operation, however many packets each one takes."""
-    if operation["op"] == "port_scan":
-        return sum(last - first + 1 for first, last in operation["ports"])
-    batches = operation.get("batches", [operation])
-    return sum(len(batch.get(key, ())) for batch in batches for key in ("targets", "queries", "names"))
 
 
 def run_probe(

@@ -7,16 +7,18 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext, suppress
+from copy import copy
 from datetime import UTC, datetime
-from typing import TypeVar
+from typing import Self, TypeVar
 
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
-from meshproof.model.facts import CloudNetworks, Gap, Policies, PortSweep
+from meshproof.model.facts import CloudNetworks, Gap, Policies
 from meshproof.model.fleet import Fleet
+from meshproof.probes.runtime.measurements import MeasurementCache
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -51,15 +53,14 @@ class Clusters:
         before_delete: see `Cluster`.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         repetition: how often facts have been gathered again, because the clusters changed.
-        passed_scans: the port scans that a repetition need not send again, by their source and target.
-        cancelled: whether `cancel` was called.
+        measurements: what a repetition need not send again; see `with_measurements`.
     """
 
     port_scan_width = "sample"
     deadline = math.inf
     known_to_respond = False
     repetition = 0
-    cancelled = False
+    measurements = MeasurementCache()
 
     def __init__(
         self, fleet: Fleet, run_id: str, networks: Callable[[], CloudNetworks] = lambda: CloudNetworks(())
@@ -69,12 +70,23 @@ class Clusters:
         self.run_id = run_id
         self.created = datetime.now(UTC)
         self.networks = networks
-        self.passed_scans: dict[tuple[object, ...], PortSweep] = {}
         self.policies: Callable[[], Policies | None] = lambda: None
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self._clients: dict[str, Cluster] = {}
         self._lock = threading.Lock()
+        self._cancelled = threading.Event()
+
+    def with_measurements(self, measurements: MeasurementCache) -> Self:
+        """Return the same clients for the observer of one family. Other users, such as outages, get no kept result."""
+        clusters = copy(self)
+        clusters.measurements = measurements
+        return clusters
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether `cancel` was called."""
+        return self._cancelled.is_set()
 
     @property
     def regions(self) -> tuple[str, ...]:
@@ -141,7 +153,7 @@ class Clusters:
 
     def cancel(self) -> None:
         """Abort the observers that use these clients; see `Cluster.cancel`."""
-        self.cancelled = True
+        self._cancelled.set()
         for region in self.regions:
             with suppress(ProbeError):
                 self.cluster(region).cancel()

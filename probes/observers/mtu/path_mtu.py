@@ -9,6 +9,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
+from meshproof.model.formatting import grouped
 from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
@@ -20,6 +21,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MIN_PACKET_BYTES = 512
@@ -52,34 +54,49 @@ def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     sample = choose_sample(
         ((pod.region, pod.node) for pod in groups[0]), clusters.fleet.full_mesh_limit, clusters.run_id
     )
-    searches: list[tuple[ProbePod, list[ProbePod]]] = []
+    pairs: list[tuple[ProbePod, ProbePod]] = []
     for group in groups:
         peers = remote_targets(group, sample or NodeSample(clusters.run_id, MAX_TARGETS))
-        searches += ((pod, peers[pod.region, pod.node]) for pod in group if (pod.region, pod.node) in peers)
-    paths: list[PathMtu] = []
+        pairs += ((pod, peer) for pod in group for peer in peers.get(pod.node_key, ()))
     probed = {source.region for source in groups[0]}
     gaps = [Gap(region, "path MTU", "no running probe pod") for region in clusters.regions if region not in probed]
     gaps += (replace(gap, parts=("paths",)) for gap in probe_set.gaps)
-    for (source, targets), results in clusters.each(
-        searches, lambda search: search[0].region, lambda cluster, search: _search_pmtu(cluster, *search)
+    paths = _search_paths(clusters, pairs, gaps)
+    # A region's last node is usually not a route reflector.
+    pods = {pod.region: pod for pod in first_on_each_node(probe_set)}.values()
+    transfers = _run_transfers(clusters, [TransferSpec(a, b) for a in pods for b in pods if a.region != b.region])
+    database_pods, unmeasured = observe_database_pods(clusters, probe_set)
+    return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
+
+
+def _search_paths(clusters: Clusters, pairs: Sequence[tuple[ProbePod, ProbePod]], gaps: list[Gap]) -> list[PathMtu]:
+    batch: Batch[tuple[ProbePod, ProbePod], PathMtuResult] = clusters.measurements.begin(
+        pairs, describe=lambda pair: Measurement.between(*pair, "path MTU")
+    )
+    targets = grouped(batch.pending)
+    found: dict[tuple[ProbePod, ProbePod], PathMtuResult] = {}
+    for source, results in clusters.each(
+        targets, lambda pod: pod.region, lambda cluster, pod: _search_pmtu(cluster, pod, targets[pod])
     ):
         if isinstance(results, ProbeError):
             gaps.append(
                 Gap.of(source.region, f"{source.identity} on {source.node}: path MTU", results, node=source.node)
             )
         else:
-            paths += (read_path(source, target, result) for target, result in zip(targets, results, strict=True))
-    # A region's last node is usually not a route reflector.
-    pods = {pod.region: pod for pod in first_on_each_node(probe_set)}.values()
-    specs = [TransferSpec(a, b) for a in pods for b in pods if a.region != b.region]
-    transfers = [
-        read_transfer(clusters, spec, response)
-        for spec, response in clusters.each(
-            specs, lambda spec: spec.source.region, lambda cluster, spec: _transfer(clusters, cluster, spec)
-        )
-    ]
-    database_pods, unmeasured = observe_database_pods(clusters, probe_set)
-    return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
+            found |= {(source, target): result for target, result in zip(targets[source], results, strict=True)}
+    batch.record((pair, result) for pair, result in found.items() if result.get("largest"))
+    return [read_path(*pair, result) for pair, result in (found | batch.kept).items()]
+
+
+def _run_transfers(clusters: Clusters, specs: Sequence[TransferSpec]) -> list[BulkTransfer]:
+    batch: Batch[TransferSpec, TransferRound] = clusters.measurements.begin(
+        specs, describe=lambda spec: Measurement.between(spec.source, spec.target, "transfer")
+    )
+    results = clusters.each(
+        batch.pending, lambda spec: spec.source.region, lambda cluster, spec: _transfer(clusters, cluster, spec)
+    )
+    batch.record((spec, result) for spec, result in results if not isinstance(result, ProbeError))
+    return [read_transfer(clusters, spec, result) for spec, result in (*results, *batch.kept.items())]
 
 
 def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[PathMtuResult]:

@@ -14,7 +14,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.catalogue import missing_capability_verdict
 from meshproof.model.changes import Dependency
-from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies
+from meshproof.model.facts import Enforcement, FlowTrial, Gap, PeerKind, Policies, ProbeOutcome
 from meshproof.model.facts.policy import NODE_PROBES_DISABLED, TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import Plan
@@ -22,7 +22,7 @@ from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.bypass import probe_node_ports, probe_spoofing
 from meshproof.probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
 from meshproof.probes.observers.policy.existing_pods import ExistingPods, use_existing_pods
-from meshproof.probes.observers.policy.flows import FlowEndpoint, await_flows, probe_flows, unsent
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, await_flows, probe_flows, unsent
 from meshproof.probes.observers.policy.ingress_scan import no_role_sources, probe_pod_sources, scan_ingress
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.objects import read_policies
@@ -33,6 +33,7 @@ from meshproof.probes.observers.policy.propagation import new_pod_flows, probe_r
 from meshproof.probes.observers.policy.scan_budget import ScanBudget, read_scan_budget
 from meshproof.probes.observers.policy.witnesses import probe_witnesses
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -123,7 +124,7 @@ def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> E
         matrix = replace(matrix, endpoints=endpoints)
         sweep_job = pool.submit(sweep_ports, clusters, matrix, budget)
         bypass_jobs = [pool.submit(probe, clusters, matrix) for probe in (probe_node_ports, probe_spoofing)]
-        direct = probe_flows(clusters, endpoints, [*matrix.flows(), *new_pod_flows(matrix)])
+        direct = _measure_flows(clusters, endpoints, [*matrix.flows(), *new_pod_flows(matrix)])
         batches = [direct, *(job.result() for job in bypass_jobs)]
         facts = Enforcement(
             participants=direct.participants(endpoints),
@@ -131,6 +132,27 @@ def _probe_ipv4(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> E
             gaps=(*unopened, *(gap for batch in batches for gap in batch.gaps)),
         )
         return _with_scans(facts, sweep_job.result())
+
+
+def _measure_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
+    """Probe the flows for which no earlier result stands, and return the trials of all."""
+
+    def describe(flow: FlowSpec) -> Measurement:
+        source, target = endpoints[flow.source].participant, endpoints[flow.target].participant
+        key = source, target, flow.kind, flow.port, flow.mode, len(flow.controls)
+        return Measurement(key, (source.region, source.node), (target.region, target.node))
+
+    batch: Batch[FlowSpec, FlowTrial] = clusters.measurements.begin(flows, describe)
+    sent = probe_flows(clusters, endpoints, batch.pending)
+    unreliable = sent.unhealthy.union(sent.listener_errors)
+    batch.record(
+        (flow, trial)
+        for flow, trial in zip(batch.pending, sent.trials, strict=True)
+        if trial.outcome is not ProbeOutcome.INCONCLUSIVE and trial.control is not False
+        if unreliable.isdisjoint((flow.source, flow.target))
+    )
+    kept = (replace(trial, source=flow.source, target=flow.target) for flow, trial in batch.kept.items())
+    return replace(sent, trials=(*sent.trials, *kept))
 
 
 def _with_scans(facts: Enforcement, scans: SweepResults) -> Enforcement:
@@ -185,7 +207,7 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget:
     ready = [result for _, result in results if isinstance(result, FlowEndpoint)]
     with listening_in_database_pods(clusters, ready) as (endpoints, unopened):
         matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
-        direct = probe_flows(clusters, endpoints, matrix.flows())
+        direct = _measure_flows(clusters, endpoints, matrix.flows())
         scans = sweep_ports(clusters, matrix, budget)
         predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())
         sources = no_role_sources(matrix) | probe_pod_sources(clusters, matrix, predictor)

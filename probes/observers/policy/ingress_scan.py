@@ -26,6 +26,9 @@ from meshproof.probes.observers.policy.port_scan import (
     TCP_SAMPLE,
     TIMEOUT_S,
     SweepResults,
+    begin_scans,
+    is_conclusive,
+    kept_scans,
     port_ranges,
     resume_scan,
     sample_ports,
@@ -66,8 +69,8 @@ def scan_ingress(
     # Querying a listener resets its counters, which the concurrent probes need.
     matrix = replace(matrix, endpoints=tuple(replace(each, listener_name="") for each in matrix.endpoints))
     sample = sample_ports(clusters, TCP_SAMPLE)
-    kept = _earlier_scans(clusters, matrix, sources)
-    scans = [_plan_scan(matrix, sources[target], target, budget, sample) for target in sources if target not in kept]
+    batch = begin_scans(clusters, matrix, ((source, target) for target, source in sources.items()))
+    scans = [_plan_scan(matrix, source, target, budget, sample) for source, target in batch.pending]
     controls = list(dict.fromkeys(control for scan in scans for control in scan.controls))
     by_source = grouped((scan.source, scan) for scan in scans)
     await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
@@ -83,30 +86,8 @@ def scan_ingress(
             gaps.append(Gap.of(pod.region, f"port scans from {pod.name}", result, (INGRESS_SCANS,), pod.node))
         else:
             sweeps += result
-    passed = (each for each in sweeps if _has_passed(matrix, each))
-    clusters.passed_scans.update({_ends(matrix, each.source, each.target): each for each in passed})
-    return SweepResults((*kept.values(), *sweeps), tuple(gaps))
-
-
-def _earlier_scans(clusters: Clusters, matrix: FlowMatrix, sources: Mapping[int, int]) -> dict[int, PortSweep]:
-    """Return, by target, the scans that passed before this repetition. They are most of a run's probes."""
-    return {
-        target: replace(sweep, source=source, target=target)
-        for target, source in sources.items()
-        if clusters.repetition and (sweep := clusters.passed_scans.get(_ends(matrix, source, target)))
-    }
-
-
-def _ends(matrix: FlowMatrix, source: int, target: int) -> tuple[object, ...]:
-    """The target must be the same pod. Test pods are created anew, so the source need only be of the same kind."""
-    sender, receiver = matrix.endpoints[source].participant, matrix.endpoints[target].participant
-    return sender.kind, sender.role, sender.namespace, sender.node, receiver.region, receiver.name, receiver.ip
-
-
-def _has_passed(matrix: FlowMatrix, sweep: PortSweep) -> bool:
-    """Return whether a scan of all ports was conclusive, and reached exactly the declared ones."""
-    conclusive = bool(sweep.control) and not (sweep.ports or sweep.undecided or sweep.lossy)
-    return conclusive and set(sweep.reached) == set(matrix.allowed_ports(sweep.source, sweep.target))
+    batch.record(((sweep.source, sweep.target), [sweep]) for sweep in sweeps if is_conclusive(sweep, budget))
+    return SweepResults((*kept_scans(batch), *sweeps), tuple(gaps))
 
 
 def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyPredictor) -> dict[int, int]:

@@ -4,7 +4,7 @@ TCP needs no listener, since a closed port responds with a reset. UDP does, so o
 and only where listeners may be opened.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import reduce
@@ -24,6 +24,7 @@ from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_agent, run_operation, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
 
 TIMEOUT_S = 1.2
@@ -43,6 +44,8 @@ MAX_PORT = (1 << 16) - 1
 TIMEOUT_MARGIN = timedelta(minutes=2)
 """Allows for a busy node, on which a scan falls behind its rate."""
 
+ScanBatch = Batch[tuple[int, int], list[PortSweep]]
+
 
 @dataclass(frozen=True)
 class SweepResults:
@@ -61,7 +64,8 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
     udp = sample_ports(clusters, UDP_SAMPLE)
     rate = max(1, TRACKED_RATE // len(clusters.regions)) if in_full else RATE  # a source scans all regions at once
     ttl = scan_timeout(MAX_PORT if in_full else len(sample), rate)
-    pairs = list(_pairs(matrix))
+    batch = begin_scans(clusters, matrix, _pairs(matrix))
+    pairs = batch.pending
     targets = {target for _, target in pairs if _may_listen(matrix.endpoints[target])}
     listeners = dict(clusters.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp, ttl)))
     gaps = [
@@ -69,7 +73,7 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
         for target, ports in listeners.items()
         if not _bound_ports(ports)
     ]
-    sweeps: list[PortSweep] = []
+    sweeps = kept_scans(batch)
 
     def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortSweep]:
         source, target = (matrix.endpoints[index].participant for index in pair)
@@ -78,13 +82,43 @@ def sweep_ports(clusters: Clusters, matrix: FlowMatrix, budget: ScanBudget) -> S
         found = _sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ())), rate=rate)
         return [replace(sweep, limited_by=limited_by) for sweep in found]
 
-    for (source, _target), result in clusters.each(pairs, lambda pair: matrix.region(pair[0]), run):
+    for (source, target), result in clusters.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):
             name = matrix.endpoints[source].participant.name
             gaps.append(Gap.of(matrix.region(source), f"port scans from {name}", result, ("sweeps",)))
         else:
             sweeps += result
+            lacks_udp = target in listeners and not _bound_ports(listeners[target])
+            if not lacks_udp and all(is_conclusive(sweep, budget) for sweep in result):
+                batch.record([((source, target), result)])
     return SweepResults(tuple(sweeps), tuple(gaps))
+
+
+def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[int, int]]) -> ScanBatch:
+    """Start the batch of scans between (source, target) indexes. They pass if they reach exactly the declared ports."""
+
+    def describe(pair: tuple[int, int]) -> Measurement:
+        # Test pods are created anew, so the source need only be of the same kind.
+        source, target = (matrix.endpoints[index].participant for index in pair)
+        key = source.kind, source.role, source.namespace, target.name, target.ip
+        return Measurement(key, (source.region, source.node), (target.region, target.node))
+
+    def is_as_declared(sweep: PortSweep) -> bool:
+        declared = matrix.allowed_ports(sweep.source, sweep.target) if sweep.protocol == "TCP" else ()
+        return set(sweep.reached) == set(declared)
+
+    return clusters.measurements.begin(pairs, describe, passed=lambda sweeps: all(map(is_as_declared, sweeps)))
+
+
+def kept_scans(batch: ScanBatch) -> list[PortSweep]:
+    """Return the earlier scans that stand, with the present indexes of their endpoints."""
+    return [replace(sweep, source=a, target=b) for (a, b), sweeps in batch.kept.items() for sweep in sweeps]
+
+
+def is_conclusive(sweep: PortSweep, budget: ScanBudget) -> bool:
+    """Return whether a scan decided all the ports that the run may scan."""
+    narrowed = sweep.limited_by and not budget.is_known
+    return sweep.control is not False and not (sweep.undecided or sweep.lossy or narrowed)
 
 
 def sample_ports(clusters: Clusters, count: int) -> tuple[int, ...]:

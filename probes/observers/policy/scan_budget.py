@@ -43,6 +43,11 @@ class ScanBudget:
     _reserved: Counter[ConntrackTable] = field(default_factory=Counter, init=False)
     _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
 
+    @property
+    def is_known(self) -> bool:
+        """Whether every request succeeded. Otherwise a repetition may allow a wider scan."""
+        return not (self.gaps or self.conntrack.gaps)
+
     def local_objection(self, node: NodeKey, *, rate: int) -> str:
         """Return what `reserve` would for two pods of a node, without reserving."""
         return self._objection(node, node, rate)

@@ -28,6 +28,7 @@ from meshproof.model.facts import (
     SampleKind,
     ServiceSample,
 )
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan
 from meshproof.probes.messages import DialTarget, PayloadOptions, PayloadTarget
 from meshproof.probes.observers.database_pods import MemberPod, list_members
@@ -37,6 +38,7 @@ from meshproof.probes.observers.service_samples import ServicePath, sample_servi
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -72,11 +74,32 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     else:
         return DatabasePorts(gaps=(Gap("", "database ports", "traffic_limit is too low to cover every node"),))
 
-    exchanges: list[PayloadExchange] = []
+    exchanges = _exchange_from_nodes(clusters, prober, targets)
+    sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
+    sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
+    samples, gaps = sample_services(clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober))
+    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples)
+
+
+def _exchange_from_nodes(
+    clusters: Clusters, prober: PairProber, targets: dict[Node, list[tuple[MemberPod, int]]]
+) -> list[PayloadExchange]:
+    """Probe the (database pod, port) targets of each node. Errors become gaps of the prober."""
+
+    def describe(path: tuple[Node, tuple[MemberPod, int]]) -> Measurement:
+        node, (pod, port) = path
+        return Measurement((prober.pod(node), pod, port), node, (pod.region, pod.node))
+
+    batch: Batch[tuple[Node, tuple[MemberPod, int]], PayloadExchange] = clusters.measurements.begin(
+        ((node, target) for node in targets for target in targets[node]), describe
+    )
+    pending = grouped(batch.pending)
+    database = database_of(clusters.fleet.plan)
+    exchanges = list(batch.kept.values())
     for node, result in clusters.each(
-        filter(targets.get, targets),
+        pending,
         lambda node: node[0],
-        lambda cluster, node: _exchange_and_dial(cluster, prober.pod(node), database_of(plan), targets[node]),
+        lambda cluster, node: _exchange_and_dial(cluster, prober.pod(node), database, pending[node]),
     ):
         if isinstance(result, ProbeError):
             prober.gaps.append(
@@ -84,10 +107,8 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
             )
         else:
             exchanges += result
-    sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
-    sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
-    samples, gaps = sample_services(clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober))
-    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples)
+            batch.record(((node, target), each) for target, each in zip(pending[node], result, strict=True))
+    return exchanges
 
 
 def _service_paths(clusters: Clusters, prober: PairProber) -> Iterator[ServicePath]:

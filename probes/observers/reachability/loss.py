@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
+from functools import partial
 from math import ceil
 
 from meshproof.model.changes import Dependency
@@ -73,6 +74,10 @@ def _losses(sample: LossSample) -> int:
     return sample.lost_segments + sample.delayed + len(sample.stuck) + sample.lost_datagrams % (sample.datagrams or 1)
 
 
+def _is_lossless(sample: LossSample) -> bool:
+    return sample.delivered == sample.flows and not (_losses(sample) or sample.lost_datagrams)
+
+
 def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: int, datagrams: int) -> list[LossSample]:
     def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
         sinks = [prober.target(pair, "sink") for pair in pairs]
@@ -86,8 +91,9 @@ def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: i
             ops.probe(batches=batches),
         ]
 
+    batch = prober.measurements.begin(planned, partial(prober.describe, (flows, segments, datagrams)), _is_lossless)
     samples = []
-    for pairs, results in prober.run("loss", planned, operations, timedelta(seconds=30)):
+    for pairs, results in prober.run("loss", batch.pending, operations, timedelta(seconds=30)):
         if prober.failed("loss", pairs[0], results):
             continue
         tcp_results = ops.flow_loss.result(results[0])["targets"]
@@ -109,4 +115,5 @@ def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: i
                 failing_ports=tuple((first, last, tried) for first, last, tried in tcp["failing_ports"]),
             )
             samples.append(sample)
-    return samples
+    batch.record((sample.pair, sample) for sample in samples if sample.flows and sample.datagrams)
+    return [*samples, *batch.kept.values()]

@@ -1,7 +1,7 @@
 """Probe pod-to-pod and node-to-node connectivity over ICMP, TCP and UDP."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import ip_address
@@ -11,6 +11,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import AgentHealth, Gap, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
+from meshproof.model.formatting import grouped
 from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
@@ -21,6 +22,7 @@ from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import AgentRun, column, run_agent, start_port_listeners
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
+from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.0
@@ -69,6 +71,11 @@ def _probe_matrix(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix
     targets, sampling = choose_targets(pods, clusters.fleet.full_mesh_limit, clusters.run_id, sample)
     if not clusters.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition
         targets = {a: tuple(b for b in chosen if pods[a].region == pods[b].region) for a, chosen in targets.items()}
+    pairs: Batch[tuple[int, int], list[Probe]] = clusters.measurements.begin(
+        ((source, target) for source, chosen in targets.items() for target in chosen),
+        describe=lambda pair: Measurement.between(pods[pair[0]], pods[pair[1]], "reachability"),
+    )
+    targets = {a: tuple(b for b in chosen if (a, b) not in pairs.kept) for a, chosen in targets.items()}
 
     def run(cluster: Cluster, source: int) -> AgentRun:
         return _run(cluster, pods[source], [pods[target] for target in targets[source]])
@@ -88,15 +95,27 @@ def _probe_matrix(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix
             else:
                 batch = ops.probe.result(result.operations[0])["batches"][number]
                 probes += read_batch(source, targets[source], ports, protocol, batch)
+    agents = tuple(read_health(source, result) for source, result in runs)
+    pairs.record(_conclusive_pairs(probes, agents))
+    kept = (replace(probe, source=a, target=b) for (a, b), earlier in pairs.kept.items() for probe in earlier)
     return ReachabilityMatrix(
         endpoints=tuple(pod.endpoint for pod in pods),
-        probes=tuple(probes),
-        agents=tuple(read_health(source, result) for source, result in runs),
+        probes=(*probes, *kept),
+        agents=agents,
         probes_per_second=len(probes) / seconds if probes else None,
         gaps=probe_set.gaps,
         sampling=sampling,
         node_sample=sample,
     )
+
+
+def _conclusive_pairs(
+    probes: Sequence[Probe], agents: Sequence[AgentHealth]
+) -> Iterator[tuple[tuple[int, int], list[Probe]]]:
+    for pair, results in grouped(((probe.source, probe.target), probe) for probe in probes).items():
+        healthy = all(agents[end].loopback_ok for end in pair)
+        if healthy and all(probe.outcome is not ProbeOutcome.INCONCLUSIVE for probe in results):
+            yield pair, results
 
 
 def choose_targets(

@@ -1,7 +1,7 @@
 """Run agent operations over node pairs, within a share of the traffic limit."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
@@ -12,6 +12,7 @@ from meshproof.model.facts import Gap, NodePair
 from meshproof.probes.messages import Response, Target
 from meshproof.probes.runtime.agent_client import run_probe
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.measurements import Measurement
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
@@ -41,6 +42,7 @@ class PairProber:
         self._clusters = clusters
         pods = (*first_on_each_node(probe_set), *probe_set.on_hosts())
         self._pods = {((pod.region, pod.node), pod.on_host): pod for pod in pods}
+        self.measurements = clusters.measurements
         self.generation = probe_set.generation
         self.gaps = list(probe_set.gaps)
 
@@ -51,6 +53,11 @@ class PairProber:
     def pod(self, node: tuple[str, str], *, on_host: bool = False) -> ProbePod:
         """Return a node's probe pod. Raises KeyError."""
         return self._pods[node, on_host]
+
+    def describe(self, what: Hashable, pair: NodePair) -> Measurement:
+        """Return the measurement of something between the probe pods of a pair."""
+        source, target = (self.pod(node, on_host=pair.on_host) for node in (pair.source, pair.target))
+        return Measurement.between(source, target, what)
 
     def affordable(self, purpose: str, cost: float) -> int:
         """Return how many probes of `cost` bytes fit in the purpose's share of the traffic limit."""

@@ -314,6 +314,7 @@ def violated(*subjects, observed="none"):
         (AGENT, "node-3", ELSEWHERE, False, True),
         (AGENT, "node-3", PathRef(THERE, "any node"), True, True),
         (AGENT, "node-3", THERE, True, True),
+        (own_pod("pod"), "reflector", PATH, True, False),
         (own_pod("pod"), "node-3", PATH, True, False),
         (pod("calico-typha-1", host=True), "node-3", PATH, True, True),
         (pod("kube-proxy-1", host=True), "node-2", PATH, True, False),

@@ -2,6 +2,7 @@
 
 import json
 import secrets
+from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
@@ -9,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from meshproof.kube.errors import ApiError, ExecFailed, PodGone
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import (
     Components,
     Gap,
@@ -38,10 +40,12 @@ from meshproof.probes.observers.reachability.paths import observe_paths, respond
 from meshproof.probes.observers.reachability.performance import observe_performance, read_transfer, summarize
 from meshproof.probes.observers.routing.kernel import read_links
 from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.control_plane import test_health as health_checks
 from tests.kernel_routes import read_routes
 from tests.topologies import vary
+from tests.unit.probes.runtime.test_measurements import change_in
 
 CRD = "/apis/crd.projectcalico.org/v1"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
@@ -452,6 +456,34 @@ def test_deleted_probe_pod_is_inconclusive(deployed):
         (ProbeOutcome.INCONCLUSIVE, f"us-east-1/{deleted} not found")
     ] * 3
     assert [agent.error for agent in facts.agents if not agent.loopback_ok] == [lost[0].detail]
+
+
+def probes_by_endpoints(facts):
+    return [
+        (facts.endpoints[each.source], facts.endpoints[each.target], each.protocol, each.outcome)
+        for each in facts.probes
+    ]
+
+
+@pytest.mark.parametrize(
+    ("observe", "results"),
+    [
+        (observe_reachability, probes_by_endpoints),
+        (observe_loss, lambda facts: facts.samples),
+        (observe_mtu, lambda facts: facts.paths + facts.transfers),
+    ],
+)
+def test_change_in_a_third_region_repeats_no_probe(deployed, monkeypatch, observe, results):
+    mesh, probe_set = deployed
+    mesh = mesh.with_measurements(MeasurementCache(Dependency.NETWORK))
+    monkeypatch.setattr("meshproof.probes.observers.reachability.matrix.protocols_of", lambda _: [ProbeProtocol.TCP])
+    first = results(observe(mesh, probe_set))
+    mesh.measurements.prepare_repetition([change_in("us-west-1")])
+    for pod in probe_set.pods:
+        mesh.cluster(pod.region).exec_outputs[pod.name] = PodGone("a probe would fail")
+    second = results(observe(mesh, replace(probe_set, pods=probe_set.pods[::-1])))
+    assert first
+    assert Counter(second) == Counter(first)
 
 
 def test_loss_counts_every_flow_and_packet(deployed):

@@ -2,12 +2,16 @@
 
 from dataclasses import replace
 from ipaddress import IPv4Address
+from unittest.mock import Mock
 
 import pytest
 
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeMode, ProbeOutcome
-from meshproof.probes.observers.policy import flows
+from meshproof.probes.observers.policy import enforcement, flows
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows
+from meshproof.probes.runtime.measurements import MeasurementCache
+from tests.unit.probes.runtime.test_measurements import change_in
 
 ENDPOINTS = [
     FlowEndpoint(Participant("east", PeerKind.NO_ROLE, f"pod-{n}", IPv4Address(f"10.1.0.{n}"))) for n in (1, 2)
@@ -53,3 +57,27 @@ def test_retry_keeps_the_gap_of_unsent_flows(monkeypatch):
     attempts = iter([TrialBatch((unsent, replace(DENIED, control=False)), gaps=(gap,)), TrialBatch((DENIED,))])
     monkeypatch.setattr(flows, "_try_once", lambda *_, **__: next(attempts))
     assert probe_flows(None, ENDPOINTS, [FORBIDDEN, replace(FORBIDDEN, port=22)]).gaps == (gap,)
+
+
+@pytest.mark.parametrize(
+    ("region", "trial", "batch", "kept"),
+    [
+        ("third", {}, {}, True),
+        ("west", {}, {}, False),
+        ("third", {"control": False}, {}, False),
+        ("third", {"outcome": ProbeOutcome.INCONCLUSIVE}, {}, False),
+        ("third", {}, {"unhealthy": frozenset({0})}, False),
+        ("third", {}, {"listener_errors": {1: "gone"}}, False),
+    ],
+)
+def test_repetition_keeps_a_conclusive_trial_with_its_new_indexes(monkeypatch, region, trial, batch, kept):
+    ends = [FlowEndpoint(Participant(name, PeerKind.ROLE, "db", IPv4Address("10.0.0.1"))) for name in ("east", "west")]
+    clusters = Mock(measurements=MeasurementCache(Dependency.WORKLOADS))
+    first = replace(FlowTrial(0, 1, "TCP", 80, ProbeOutcome.DROPPED), **trial)
+    second = FlowTrial(1, 0, "TCP", 80, ProbeOutcome.OPEN)
+    monkeypatch.setattr(enforcement, "probe_flows", lambda *_: TrialBatch((first,), **batch))
+    enforcement._measure_flows(clusters, ends, [FlowSpec(0, 1, "tcp", 80)])
+    clusters.measurements.prepare_repetition([change_in(region)])
+    monkeypatch.setattr(enforcement, "probe_flows", lambda _clusters, _ends, sent: TrialBatch((second,) * len(sent)))
+    repeated = enforcement._measure_flows(clusters, ends[::-1], [FlowSpec(1, 0, "tcp", 80)])
+    assert repeated.trials == (replace(first, source=1, target=0) if kept else second,)

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import Participant, PeerKind, ProbeOutcome
 from meshproof.model.facts.policy import SweepWidth
 from meshproof.model.facts.quality import DataPlane
@@ -14,8 +15,10 @@ from meshproof.probes.observers.policy import ingress_scan
 from meshproof.probes.observers.policy.flows import FlowEndpoint
 from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
-from meshproof.probes.runtime.agent_client import count_probes
+from meshproof.probes.runtime.measurements import MeasurementCache
 from tests.unit.probes.observers.policy.test_port_scan import POLICY, scan_result
+from tests.unit.probes.request_counter import count_probes
+from tests.unit.probes.runtime.test_measurements import change_in
 
 
 def endpoint(kind, node, role="", **options):
@@ -34,10 +37,12 @@ MATRIX = FlowMatrix(POLICY, services_routed=False, endpoints=ENDPOINTS)
 
 @pytest.fixture
 def scan(monkeypatch):
-    passed = {}
+    measurements = MeasurementCache(Dependency.WORKLOADS)
 
-    def run(width, controls=(), second=DataPlane.NETFILTER, results=(), repetition=0):
+    def run(width, controls=(), second=DataPlane.NETFILTER, results=(), repeated=False):
         outcomes = iter(controls)
+        if repeated:
+            measurements.prepare_repetition([change_in("east")])
 
         def probe_flows(_clusters, endpoints, flows):
             assert not any(each.listener_name for each in endpoints), "this would reset the counters of other probes"
@@ -47,7 +52,7 @@ def scan(monkeypatch):
         monkeypatch.setattr(ingress_scan, "await_flows", Mock())
         monkeypatch.setattr(ingress_scan, "probe_flows", probe_flows)
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
-        clusters.configure_mock(repetition=repetition, passed_scans=passed)
+        clusters.measurements = measurements
         budget = ScanBudget(width, {("east", "n1"): DataPlane.NETFILTER, ("east", "n2"): second})
         return ingress_scan.scan_ingress(clusters, MATRIX, budget, ingress_scan.no_role_sources(MATRIX)).sweeps
 
@@ -106,8 +111,8 @@ def test_a_scan_that_loses_controls_is_repeated(scan, losses, lossy):
         ({"controls": [ProbeOutcome.DROPPED]}, 1),
     ],
 )
-def test_only_a_full_scan_that_did_not_pass_is_repeated_after_a_change(scan, first, full_scans):
+def test_only_a_scan_that_did_not_pass_is_repeated_after_a_change(scan, first, full_scans):
     scan(SweepWidth.INGRESS, **first)
-    assert sorted(each.target for each in scan(SweepWidth.INGRESS, repetition=1)) == [3, 4, 5]
+    assert sorted(each.target for each in scan(SweepWidth.INGRESS, repeated=True)) == [3, 4, 5]
     sent = sum(count_probes(call.args[2]) for call in ingress_scan.run_operation.call_args_list)
-    assert sent == 1500 + 65535 * full_scans
+    assert sent == 65535 * full_scans

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.kube.errors import ProbeError
+from meshproof.model.changes import Dependency
 from meshproof.model.facts import Participant, PeerKind
 from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.probes.observers.policy import port_scan
@@ -14,7 +15,9 @@ from meshproof.probes.observers.policy.matrix import FlowMatrix
 from meshproof.probes.observers.policy.port_scan import SweepWidth, sweep_ports
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime.agent_client import AgentRun
+from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.probes.runtime.probe_pods import ProbePod
+from tests.unit.probes.runtime.test_measurements import change_in
 
 SQL = 26257
 POLICY = PolicyPlan((PolicyRole("database", "app=db"),), (AllowedFlow("database", "database", (SQL,)),))
@@ -32,7 +35,8 @@ def database_pod(region, address):
 
 @pytest.fixture
 def scan(monkeypatch):
-    """Return a function that scans two regions with the given UDP listeners and probe outcome."""
+    """Return a function that scans two regions with the given UDP listeners and probe outcome. Each is a repetition."""
+    measurements = MeasurementCache(Dependency.WORKLOADS)
 
     def run(listeners, outcome, width=SweepWidth.SAMPLE):
         def run_agent(_cluster, _namespace, _pod, operations, **_):
@@ -43,7 +47,9 @@ def scan(monkeypatch):
 
         monkeypatch.setattr(port_scan, "_listen_udp", lambda *_: listeners)
         monkeypatch.setattr(port_scan, "run_agent", run_agent)
+        measurements.prepare_repetition([change_in("east")])
         mesh = SimpleNamespace(
+            measurements=measurements,
             run_id="run",
             regions=("east", "west"),
             each=lambda items, _, work: [(item, work(None, item)) for item in items],
@@ -70,6 +76,14 @@ def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
         (reached, undecided)
     }
     assert not result.gaps
+
+
+@pytest.mark.parametrize(
+    ("listeners", "outcome", "port"), [((7,), "dropped", 7), ((7,), "open", 9), ((7,), "inconclusive", 9), ((), "", 9)]
+)
+def test_only_a_scan_that_passed_is_kept_after_a_change(scan, listeners, outcome, port):
+    scan(listeners, outcome)
+    assert [each.ports for each in scan((9,), "dropped").sweeps if each.protocol == "UDP"] == [(port,)] * 2
 
 
 def test_a_full_scan_between_regions_needs_known_room(scan):

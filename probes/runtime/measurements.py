@@ -1,0 +1,113 @@
+"""Keep the results of probes, so that a repetition sends only those again that a change could have made fail."""
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Generic, Self, TypeVar
+
+from meshproof.model.changes import ClusterChange, Dependency, Observation
+from meshproof.model.formatting import NodeKey
+from meshproof.model.subjects import Location, Place
+from meshproof.probes.runtime.probe_pods import ProbePod
+
+Item = TypeVar("Item", bound=Hashable)
+Result = TypeVar("Result")
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """Probes on one path, with their controls and retries.
+
+    Attributes:
+        key: what is sent, and between which pods. It is unique within one observation of a fact family.
+        target: None for a name or a Service, which can depend on any region.
+    """
+
+    key: Hashable
+    source: NodeKey
+    target: NodeKey | None = None
+
+    @classmethod
+    def between(cls, source: ProbePod, target: ProbePod, what: Hashable) -> Self:
+        """Return a measurement between two probe pods. With a successor of either, it is another one."""
+        return cls((what, source, target), source.node_key, target.node_key)
+
+    @property
+    def path(self) -> Location:
+        """Its ends, as in a finding."""
+        return Location((Place(*self.source),), (Place(*self.target),) if self.target else ())
+
+
+class Batch(Generic[Item, Result]):
+    """Measurements that are taken together, each for one item of the observer's choice.
+
+    Attributes:
+        kept: the results of an earlier observation that still stand.
+        pending: the other items, in their order. The observer measures these, and calls `record`.
+    """
+
+    def __init__(
+        self,
+        items: Iterable[Item],
+        describe: Callable[[Item], Measurement],
+        passed: Callable[[Result], bool],
+        standing: Mapping[Measurement, Result],
+    ) -> None:
+        self._describe = describe
+        self._passed = passed
+        self._start = self._end = datetime.now(UTC)
+        self._results: dict[Item, Result] = {}
+        self.kept: dict[Item, Result] = {}
+        self.pending: list[Item] = []
+        for item in items:
+            if standing and (measurement := describe(item)) in standing:
+                self.kept[item] = standing[measurement]
+            else:
+                self.pending.append(item)
+
+    def record(self, results: Iterable[tuple[Item, Result]]) -> None:
+        """Add conclusive results. An item without one is measured again in every repetition."""
+        self._results.update(results)
+        self._end = datetime.now(UTC)
+
+    def standing(
+        self, changes: Sequence[ClusterChange], dependency: Dependency
+    ) -> Iterator[tuple[Measurement, Result]]:
+        """Yield the recorded results that passed, or that no change could excuse."""
+        causes = Observation(self._start, self._end, dependency).affected_by(changes)
+        for item, result in self._results.items():
+            measurement = self._describe(item)
+            if self._passed(result) or not any(cause.is_on_path(measurement.path) for cause in causes):
+                yield measurement, result
+
+
+class MeasurementCache:
+    """The measurements of one fact family, which depends on `dependency`. Without that, nothing is kept."""
+
+    def __init__(self, dependency: Dependency | None = None) -> None:
+        self._dependency = dependency
+        self._batches: list[Batch[Any, Any]] = []
+        self._standing: dict[Measurement, Any] = {}
+
+    def begin(
+        self,
+        items: Iterable[Item],
+        describe: Callable[[Item], Measurement],
+        passed: Callable[[Result], bool] = lambda _result: False,
+    ) -> Batch[Item, Result]:
+        """Start a batch, in any thread. Its functions are called only if the family is gathered again.
+
+        Args:
+            items: what the observer would measure.
+            describe: identifies an item across observations, in which the indexes of pods can differ.
+            passed: whether no check can object to a result. Such a result needs no excuse, so it stands.
+        """
+        batch = Batch(items, describe, passed, self._standing)
+        if self._dependency:
+            self._batches.append(batch)
+        return batch
+
+    def prepare_repetition(self, changes: Sequence[ClusterChange]) -> None:
+        """Decide which results stand. All are decided anew, because the API can report a change late."""
+        if dependency := self._dependency:
+            self._standing = dict(each for batch in self._batches for each in batch.standing(changes, dependency))
