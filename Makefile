@@ -109,7 +109,7 @@ sweep: ## Fail each API and exec request in turn and verify that no verdict flip
 	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.sweep $(ARGS)
 
-bench: ## Measure speed and memory side by side with the baseline commit (reports/bench.json)
+bench: ## Measure speed and memory (reports/bench.json)
 	@.ci/setup.sh --bench
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.bench $(ARGS)
 

@@ -1,8 +1,7 @@
-"""Benchmark the working tree side by side with a baseline commit; write `reports/bench.json` and `reports/bench.md`.
+"""Benchmark the working tree; write `reports/bench.json` and `reports/bench.md`. See docs/internals/performance.md.
 
-Budgets are reported but not asserted, because results depend on host load. See docs/internals/performance.md.
-
-    python -m meshproof.lab.tools.bench [--only BENCHMARK ...] [--runs N] [--profile PROFILE] [--baseline COMMIT]
+    python -m meshproof.lab.tools.bench [--only BENCHMARK ...] [--runs N] [--profile PROFILE] [--lab NAME]
+                                        [--baseline COMMIT]
 
 Exit code: 0 if everything requested was measured, 1 otherwise, 4 for a usage error.
 """
@@ -16,7 +15,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import IPv4Network
@@ -25,7 +24,6 @@ from statistics import median
 from typing import Any, NoReturn
 
 from meshproof.lab.tools.bench_checkout import (
-    BASELINE,
     CURRENT,
     BenchError,
     Checkout,
@@ -37,76 +35,72 @@ from meshproof.lab.tools.bench_relay import delayed_environment
 from meshproof.lab.tools.bench_tenants import ApiDouble, add_tenants, tenant_objects
 from meshproof.provision.lab_options import AWS_CALICO, MESH_PROFILES
 
-
-@dataclass(frozen=True)
-class Metric:
-    """A reported metric with its budget: the minimum `speedup` over the baseline, or the maximum value `limit`."""
-
-    description: str
-    speedup: float | None = None
-    limit: float | None = None
-
-
 SCAN_SAMPLES = 5
 SCALE_NODES = 500
 SCALE_PROFILES = {"calico": "aws-calico", "cilium": "azure-cilium"}
 NETWORK_AREAS = ("NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP")
 
 METRICS = {
-    "suites_s": Metric("`meshproof run` without disruption, on a running lab", speedup=1.5),
-    "suites_cpu_s": Metric("CPU time of the runner: pytest and its child processes", speedup=2),
-    "suites_machine_cpu_s": Metric("CPU time of the machine, the lab included"),
-    "suites_traffic_mb": Metric("probe traffic"),
-    "suites_pods": Metric("pods created, as counted by the API servers", speedup=2),
-    "remote_s": Metric("the same with an 80 ms round trip to the API servers"),
-    "remote_cpu_s": Metric("CPU time of the runner"),
-    "remote_machine_cpu_s": Metric("CPU time of the machine"),
-    "remote_traffic_mb": Metric("probe traffic"),
-    "remote_pods": Metric("pods created"),
+    "suites_s": "`meshproof run` without disruption, on a running lab",
+    "suites_cpu_s": "CPU time of the runner: pytest and its child processes",
+    "suites_machine_cpu_s": "CPU time of the machine, the lab included",
+    "suites_traffic_mb": "probe traffic",
+    "suites_pods": "pods created, as counted by the API servers",
+    "suites_requests": "API requests of the runner, with watches and execs",
+    "suites_probes": "targets, queries and scanned ports",
+    "remote_s": "the same with an 80 ms round trip to the API servers",
+    "remote_cpu_s": "CPU time of the runner",
+    "remote_machine_cpu_s": "CPU time of the machine",
+    "remote_traffic_mb": "probe traffic",
+    "remote_pods": "pods created",
+    "remote_requests": "API requests of the runner",
+    "remote_probes": "targets, queries and scanned ports",
+    "events_repeated_probes": "probes sent in repetitions, under `lab events` with the sample's number as its seed",
+    "events_exit": "the exit code of that run",
     **{
         f"scale_{cni}_{unit}": metric
         for cni in SCALE_PROFILES
         for unit, metric in {
-            "s": Metric(f"3 regions of {SCALE_NODES} nodes, synthetic facts: planned, written and evaluated", limit=60),
-            "mb": Metric("peak memory in that time", limit=2000),
-            "probes": Metric("probes between those nodes"),
-            "growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),
+            "s": f"3 regions of {SCALE_NODES} nodes, synthetic facts: planned, written and evaluated",
+            "mb": "peak memory in that time",
+            "probes": "probes between those nodes",
+            "growth": "their number divided by that for half the nodes; 2 is linear",
         }.items()
     },
     **{
         f"gather_{cni}_{unit}": metric
         for cni in SCALE_PROFILES
         for unit, metric in {
-            "s": Metric(f"routing tables of 3 x {SCALE_NODES} nodes, replayed with an 80 ms round trip", limit=300),
-            "mb": Metric("peak memory in that time", limit=1000),
-            "requests": Metric("API and exec requests"),
-            "requests_growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),
-            "sent_mb": Metric("their size, with the responses"),
-            "sent_growth": Metric("that size divided by that for half the nodes; 4 is quadratic", limit=2.05),
+            "s": f"routing tables of 3 x {SCALE_NODES} nodes, replayed with an 80 ms round trip",
+            "mb": "peak memory in that time",
+            "requests": "API and exec requests",
+            "requests_growth": "their number divided by that for half the nodes; 2 is linear",
+            "sent_mb": "their size, with the responses",
+            "sent_growth": "that size divided by that for half the nodes; 4 is quadratic",
         }.items()
     },
-    "tenants_mb": Metric("peak memory for the inventory and the policies among 3 x 15,000 unrelated pods", speedup=8),
-    "tenants_requests": Metric("API requests in that time, without watches"),
-    "tenants_received_mb": Metric("the size of their responses"),
-    "tenants_30000_mb": Metric("peak memory among 3 x 30,000 unrelated pods", limit=1000),
-    "policy_cpu_s": Metric("CPU time of a replay of the policy checks among 3 x 3,750 unrelated pods"),
-    "policy_cpu_growth": Metric("that time divided by the time without them", limit=1.5),
-    "ranges_cpu_s": Metric("CPU time for the placement of 100,000 ranges, of which one moves during two listings"),
-    "ranges_rows": Metric("rows that the server returns", limit=100_000),
-    "ranges_facts_mb": Metric("size of those facts"),
-    "polling_logins": Metric("SQL logins in 15 s of waiting for an under-replicated database", limit=1),
-    "polling_scrapes": Metric("scrapes of the metrics of its nine nodes in that time", limit=18),
-    "polling_health_requests": Metric("requests to their health endpoints", limit=18),
-    "scan_s": Metric("the agent's scan of all TCP ports"),
-    "scan_cpu_s": Metric("its CPU time"),
-    "scan_syns": Metric("its SYNs: one for each port, and the controls", limit=66_000),
-    "scan_nmap_s": Metric("`nmap -sT` at the same rate"),
-    "scan_nmap_cpu_s": Metric("its CPU time"),
-    "scan_nmap_syns": Metric("its SYNs"),
-    "scan_cpu_share": Metric("the agent's CPU time divided by nmap's in the same sample", limit=0.5),
-    "verify_s": Metric("`make verify`"),
-    "test_s": Metric("`make test`", speedup=4),
-    "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
+    "tenants_mb": "peak memory for the inventory and the policies among 3 x 15,000 unrelated pods",
+    "tenants_requests": "API requests in that time, without watches",
+    "tenants_received_mb": "the size of their responses",
+    "tenants_30000_mb": "peak memory among 3 x 30,000 unrelated pods",
+    "policy_cpu_s": "CPU time of a replay of the policy checks among 3 x 3,750 unrelated pods",
+    "policy_cpu_growth": "that time divided by the time without them",
+    "ranges_cpu_s": "CPU time for the placement of 100,000 ranges, of which one moves during two listings",
+    "ranges_rows": "rows that the server returns",
+    "ranges_facts_mb": "size of those facts",
+    "polling_logins": "SQL logins in 15 s of waiting for an under-replicated database",
+    "polling_scrapes": "scrapes of the metrics of its nine nodes in that time",
+    "polling_health_requests": "requests to their health endpoints",
+    "scan_s": "the agent's scan of all TCP ports",
+    "scan_cpu_s": "its CPU time",
+    "scan_syns": "its SYNs: one for each port, and the controls",
+    "scan_nmap_s": "`nmap -sT` at the same rate",
+    "scan_nmap_cpu_s": "its CPU time",
+    "scan_nmap_syns": "its SYNs",
+    "scan_cpu_share": "the agent's CPU time divided by nmap's in the same sample",
+    "verify_s": "`make verify`",
+    "test_s": "`make test`",
+    "kubeadm_up_s": "`meshproof lab up lab:kubeadm`",
 }
 
 RECORDING = "tests/recordings/real-calico"
@@ -129,48 +123,69 @@ Measurements = Iterator[tuple[Samples, Mapping[str, float]]]
 
 @dataclass
 class Bench:
-    """The benchmarks and their results. Each call of a benchmark measures the baseline, then the working tree.
+    """The benchmarks and their results. Each call of a benchmark measures the baseline, if any, then the working tree.
 
     Attributes:
         verdict_changes: by requirement, the verdicts of the baseline and the working tree; see `changed_verdicts`.
-        baseline: the commit or checkout to compare with.
+        baseline: the commit or checkout to compare with, or "".
         commit: its abbreviated hash, once it has been measured.
+        lab: the name of a running lab to use instead of new ones, or "".
     """
 
     profile: str
     before: Samples = field(default_factory=dict)
     after: Samples = field(default_factory=dict)
     verdict_changes: dict[str, tuple[str, str]] = field(default_factory=dict)
-    baseline: str = BASELINE
+    baseline: str = ""
     commit: str = ""
+    lab: str = ""
 
     def _trees(self) -> Iterator[tuple[Checkout, Samples]]:
-        checkout = export_baseline(self.baseline)
-        self.commit = checkout.commit
-        yield checkout, self.before
+        if self.baseline:
+            checkout = export_baseline(self.baseline)
+            self.commit = checkout.commit
+            yield checkout, self.before
         yield CURRENT, self.after
+
+    @contextmanager
+    def _lab(self, checkout: Checkout) -> Iterator[tuple[str, Path]]:
+        """Yield the name and the environment file of a lab whose database is ready."""
+        with nullcontext((self.lab, 0.0)) if self.lab else checkout.lab(self.profile, "--database") as (name, _):
+            environment = checkout.environment_of(name)
+            checkout.run_suites(environment, WARM_UP)
+            yield name, environment
 
     def suites(self, name: str) -> Measurements:
         """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
         connect = delayed_environment if name == "remote" else nullcontext
         verdicts = []
         for checkout, samples in self._trees():
-            with checkout.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
-                checkout.run_suites(lab, WARM_UP)
-                admin_kubeconfig = lab.with_name("kubeconfig")
+            with self._lab(checkout) as (_, direct), connect(direct) as environment:
+                admin_kubeconfig = direct.with_name("kubeconfig")
                 earlier_pods = pods_created(admin_kubeconfig)
-                timing, report = checkout.run_suites(environment)
+                run = checkout.run_suites(environment)
                 pods = pods_created(admin_kubeconfig) - earlier_pods
-            verdicts.append({row["id"]: row["verdict"] for row in report["requirements"]})
+            verdicts.append({row["id"]: row["verdict"] for row in run.report["requirements"]})
             sample = {
-                "s": timing.wall_s,
-                "cpu_s": timing.cpu_s,
-                "machine_cpu_s": timing.machine_cpu_s,
-                "traffic_mb": report["run"]["probe_bytes"] / 1e6,
+                "s": run.timing.wall_s,
+                "cpu_s": run.timing.cpu_s,
+                "machine_cpu_s": run.timing.machine_cpu_s,
+                "traffic_mb": run.report["run"]["probe_bytes"] / 1e6,
                 "pods": pods,
+                "requests": run.counts["requests"],
+                "probes": run.counts["probes"],
             }
             yield samples, {f"{name}_{unit}": value for unit, value in sample.items()}
-        self.verdict_changes |= changed_verdicts(*verdicts)
+        self.verdict_changes |= changed_verdicts(verdicts[0], verdicts[-1])
+
+    def events(self) -> Measurements:
+        """Count the probes that are sent again while the lab changes. Both trees get the same seeds."""
+        for checkout, samples in self._trees():
+            seed = 1 + len(samples.get("events_exit", ()))
+            with self._lab(checkout) as (lab, environment):
+                events = (checkout.python, "-m", "meshproof", "lab", "events", lab, f"--seed={seed}", "--")
+                run = checkout.run_suites(environment, under=events)
+            yield samples, {"events_repeated_probes": run.counts["repeated"], "events_exit": run.report["run"]["exit"]}
 
     def scale(self) -> Measurements:
         """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass."""
@@ -262,6 +277,7 @@ class Bench:
 BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "suites": partial(Bench.suites, name="suites"),
     "remote": partial(Bench.suites, name="remote"),
+    "events": Bench.events,
     "scale": Bench.scale,
     "gather": Bench.gather,
     "tenants": Bench.tenants,
@@ -320,18 +336,14 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
     """Return the content of `bench.json`. A `ratio` compares medians, and is above 1 if the working tree is better."""
     metrics = {}
     for key, samples in bench.after.items():
-        metric, value = METRICS[key], median(samples)
+        value = median(samples)
         row: dict[str, Any] = {"median": _rounded(value), "samples": [_rounded(sample) for sample in samples]}
         if before := bench.before.get(key):
-            ratio = median(before) / value
             row["baseline"] = bench.commit
             row["baseline_median"] = _rounded(median(before))
             row["baseline_samples"] = [_rounded(sample) for sample in before]
-            row["ratio"] = round(ratio, 2)
-            if metric.speedup:
-                row |= {"budget": f"ratio ≥ {metric.speedup:g}", "met": ratio >= metric.speedup}
-        if metric.limit:
-            row |= {"budget": f"≤ {metric.limit:g}", "met": value <= metric.limit}
+            if value:
+                row["ratio"] = round(median(before) / value, 2)
         metrics[key] = row
     return {
         "profile": bench.profile,
@@ -354,26 +366,21 @@ def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
 def as_markdown(data: Mapping[str, Any]) -> str:
     """Render `bench.md` from the content of `bench.json`."""
     host = ", ".join(f"{name} {value}" for name, value in data["machine"].items())
+    columns = {"median": "Median", "samples": "Samples"}
+    if any("baseline" in row for row in data["metrics"].values()):
+        columns |= {"baseline": "Baseline", "baseline_samples": "Its samples", "ratio": "Ratio"}
     lines = [
         f"# Benchmarks\n\nProfile: {data['profile']}. Machine: {host}.\n",
-        "| Metric | Description | Baseline | Its median | Median | Samples | Ratio | Budget | Met |",
-        "| --- " * 9 + "|",
+        f"| Metric | Description | {' | '.join(columns.values())} |",
+        "| --- " * (2 + len(columns)) + "|",
     ]
     for key, row in data["metrics"].items():
         origin = f" (earlier run: {row['earlier_run']})" if "earlier_run" in row else ""
-        cells = [
-            key,
-            METRICS[key].description + origin,
-            row.get("baseline", "-"),
-            row.get("baseline_median", "-"),
-            row["median"],
-        ]
-        cells += [", ".join(map(str, row["samples"])), row.get("ratio", "-"), row.get("budget", "-")]
-        cells += [{True: "yes", False: "NO", None: "-"}[row.get("met")]]
-        lines.append(f"| {' | '.join(map(str, cells))} |")
-    if {"suites_s", "remote_s"} & data["metrics"].keys():
-        changes = [f"{name} ({old}, now {new})" for name, (old, new) in data["verdict_changes"].items()]
-        lines.append(f"\nVerdicts that failed or differ from the baseline: {'; '.join(changes) or 'none'}.")
+        cells = (str(row.get(column, "-")).strip("[]") for column in columns)
+        lines.append(f"| {key} | {METRICS[key]}{origin} | {' | '.join(cells)} |")
+    if verdicts := data["verdict_changes"].items():
+        changes = (f"{name} ({new})" if old == new else f"{name} ({old}, now {new})" for name, (old, new) in verdicts)
+        lines.append(f"\nVerdicts that failed or differ from the baseline: {'; '.join(changes)}.")
     return "\n".join(lines) + "\n"
 
 
@@ -400,15 +407,18 @@ def _runs(text: str) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Parse the arguments, measure, write the reports."""
-    parser = _Parser(prog="bench", description="Measure speed and memory side by side with an earlier commit.")
+    parser = _Parser(prog="bench", description="Measure speed and memory.")
     parser.add_argument("--only", nargs="+", choices=BENCHMARKS, default=list(BENCHMARKS), help="default: all")
     parser.add_argument("--runs", type=_runs, default=1, metavar="N", help="samples per metric (default: 1)")
     parser.add_argument("--profile", choices=MESH_PROFILES, default=AWS_CALICO, help=f"default: {AWS_CALICO}")
-    parser.add_argument("--baseline", default=BASELINE, help=f"a commit or a checkout (default: {BASELINE})")
+    parser.add_argument(
+        "--lab", default="", metavar="NAME", help="use this running lab, of PROFILE and with a database"
+    )
+    parser.add_argument("--baseline", default="", metavar="COMMIT", help="also measure this commit or checkout")
     options = parser.parse_args(arguments)
     # Clean up on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    bench, complete = Bench(options.profile, baseline=options.baseline), True
+    bench, complete = Bench(options.profile, baseline=options.baseline, lab=options.lab), True
     for name in options.only:
         try:
             for run in range(1, options.runs + 1):

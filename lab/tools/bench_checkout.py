@@ -1,7 +1,8 @@
-"""Export the baseline commit, and run and time commands in it or in the working tree."""
+"""Export a baseline commit, and run and time commands in it or in the working tree."""
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -23,9 +24,7 @@ from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.transport import Transport
 from meshproof.storage.cache import cache_directory
 
-BASELINE = "cbe10c08"
-"""The commit that the budgets refer to."""
-
+COUNTER = "tests/unit/probes/request_counter.py"
 GATE_EXIT_CODES = (0, 1, 11)
 COMMAND_TIMEOUT = timedelta(minutes=30)
 CLEANUP_TIMEOUT = timedelta(seconds=30)
@@ -48,6 +47,15 @@ class Timing:
     wall_s: float
     cpu_s: float
     machine_cpu_s: float
+
+
+@dataclass(frozen=True)
+class SuiteRun:
+    """A run of the checks, with the content of its compliance.json and the counts of the plugin `COUNTER`."""
+
+    timing: Timing
+    report: dict[str, Any]
+    counts: dict[str, int]
 
 
 @dataclass(frozen=True)
@@ -85,27 +93,33 @@ class Checkout:
         return Timing(output, time.perf_counter() - started, _children_seconds() - children, _busy_seconds() - busy)
 
     @contextmanager
-    def lab(self, profile: str, *options: str) -> Iterator[tuple[Path, float]]:
-        """Yield the environment file of a running lab and the seconds that it took to start."""
+    def lab(self, profile: str, *options: str) -> Iterator[tuple[str, float]]:
+        """Yield the name of a new lab and the seconds that it took to start."""
         name, command = f"bench-{os.getpid()}", (self.python, "-m", "meshproof", "lab")
         try:
             up = self.run(*command, "up", f"lab:{profile}", "--name", name, *options)
-            yield Path(json.loads(self.run(*command, "status", name, "--json").output)["environment"]), up.wall_s
+            yield name, up.wall_s
         finally:
             self.run(*command, "down", name, accept=(0, 4))  # 4: the lab was never created
 
-    def run_suites(self, environment: Path, requirements: Sequence[str] = ()) -> tuple[Timing, dict[str, Any]]:
-        """Run the non-disruptive checks; return the timing and the content of compliance.json."""
-        with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as reports:
+    def environment_of(self, lab: str) -> Path:
+        """Return the environment file of a running lab."""
+        status = self.run(self.python, "-m", "meshproof", "lab", "status", lab, "--json")
+        return Path(json.loads(status.output)["environment"])
+
+    def run_suites(self, environment: Path, requirements: Sequence[str] = (), *, under: Sequence[str] = ()) -> SuiteRun:
+        """Run the non-disruptive checks, as the argument of the command `under` if there is one."""
+        with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
+            plugin = Path(shutil.copy(CURRENT.root / COUNTER, scratch))
             timing = self.run(
-                *(self.python, "-m", "meshproof", "run", str(environment)),
-                *("-m", "not disruptive", "--reports", reports),
+                *(*under, "env", f"PYTHONPATH={scratch}", self.python, "-m", "meshproof", "run", str(environment)),
+                *("-m", "not disruptive", "--reports", f"{scratch}/reports", "-p", plugin.stem),
                 *(f"--requirement={requirement}" for requirement in requirements),
                 accept=GATE_EXIT_CODES,
             )
-            if not (report := Path(reports, "latest", "compliance.json")).exists():
+            if not (report := Path(scratch, "reports/latest/compliance.json")).exists():
                 raise BenchError(f"the suites in {self.root} wrote no report:\n{timing.output[-2000:]}")
-            return timing, json.loads(report.read_text())
+            return SuiteRun(timing, json.loads(report.read_text()), json.loads(plugin.with_suffix(".json").read_text()))
 
 
 CURRENT = Checkout(Path(__file__).resolve().parents[2], sys.executable)

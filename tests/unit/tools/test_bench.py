@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from datetime import timedelta
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 import yaml
@@ -12,19 +13,24 @@ import yaml
 from meshproof.lab.tools import bench
 from meshproof.lab.tools.bench_checkout import BenchError, count_pod_creations, export_baseline
 from meshproof.lab.tools.bench_relay import delayed_environment
+from tests.unit.probes.request_counter import WRAPPERS
 
 
 def test_ratio_is_above_one_for_an_improvement() -> None:
     results = bench.Bench(
         "aws-calico",
-        before={"suites_s": [30.0, 50.0, 36.0]},
-        after={"suites_s": [12.0], "kubeadm_up_s": [91.0]},
+        before={"suites_s": [30.0, 50.0, 36.0], "events_exit": [0]},
+        after={"suites_s": [12.0], "kubeadm_up_s": [91.0], "events_exit": [0]},
     )
     metrics = bench.as_data(results, {})["metrics"]
-    assert {key: (row.get("ratio"), row.get("met")) for key, row in metrics.items()} == {
-        "suites_s": (3.0, True),
-        "kubeadm_up_s": (None, False),
-    }
+    assert {key: row["ratio"] for key, row in metrics.items() if "ratio" in row} == {"suites_s": 3.0}
+
+
+def test_nothing_is_compared_without_a_baseline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bench.Checkout, "run", lambda *_: bench.Timing("", 7, 0, 0))
+    results = bench.Bench("aws-calico", after={"test_s": [5, 6]})
+    assert list(results.make("test")) == [(results.after, {"test_s": 7})]
+    assert bench.as_markdown(bench.as_data(results, {})).endswith("| test_s | `make test` | 5.5 | 5, 6 |\n")
 
 
 def test_report_names_changed_verdicts() -> None:
@@ -45,6 +51,11 @@ def test_only_created_pods_are_counted(other: dict[str, str]) -> None:
     )
     created = {"code": "201", "dry_run": "", "resource": "pods", "subresource": ""}
     assert count_pod_creations(line.format_map(created) + line.format_map(created | other)) == 7
+
+
+@pytest.mark.parametrize("name", WRAPPERS)
+def test_counted_functions_exist(name: str) -> None:
+    assert callable(resolve_name(name))
 
 
 def test_missing_baseline_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
