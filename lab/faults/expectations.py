@@ -21,7 +21,7 @@ CROSS_REGION_POLICY = DENIALS | ids("NET-POL", 1, 5, 12)
 POD_SNAT = CROSS_REGION_POLICY | {"NET-POD-004"}
 """Affected by SNAT between pods, because policy identifies a pod by its source IP."""
 
-MESH_PATHS = REMOTE_DNS | CROSS_REGION_POLICY | ids("NET-POD", 2, 4, 7) | ids("NET-MTU", 1, 2, 3, 4)
+MESH_PATHS = REMOTE_DNS | CROSS_REGION_POLICY | ids("NET-POD", 2, 4) | ids("NET-MTU", 1, 2, 3, 4)
 """Affected when any pod-to-pod path between two regions fails."""
 
 _MESH_DOWN = MESH_PATHS | ids("NET-POD", 8, 10, 11, 12, 13) | ids("MESH-CP", 10, 11, 15) | {"NET-ROUTE-017"}

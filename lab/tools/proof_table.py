@@ -38,7 +38,6 @@ WITHOUT_FAULT = {
         "Needs CockroachDB. A test gives its double under-replicated ranges",
         "tests/unit/probes/database/cockroachdb/test_cockroachdb.py::test_detects_faults_in_every_release",
     ),
-    "MESH-CP-013": ("Needs k3s. A test plants the fault in synthetic facts", _K3S_TEST),
     "MESH-CP-019": ("Needs k3s. A test plants the fault in synthetic facts", _K3S_TEST),
 }
 """By requirement: why the catalogue has no fault for it, and the test that violates it instead."""

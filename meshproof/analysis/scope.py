@@ -13,7 +13,6 @@ from meshproof.model.plan import Plan, PolicyRole
 SYSTEM_NAMESPACES = ("kube-system", "calico-system", "calico-apiserver")
 API_SERVICE = ("default", "kubernetes")
 OWN_LABEL_PREFIX = "meshproof/"
-ETCD_PORTS = frozenset({2379, 2380})
 
 PLUGIN_PODS = {
     "aws-node": "the AWS VPC CNI",
@@ -110,7 +109,7 @@ def restrict_inventory(inventory: Inventory, plan: Plan) -> Inventory:
 
 def _pod_matters(pod: Pod, plan: Plan) -> bool:
     misplaced = pod.ip is not None and not pod.host_network and not covers(plan.region(pod.region).pod_cidrs, pod.ip)
-    return misplaced or cni_plugin_of(pod) is not None or not ETCD_PORTS.isdisjoint(pod.host_ports)
+    return misplaced or cni_plugin_of(pod) is not None
 
 
 def _service_matters(service: Service, plan: Plan) -> bool:

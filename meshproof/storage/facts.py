@@ -68,7 +68,7 @@ def write_failure(path: Path, message: str, error: Exception) -> None:
 
 
 def read_failure(path: Path) -> RequirementInconclusive:
-    """Return the error that `write_failure` wrote. Older recordings have only the message."""
+    """Return the error that `write_failure` wrote."""
     data = json.loads(path.read_text(encoding="utf-8"))
-    message, reason = (data, None) if isinstance(data, str) else (data["message"], data["gap_reason"])
-    return RequirementInconclusive(message, GapReason(reason) if reason else None)
+    reason = data["gap_reason"]
+    return RequirementInconclusive(data["message"], GapReason(reason) if reason else None)

@@ -10,7 +10,7 @@ from meshproof.provision.addons.manifests import Manifest
 CHART = Chart("cilium", "https://helm.cilium.io", "cilium", "1.18.12")
 NAMESPACE = "kube-system"
 NODE_PORT = 32379
-"""Not a LoadBalancer: k3s would implement it with host port 2379, which is its own etcd's (MESH-CP-013)."""
+"""Not a LoadBalancer: k3s would implement it with host port 2379, which is its own etcd's."""
 
 
 def install(cluster: AddonCluster) -> None:

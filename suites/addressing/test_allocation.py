@@ -107,7 +107,7 @@ def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict
 
 
 def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPlan, CloudVpc]]:
-    """Yield one VPC per region, preferring the planned CIDR, then the node subnet. NET-UNDR-001 reports extra VPCs."""
+    """Yield one VPC per region, preferring the planned CIDR, then the node subnet."""
     for region in plan.regions:
         vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
         vpcs.sort(

@@ -231,25 +231,6 @@ requirements:
     symptom_of: [session-loss]
     causes: [session-loss]
 
-  MESH-CP-013:
-    title: The Cluster Mesh kvstore does not use the ports of Kubernetes' etcd on any etcd node.
-    severity: minor
-    level: should
-    risk: After a restart, the kvstore and Kubernetes' etcd can compete for one port.
-    cni: [cilium]
-    method:
-      observation: >-
-        Compares the host ports of pods and the configured kvstore endpoints with TCP 2379 and 2380 on nodes labeled
-        `node-role.kubernetes.io/etcd`. Applies only to k3s with embedded etcd (`embedded_etcd`).
-      met: No pod other than etcd and no kvstore endpoint uses these ports on an etcd node.
-      violated: A pod other than etcd has such a host port, or a kvstore endpoint points to one.
-      inconclusive: Nodes, pods or configurations could not be read, or no node has the label.
-    remedy: >-
-      Expose clustermesh-apiserver with a NodePort Service instead of k3s' ServiceLB, and update the port in the remote
-      clusters.
-    layer: control
-    causes: [session-loss]
-
   MESH-CP-014:
     title: All nodes use the same datapath settings, and CNI versions differ by at most one minor version.
     severity: minor

@@ -8,8 +8,6 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import ETCD_ROLE
-from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.analysis.scope import ETCD_PORTS
 from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
@@ -19,7 +17,7 @@ from meshproof.model.facts import (
     Inventory,
     Node,
 )
-from meshproof.model.facts.findings import describe_config, gap_findings
+from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
@@ -30,11 +28,6 @@ _NO_EMBEDDED_ETCD = "the design has no k3s with embedded etcd (embedded_etcd)"
 SERVER_ROLES = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
 ETCD_VOTER = "EtcdIsVoter"
 """The node condition that k3s sets on voting members of its embedded etcd."""
-
-"""The client and peer ports."""
-
-ETCD_COMPONENT = ("component", "etcd")
-"""The label of the static pod that runs Kubernetes' etcd."""
 
 _UNTRUSTED = {
     CredentialKind.NONE: "without a client certificate",
@@ -213,53 +206,6 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
         measured=format_values(f"{c.host} until {c.not_after or 'an unknown date'}" for c in certificates.values()),
         violations=violations,
         gaps=gaps,
-    )
-
-
-@requirement("MESH-CP-013")
-def test_no_etcd_port_conflict(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
-    """Verify that the Cluster Mesh kvstore does not use the ports of k3s' embedded etcd (MESH-CP-013)."""
-    expected = "only Kubernetes' etcd uses TCP 2379 and 2380 on etcd nodes"
-    if not plan.has_embedded_etcd:
-        return not_applicable(expected, _NO_EMBEDDED_ETCD)
-    nodes = planned_nodes(plan, inventory)
-    members = {(node.region, node.name): node for node in nodes if node.label(ETCD_ROLE) is not None}
-    violations = [
-        Finding(
-            f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node),
-            f"host ports other than {format_list(sorted(ETCD_PORTS))}",
-            f"host port {format_list(conflicts)}",
-            "ServiceLB binds the port of the kvstore's LoadBalancer Service on every node; use a NodePort",
-        )
-        for pod in inventory.pods
-        if pod.node is not None
-        and (pod.region, pod.node) in members
-        and ETCD_COMPONENT not in pod.labels
-        and (conflicts := sorted(ETCD_PORTS & set(pod.host_ports)))
-    ]
-    owners = {node.internal_ip: node for node in members.values()}
-    violations += [
-        Finding(
-            describe_config(plan, setting),
-            "a port that Kubernetes' etcd does not use",
-            f"port {setting.port} of {NodeRef(owner.region, owner.name)} ({address})",
-            "agents connect to Kubernetes' etcd instead of the kvstore",
-        )
-        for setting in federation.settings
-        for address in setting.addresses
-        if setting.port in ETCD_PORTS and (owner := owners.get(address)) is not None
-    ]
-    return conclude(
-        expected=expected,
-        examined=len(members),
-        what="etcd nodes",
-        measured=format_values((setting.port for setting in federation.settings), "datastore ports"),
-        violations=violations,
-        gaps=[
-            *gap_findings(inventory.gaps),
-            *gap_findings(federation.gaps, "settings"),
-            *missing_region_gaps(plan, (node.region for node in nodes), "its nodes"),
-        ],
     )
 
 

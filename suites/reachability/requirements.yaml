@@ -82,30 +82,6 @@ requirements:
     causes: [pod-traffic-loss]
     explains: [NET-POL-005, NET-POL-009, NET-POL-012, NET-POL-015]
 
-  NET-POD-007:
-    title: Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay.
-    severity: minor
-    level: should
-    risk: The additional hop adds latency, and can fail.
-    confirm: fib
-    needs: [probe-traffic]
-    method:
-      observation: >-
-        Reads the TTL of the ICMP echo replies between pods. With native routing, also uses the traceroutes between
-        nodes. Not applicable to Cilium's native routing.
-      met: >-
-        With encapsulation, every cross-cluster reply has the most common intra-cluster TTL, or 62 if there is none.
-        With native routing, replies take at most two hops more than the longest path between the regions' nodes.
-      violated: The TTL differs from the baseline or, with native routing, is below it.
-      inconclusive: An agent failed, or echo replies or traceroutes are missing.
-    remedy: >-
-      Route each remote pod CIDR directly to the node that owns it. Remove static or VPC routes through a gateway, and
-      check that route reflectors preserve the next hop.
-    layer: fib  # an extra hop comes from a route
-    per_path: true
-    symptom_of: [wrong-path]
-    causes: [wrong-path]
-
   NET-POD-008:
     title: Every node learns a new Service, and kube-dns ClusterIPs respond from the cluster that the design intends.
     severity: normal
@@ -211,7 +187,7 @@ requirements:
       met: The lowest pod RTT exceeds the 90th percentile of the node RTT by at most `budgets.rtt_overhead`.
       violated: The overhead of a pair exceeds the budget.
       inconclusive: The pod or node RTT of a pair could not be measured.
-    remedy: Check for extra hops (NET-POD-007), queuing on the tunnel device and CPU saturation on the nodes.
+    remedy: Check for a wrong next hop (NET-ROUTE-008), queuing on the tunnel device and CPU saturation on the nodes.
     layer: encapsulation  # measured relative to the underlay
     per_path: true
     symptom_of: [slow-pod-traffic, wrong-path]

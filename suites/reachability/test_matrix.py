@@ -1,6 +1,5 @@
-"""Pod-to-pod reachability: connectivity, source addresses, hop counts, and convergence after pod churn."""
+"""Pod-to-pod reachability: connectivity, source addresses, and convergence after pod churn."""
 
-from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -9,7 +8,6 @@ from functools import partial
 from meshproof import (
     ClusterRef,
     Finding,
-    PathRef,
     Plan,
     RegionRef,
     Subject,
@@ -19,14 +17,13 @@ from meshproof import (
     not_applicable,
     requirement,
 )
-from meshproof.analysis.reachability.matrix import DIRECT_PATH_TTL, MatrixView, check_source_preserved, truncate
+from meshproof.analysis.reachability.matrix import MatrixView, check_source_preserved
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.concurrency import map_concurrently
-from meshproof.model.facts import Inventory, ProbeOutcome, ProbeProtocol, ProbeScope, ReachabilityMatrix, Underlay
-from meshproof.model.formatting import format_list, group_by_location, grouped, missing_pair_gaps, qualify_name
-from meshproof.model.measurements import format_durations, format_values
-from meshproof.model.plan import Cni, Encapsulation
+from meshproof.model.facts import Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix
+from meshproof.model.formatting import missing_pair_gaps, qualify_name
+from meshproof.model.measurements import format_durations
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.pod_churn import PodChurn
@@ -135,99 +132,6 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
             ),
         ],
         warnings=view.ping_warnings(tallies),
-    )
-
-
-@requirement("NET-POD-007")
-def test_tunnel_has_no_extra_hops(plan: Plan, reachability: ReachabilityMatrix) -> Verdict:
-    """Verify that tunneled traffic takes as many hops between clusters as within one (NET-POD-007)."""
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(
-            "pod traffic takes as many hops between clusters as within a cluster",
-            "cni.encapsulation is none: the routers of the underlay decrement the TTL",
-        )
-    view = MatrixView(reachability)
-    local_ttls = Counter(ttl for _, _, ttl in _echo_replies(reachability, ProbeScope.INSIDE_CLUSTER))
-    baseline = local_ttls.most_common(1)[0][0] if local_ttls else DIRECT_PATH_TTL
-    replies = _echo_replies(reachability, ProbeScope.BETWEEN_CLUSTERS)
-    deviations = {(source, (target, ttl)): None for source, target, ttl in replies if ttl != baseline}
-    violations = []
-    for sources, results in group_by_location(deviations):
-        by_ttl = grouped((ttl, target) for target, ttl in results)
-        violations += [
-            Finding(
-                PathRef(view.describe(sources), view.describe(targets)),
-                f"echo replies with TTL {baseline}, as within a cluster",
-                f"TTL {ttl}",
-                "extra hops: packets are routed through a gateway instead of a node-to-node tunnel"
-                if ttl < baseline
-                else "a device closer than the target pod replies on its behalf",
-            )
-            for ttl, targets in by_ttl.items()
-        ]
-    return conclude(
-        expected=f"cross-cluster echo replies have TTL {baseline}, as within a cluster",
-        examined=len(replies),
-        what=f"cross-cluster echo replies{view.sample_note}",
-        measured=f"TTL {baseline}",
-        violations=truncate(violations, "groups of pod pairs"),
-        gaps=gap_findings(reachability.gaps) + view.agent_gaps() + view.measurement_gaps(ProbeProtocol.ICMP),
-    )
-
-
-def _echo_replies(matrix: ReachabilityMatrix, scope: ProbeScope) -> list[tuple[int, int, int]]:
-    """Return (source, target, TTL) for each ICMP echo reply."""
-    probes = matrix.select(scope, ProbeProtocol.ICMP)
-    rows = zip(probes.source, probes.target, probes.ttl, probes.outcome, strict=True)
-    return [
-        (source, target, ttl)
-        for source, target, ttl, outcome in rows
-        if outcome is ProbeOutcome.OPEN and ttl is not None
-    ]
-
-
-@requirement("NET-POD-007", needs=["native-routing", "node-probes"])
-def test_native_routing_has_no_extra_hops(plan: Plan, reachability: ReachabilityMatrix, underlay: Underlay) -> Verdict:
-    """Verify that cross-region pod traffic crosses only its two nodes and the underlay routers (NET-POD-007)."""
-    if plan.cni is Cni.CILIUM_CLUSTERMESH:
-        return not_applicable("pod traffic takes no extra hops", "Cilium's own hops depend on its host routing mode")
-    expected: defaultdict[frozenset[str], set[int]] = defaultdict(set)
-    for trace in underlay.traces:
-        if trace.reached:
-            expected[frozenset((trace.source.region, trace.target.region))].add(DIRECT_PATH_TTL - len(trace.hops) + 1)
-    observed: defaultdict[frozenset[str], set[int]] = defaultdict(set)
-    echoes = reachability.select(ProbeScope.BETWEEN_CLUSTERS, ProbeProtocol.ICMP)
-    for source, target, ttl in zip(echoes.source, echoes.target, echoes.ttl, strict=True):
-        pair = frozenset((reachability.endpoints[source].region, reachability.endpoints[target].region))
-        observed[pair] |= {ttl} if ttl is not None else set()
-    measured = [pair for pair in observed if observed[pair] and expected[pair]]
-    return conclude(
-        expected="pod traffic between regions takes as many hops as node traffic, plus the two nodes",
-        examined=len(measured),
-        what="region pairs",
-        measured=format_values((ttl for pair in measured for ttl in observed[pair]), "TTL"),
-        violations=[
-            Finding(
-                "pods of " + format_list(map(RegionRef, sorted(pair))),
-                f"echo replies with TTL {min(expected[pair])} or more",
-                f"TTL {min(observed[pair])}",
-                "a VPC route sends the pod CIDR through a gateway or another node",
-            )
-            for pair in measured
-            if min(observed[pair]) < min(expected[pair])
-        ],
-        gaps=[
-            *gap_findings(reachability.gaps),
-            *(
-                Finding(
-                    format_list(map(RegionRef, sorted(pair))),
-                    "an echo between pods and a traceroute between nodes",
-                    "no reply",
-                )
-                for pair in observed
-                if pair not in measured
-            ),
-        ],
     )
 
 

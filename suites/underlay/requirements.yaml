@@ -4,24 +4,6 @@ name: Underlay
 depends_on: [NET-UNDR-006]
 
 requirements:
-  NET-UNDR-001:
-    title: Each region has exactly one VPC, and the regions are distinct.
-    severity: minor
-    level: should
-    risk: The checks of the cloud network can examine another VPC than that of the nodes.
-    confirm: vpcs
-    needs: [cloud-network]
-    method:
-      observation: >-
-        Reads the VPCs or VNets of every region from the cloud API or the file that `underlay.cloud_facts` names.
-      met: Each planned region has one VPC. A VPC in an unplanned region produces a remark.
-      violated: A region has several VPCs, has none although others were found, or occurs twice in the plan.
-      inconclusive: A region's VPCs could not be read, or no VPC was found in any region.
-    remedy: >-
-      Check `regions[].network` in the environment file. If the file is correct, identify the VPC that contains the
-      nodes, and delete or retag the others.
-    layer: underlay
-
   NET-UNDR-002:
     title: Every node subnet has a default route to the internet, directly or through a NAT gateway.
     severity: minor

@@ -38,7 +38,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.fleet import Fleet, VantageKind
 from meshproof.model.formatting import format_list, missing_region_gaps
-from meshproof.model.measurements import format_counts, format_groups
+from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Encapsulation, Plan, RegionPlan
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_applicable
 from meshproof.scenarios.peering_loss import PeeringOutage
@@ -60,46 +60,6 @@ class _Findings:
             (self.gaps if each.unknown else self.violations).append(
                 Finding(subject, expected, each.observed, each.cause)
             )
-
-
-@requirement("NET-UNDR-001")
-def test_each_region_has_one_vpc(plan: Plan, networks: CloudNetworks) -> Verdict:
-    """Verify that each region has exactly one VPC and occurs once in the plan (NET-UNDR-001)."""
-    violations = []
-    for region in plan.regions:
-        cidrs = [vpc.cidr for vpc in networks.networks if vpc.region == region.name]
-        if len(cidrs) > 1:
-            violations.append(
-                Finding(
-                    "region " + RegionRef(region.name),
-                    "exactly one VPC",
-                    format_list(cidrs, limit=8),
-                    "a leftover or unrelated VPC has the same tags",
-                )
-            )
-        elif not cidrs and networks.networks and not any(gap.region == region.name for gap in networks.gaps):
-            violations.append(Finding("region " + RegionRef(region.name), "exactly one VPC", "no VPC"))
-    names = [region.name for region in plan.regions]
-    violations += [
-        Finding("region " + RegionRef(name), "to be in the plan once", f"{names.count(name)} times")
-        for name in sorted(set(names))
-        if names.count(name) > 1
-    ]
-    planned = set(names)
-    return conclude(
-        expected=f"each of the {len(names)} regions has exactly one VPC, and the regions are distinct",
-        examined=len(networks.networks),
-        what="VPCs",
-        measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
-        violations=violations,
-        gaps=gap_findings(networks.gaps, "networks")
-        + missing_region_gaps(plan, _observed_regions(networks), "its VPC"),
-        warnings=[
-            f"VPC {vpc.cidr} is in the unplanned region {vpc.region}"
-            for vpc in networks.networks
-            if vpc.region not in planned
-        ],
-    )
 
 
 def _observed_regions(networks: CloudNetworks) -> set[str]:

@@ -22,13 +22,13 @@ from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_agent, run_operation
 from meshproof.suites.mtu.test_encapsulation import check_encapsulated
 from meshproof.suites.mtu.test_path_mtu import test_path_mtu_equals_pod_mtu, test_pod_mtu_allows_for_overhead
-from meshproof.suites.reachability.test_matrix import DIRECT_PATH_TTL
 from tests.namespaces.mesh import LAB
 from tests.topologies import vary
 from tests.unit.analysis.world import healthy_world
 
 pytestmark = pytest.mark.needs_root
 
+DIRECT_PATH_TTL = 62  # 64, less one for each of the two nodes
 FIRST, SECOND, THIRD = LAB.regions
 A, B = FIRST.nodes[-1], SECOND.nodes[-1]
 PLAN = replace(LAB.plan, regions=LAB.plan.regions[:2], bulk_bytes=100_000)
@@ -200,11 +200,6 @@ def test_mtu_fault_is_detected(mesh, name, check, pmtu):
     path = pod_paths(facts)[0]
     assert (path.largest, path.refusal) == pmtu
     assert check(PLAN, facts).outcome is Outcome.VIOLATED
-
-
-def test_hidden_hop_lowers_the_ttl(mesh):
-    with mesh.applied(*FAULTS["hidden-hop"].steps):
-        assert reply_ttl(mesh) == DIRECT_PATH_TTL - 1
 
 
 @pytest.mark.parametrize(("name", "node"), [("slow-tunnel", A), ("delay-on-one-node", B)], ids=["region", "node"])

@@ -17,7 +17,7 @@ from meshproof.model.facts import SecurityRule
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
-_TUNNEL_BYPASSED = frozenset({"NET-ROUTE-008", "NET-POD-007", "NET-UNDR-013", "NET-UNDR-016"})
+_TUNNEL_BYPASSED = frozenset({"NET-ROUTE-008", "NET-UNDR-013", "NET-UNDR-016"})
 """Affected by a tunnel bypass: it adds a route, hops and unplanned cloud rules."""
 
 _WRONG_DEVICE = "wrong0"

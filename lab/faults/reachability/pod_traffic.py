@@ -1,4 +1,4 @@
-"""Pod traffic faults on any CNI (NET-POD): drops, SNAT, an extra hop, latency and throughput."""
+"""Pod traffic faults on any CNI (NET-POD): drops, SNAT, latency and throughput."""
 
 import re
 from collections.abc import Iterator
@@ -68,14 +68,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=(drop_on_node(node, f"ip saddr {node.block} ip daddr {neighbour.block}"),),
         # The affected pods include DNS servers.
         follows=REMOTE_DNS | {"NET-POD-002", "NET-POD-008", "NET-DNS-012", "NET-DNS-015"},
-    )
-    yield Fault(
-        name="hidden-hop",
-        summary=f"an extra hop between {node.name} and {second.name} decrements the TTL",
-        layer=Layer.FIB,
-        requirement="NET-POD-007",
-        # Match on the input device: a match on the destination would also divert reverse path lookups and fail RPF.
-        steps=(TunRelay(node, f"iif {tunnel.device} from {second.plan.pod_cidr} ipproto icmp"),),
     )
     yield Fault(
         name="endpoint-map-full",

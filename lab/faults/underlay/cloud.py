@@ -14,7 +14,7 @@ from meshproof.lab.faults.steps.cloud import (
     without_rule,
 )
 from meshproof.lab.faults.steps.node import ip_add
-from meshproof.lab.network.cloud import NOT_TRANSITIVE, SUBNET_BRIDGE, VNET_ACCESS
+from meshproof.lab.network.cloud import NOT_TRANSITIVE, VNET_ACCESS
 from meshproof.lab.topology import ADMIN_ADDRESS, AZURE, LabRegion, LabTopology
 from meshproof.model.layer import Layer
 
@@ -38,17 +38,6 @@ _PUBLIC_HOP = "203.0.113.7"
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults that apply to the lab's cloud provider."""
     first, second, third = lab.regions
-    router = router_location(third)
-    yield Fault(
-        name="second-vpc",
-        summary=f"{third.name} has an unplanned second VPC",
-        layer=Layer.UNDERLAY,
-        requirement="NET-UNDR-001",
-        steps=(
-            ip_add(router, "address", f"10.77.1.1/24 dev {SUBNET_BRIDGE}"),
-            ip_add(router, "route", "blackhole 10.77.0.0/16"),
-        ),
-    )
     yield Fault(
         name="no-default-route",
         summary=f"the route table of {third.name} has lost its default route",

@@ -42,9 +42,6 @@ from meshproof.model.sampling import (
 from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef, Subject, Traffic
 from meshproof.model.verdict import Finding, Verdict, conclude
 
-DIRECT_PATH_TTL = 62
-"""The initial TTL of 64, decremented by the source and destination nodes."""
-
 MAX_FINDINGS = 20
 
 Pair = tuple[int, int]
@@ -202,9 +199,9 @@ class MatrixView:
         ]
 
     def measurement_gaps(self, protocol: ProbeProtocol) -> list[Finding]:
-        """Return one gap per region pair with probes that yielded no TTL (ICMP) or source address (TCP, UDP)."""
+        """Return one gap per region pair with probes that yielded no source address."""
         probes = self._matrix.select(ProbeScope.BETWEEN_CLUSTERS, protocol)
-        what, values = ("TTL", probes.ttl) if protocol is ProbeProtocol.ICMP else ("source address", probes.seen_source)
+        values = probes.seen_source
         missing = Counter(
             (self.regions[source], self.regions[target])
             for source, target, value, outcome in zip(probes.source, probes.target, values, probes.outcome, strict=True)
@@ -214,8 +211,8 @@ class MatrixView:
         return [
             Finding(
                 PathRef(RegionRef(a), RegionRef(b)),
-                f"the {what} of every probe",
-                f"{pluralize(number, noun)} yielded no {what}",
+                "the source address of every probe",
+                f"{pluralize(number, noun)} yielded no source address",
             )
             for (a, b), number in sorted(missing.items())
         ]

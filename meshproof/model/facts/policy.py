@@ -220,11 +220,6 @@ class ProbeMode(str, Enum):
     NEW_POD = "new-pod"
     """To a pod that has just been created with its labels."""
 
-    @classmethod
-    def _missing_(cls, value: object) -> "ProbeMode | None":
-        """Read earlier recordings, in which that pod replaced another."""
-        return cls.NEW_POD if value == "after-restart" else None
-
 
 class PeerKind(str, Enum):
     """The kind of a probe's source or target."""

@@ -181,11 +181,6 @@ class ProbeSelection:
         return self._pick(self._columns.rtt)
 
     @cached_property
-    def ttl(self) -> Sequence[int | None]:
-        """The `Probe.ttl` column."""
-        return self._pick(self._columns.ttl)
-
-    @cached_property
     def lost(self) -> Sequence[Probe]:
         """The probes whose outcome is not OPEN."""
         outcomes = zip(self._indexes, self.outcome, strict=True)

@@ -38,7 +38,7 @@ def test_network_faults_do_not_explain_configuration_faults(effect, other):
 
 
 def test_packet_loss_explains_missing_measurements():
-    assert find_causes(violation("NET-POD-007"), [violation("NET-POD-002")]) == ("NET-POD-002",)
+    assert find_causes(violation("NET-POD-012"), [violation("NET-POD-002")]) == ("NET-POD-002",)
 
 
 EAST_1, EAST_2, WEST = map(RegionRef, ("us-east-1", "us-east-2", "us-west-1"))

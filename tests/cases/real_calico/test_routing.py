@@ -119,12 +119,12 @@ def test_borrows_free_address_from_non_reflector():
 
 @pytest.mark.parametrize(
     ("requirement", "protocol"),
-    [("NET-POD-004", ProbeProtocol.TCP), ("NET-POD-004", ProbeProtocol.UDP), ("NET-POD-007", ProbeProtocol.ICMP)],
+    [("NET-POD-004", ProbeProtocol.TCP), ("NET-POD-004", ProbeProtocol.UDP)],
 )
-def test_lost_probes_leave_source_and_ttl_unknown(requirement, protocol):
+def test_lost_probes_leave_source_unknown(requirement, protocol):
     world = fail_probes(SYNTHETIC, lambda _, target, probe: target.region == OHIO and probe.protocol is protocol)
     assert outcome(requirement, world) is INCONCLUSIVE
-    faulty = world.edit("reachability", "probes", setting(ttl=9, seen_source=address("10.0.1.10")), where(source=0))
+    faulty = world.edit("reachability", "probes", setting(seen_source=address("10.0.1.10")), where(source=0))
     assert outcome(requirement, faulty) is VIOLATED
 
 
@@ -183,9 +183,8 @@ def test_unencapsulated_route_uses_bgp_next_hop(requirement, prefix):
     assert outcome(requirement, mesh("ip-route-unencapsulated.txt")) is VIOLATED
 
 
-@pytest.mark.parametrize("requirement", ["NET-POD-007", "NET-ROUTE-015"])
-def test_tunnel_requirements_need_encapsulation(requirement):
-    assert outcome(requirement, mesh(encapsulation=Encapsulation.NONE)) is Outcome.NOT_APPLICABLE
+def test_tunnel_peers_need_encapsulation():
+    assert outcome("NET-ROUTE-015", mesh(encapsulation=Encapsulation.NONE)) is Outcome.NOT_APPLICABLE
 
 
 def test_unplanned_encapsulation_is_violated():

@@ -39,7 +39,6 @@ MESH-CP-008: met
 MESH-CP-010: not-tested
 MESH-CP-011: not-tested
 MESH-CP-012: met
-MESH-CP-013: not-applicable
 MESH-CP-014: met
 MESH-CP-015: met
 MESH-CP-017: met
@@ -83,7 +82,6 @@ NET-MTU-012: not-applicable
 NET-POD-002: met
 NET-POD-004: met
 NET-POD-006: met
-NET-POD-007: met
 NET-POD-008: met
 NET-POD-009: met
 NET-POD-010: not-tested
@@ -132,7 +130,6 @@ NET-ROUTE-018: met
 NET-ROUTE-019: not-applicable
 NET-ROUTE-020: not-applicable
 NET-ROUTE-021: not-tested
-NET-UNDR-001: met
 NET-UNDR-002: met
 NET-UNDR-003: met
 NET-UNDR-004: met

@@ -444,26 +444,6 @@ CONTROL_PLANE = [
         (f"{NODE} -> crdb-cilium-westus (10.2.1.4:32380)", "no answer", "a firewall"),
     ),
     FaultCase(
-        "load balancer takes etcd's port",
-        lambda w: w.add(
-            "inventory",
-            "pods",
-            Pod(
-                EAST,
-                "kube-system",
-                "svclb-clustermesh",
-                NODE,
-                address("10.10.1.9"),
-                False,
-                "Running",
-                True,
-                host_ports=(2379,),
-            ),
-        ),
-        ("MESH-CP-013",),
-        ("kube-system/svclb-clustermesh", "host port 2379", "NodePort"),
-    ),
-    FaultCase(
         "tunnel protocol differs between clusters",
         lambda w: w.edit(
             "components", "datapaths", lambda d: replace(d, encapsulation="geneve", port=6081), where(region=NORTH)
@@ -665,10 +645,8 @@ def test_orphaned_backends_are_violated():
 def test_etcd_checks_follow_embedded_etcd():
     world = PERFECT.edit("inventory", "nodes", lambda n: replace(n, labels=()))
     declared = verdicts(world)
-    assert declared["MESH-CP-013"].outcome is Outcome.INCONCLUSIVE
     assert declared["MESH-CP-019"].outcome is Outcome.VIOLATED, "the file declares embedded etcd, and there is none"
     results = verdicts(replace(world, plan=replace(world.plan, embedded_etcd=False)))
-    assert results["MESH-CP-013"].outcome is Outcome.NOT_APPLICABLE
     assert results["MESH-CP-019"].outcome is Outcome.NOT_APPLICABLE
 
 

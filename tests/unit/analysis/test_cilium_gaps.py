@@ -190,12 +190,6 @@ def test_tunnel_map_without_kernel_routes():
     assert verdicts(world)["NET-ROUTE-011"].outcome is Outcome.INCONCLUSIVE
 
 
-def test_port_conflict_needs_configurations():
-    world = PERFECT.edit("federation", "settings", remove_item, where(region="eastus"))
-    world = world.add("federation", "gaps", Gap("eastus", "settings", "timed out", ("settings",)))
-    assert verdicts(world)["MESH-CP-013"].outcome is Outcome.INCONCLUSIVE
-
-
 def test_unknown_credentials_are_not_missing():
     world = PERFECT.edit(
         "federation", "settings", lambda setting: replace(setting, credentials=None), where(region="eastus")

@@ -708,21 +708,6 @@ PODS = [
         ("pod on us-east-1-node-2 (192.168.0.130) -> us-east-2", "SNAT to its node IP"),
     ),
     FaultCase(
-        "extra gateway hop",
-        lambda w: w.edit(
-            "reachability",
-            "probes",
-            lambda p: replace(p, ttl=60),
-            lambda p: (
-                p.ttl is not None
-                and w.reachability.endpoints[p.source].region == EAST
-                and w.reachability.endpoints[p.target].region == WEST
-            ),
-        ),
-        ("NET-POD-007",),
-        ("all 4 pods of us-east-1 -> all 4 pods of us-west-1", "TTL 60", "gateway"),
-    ),
-    FaultCase(
         "remote service unreachable",
         lambda w: w.edit(
             "paths", "services", lambda p: replace(p, outcome=ProbeOutcome.DROPPED), where(target_region=WEST)

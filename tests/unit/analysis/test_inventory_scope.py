@@ -9,7 +9,7 @@ from tests.topologies import aws_calico
 
 
 @pytest.mark.parametrize(
-    ("name", "port", "kept"), [("node-exporter-1", 9100, 0), ("kube-flannel-ds-1", 9100, 1), ("store-1", 2379, 1)]
+    ("name", "port", "kept"), [("node-exporter-1", 9100, 0), ("kube-flannel-ds-1", 9100, 1), ("store-1", 2379, 0)]
 )
 def test_only_a_pod_that_can_interfere_with_its_node_is_stored(name, port, kept):
     plan = aws_calico("unit").plan

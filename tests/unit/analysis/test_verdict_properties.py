@@ -115,7 +115,7 @@ def test_undeclared_features_are_skipped():
         plan=vary(HEALTHY.plan, egress=None, encapsulation=Encapsulation.NONE),
     )
     results = verdicts(world)
-    for requirement, outcome in (("NET-POD-007", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
+    for requirement, outcome in (("NET-ROUTE-015", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
         assert results[requirement].outcome is outcome
         assert results[requirement].observed
 
@@ -127,11 +127,16 @@ def test_egress_accepts_cloud_nat_address():
     assert verdicts(world)["NET-POD-009"].outcome is Outcome.MET
 
 
-def test_second_vpc_violates_at_most_one_requirement():
+def test_second_vpc_violates_nothing():
     second = CloudVpc(HEALTHY.plan.regions[0].name, IPv4Network("10.77.0.0/16"), (IPv4Network("10.77.1.0/24"),))
     results = verdicts(HEALTHY.add("networks", "networks", second))
 
-    assert ids_with_outcome(Outcome.VIOLATED, results) <= {"NET-UNDR-001"}
+    assert ids_with_outcome(Outcome.VIOLATED, results) == set()
+
+
+def test_region_without_a_vpc_does_not_pass():
+    world = HEALTHY.edit("networks", "networks", remove_item, lambda vpc: vpc.region == "us-east-1")
+    assert verdicts(world)["NET-ADDR-002"].outcome is Outcome.INCONCLUSIVE
 
 
 def test_unrouted_service_cidrs_may_overlap_with_warning():

@@ -27,7 +27,7 @@ HARMLESS = {
         tls-certificate-of-all-regions tls-ca-key-in-secret tls-root-key-mounted tls-client-secret-missing
     """,
     "no traffic uses the object or setting": """
-        undeclared-peer second-plugin second-vpc blackhole-in-route-table full-node-mesh-on nat-for-a-remote-pool
+        undeclared-peer second-plugin blackhole-in-route-table full-node-mesh-on nat-for-a-remote-pool
         identity-of-a-misspelt-cluster policy-selector-matches-nothing policy-peer-cluster-unknown
         policy-peer-namespace-unknown unplanned-node node-name-used-twice database-labels-on-another-pod
         kvstore-foreign-entries
@@ -35,7 +35,7 @@ HARMLESS = {
     "pods connect and names resolve": """
         typha-crashes-during-run
         component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
-        pod-mtu-unequal hidden-hop transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
+        pod-mtu-unequal transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
         slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha
         conntrack-table-nearly-full downlink-shaped
     """,
@@ -147,13 +147,13 @@ def test_reports_state_the_risk_of_filtered_ping(tmp_path):
 
 
 def test_an_advisory_is_not_the_root_cause_of_an_undecided_run(tmp_path):
-    compliance = finished_run(tmp_path, {"NET-UNDR-001": "two VPCs"}).compliance
+    compliance = finished_run(tmp_path, {"NET-UNDR-002": "no default route"}).compliance
     gate = compliance.gate.model_copy(update={"result": "FAILED", "blocking": ("NET-POD-002",)})
     assert compliance.model_copy(update={"gate": gate}).cause_label == "Advisory"
 
 
 def test_the_root_cause_is_what_fails_the_gate(tmp_path):
-    compliance = finished_run(tmp_path, {"NET-UNDR-001": "two VPCs", "SEC-TLS-013": "no password"}).compliance
+    compliance = finished_run(tmp_path, {"NET-UNDR-002": "no default route", "SEC-TLS-013": "no password"}).compliance
     assert compliance.root_cause.requirement == "SEC-TLS-013"
 
 

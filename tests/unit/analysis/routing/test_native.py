@@ -15,15 +15,12 @@ from meshproof.model.facts import (
     NetworkDevice,
     RouteTarget,
     SecurityRule,
-    Traceroute,
-    Underlay,
 )
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.native import read_addressing, read_datapath
 from meshproof.probes.observers.observer import merge_facts
 from meshproof.suites.addressing import test_allocation
-from meshproof.suites.reachability.test_matrix import test_native_routing_has_no_extra_hops
 from meshproof.suites.routing.test_routes import check_node_routes, test_vpc_routes_pod_cidrs_to_nodes
 from meshproof.suites.underlay import test_security_groups
 from meshproof.suites.underlay.test_vpc import test_routes_lead_to_remote_vpcs
@@ -94,13 +91,6 @@ def test_security_groups_must_allow_pod_addresses():
         test_security_groups.test_security_groups_allow_tunnel(PLAN, Inventory((), (), ()), opened.networks).outcome
         is Outcome.MET
     )
-
-
-@pytest.mark.parametrize(("ttl", "outcome"), [(60, Outcome.MET), (59, Outcome.VIOLATED), (None, Outcome.INCONCLUSIVE)])
-def test_hops_are_compared_with_a_traceroute_between_nodes(ttl, outcome):
-    matrix = WORLD.edit("reachability", "probes", lambda probe: replace(probe, ttl=ttl)).reachability
-    traces = tuple(Traceroute(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
-    assert test_native_routing_has_no_extra_hops(PLAN, matrix, Underlay(traces)).outcome is outcome
 
 
 def node(*cidrs):

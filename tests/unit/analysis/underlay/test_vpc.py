@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields, replace
 import pytest
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
-from meshproof.model.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarget, SecurityRule
+from meshproof.model.facts import CloudRoute, Gap, Instance, RouteTarget, SecurityRule
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.verdict import Outcome
@@ -65,17 +65,7 @@ class CloudFault:
 
 
 FAULTS = [
-    # VPCs and internet routes
-    CloudFault(
-        "second VPC",
-        aws,
-        lambda w: w.with_facts(networks=(*w.networks.networks, CloudVpc(OHIO, network("10.77.0.0/16"), ()))),
-        ("NET-UNDR-001",),
-        (f"region {OHIO}", "10.1.0.0/16 and 10.77.0.0/16"),
-    ),
-    CloudFault(
-        "no VPC", aws, lambda w: w.edit("networks", remove_item, where(region=OHIO)), ("NET-UNDR-001",), ("no VPC",)
-    ),
+    # Internet routes
     CloudFault("no default route", aws, rerouted(WEST, without="0.0.0.0/0"), ("NET-UNDR-002",), ("no default route",)),
     CloudFault(
         "default route to a peering",
@@ -421,7 +411,6 @@ def test_unreadable_region_is_inconclusive(requirement: str) -> None:
 @pytest.mark.parametrize(
     ("part", "dependent"),
     [
-        ("networks", {"NET-UNDR-001"}),
         ("route_tables", {"NET-UNDR-002", "NET-UNDR-004"}),
         ("gateways", {"NET-UNDR-002"}),
         ("peerings", {"NET-UNDR-003", "NET-UNDR-004"}),
@@ -494,13 +483,6 @@ def test_private_instance_is_not_exposed() -> None:
     opened = with_rule(OHIO, SecurityRule("debug", True, TCP, (ANY_SOURCE,), ports=(2379, 2379)))(aws())
     private = opened.edit("instances", lambda i: replace(i, public_address=None), where(region=OHIO))
     assert "NET-UNDR-014" not in violated(private)
-
-
-def test_warns_about_unplanned_vpc() -> None:
-    world = aws().with_facts(networks=(*aws().networks.networks, CloudVpc("eu-west-1", network("10.9.0.0/16"), ())))
-    verdict = verdicts(world)["NET-UNDR-001"]
-    assert verdict.outcome is Outcome.MET
-    assert "eu-west-1" in verdict.warnings[0]
 
 
 def test_judges_each_group_set_separately() -> None:

@@ -19,7 +19,7 @@ COCKROACHDB_ONLY = {
     "DB-FORM-007",
     "DB-FORM-013",
 }
-K3S_ONLY = {"MESH-CP-013", "MESH-CP-019"}
+K3S_ONLY = {"MESH-CP-019"}
 UNPROVEN = {
     "aws-calico": COCKROACHDB_ONLY,
     "azure-cilium": COCKROACHDB_ONLY | K3S_ONLY,

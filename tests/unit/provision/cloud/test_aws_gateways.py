@@ -30,7 +30,7 @@ NODES = tuple(
     for n, name in enumerate(NAMES)
     for zone in range(3)
 )
-REQUIREMENTS = ("ADDR-001", "ADDR-002", "UNDR-001", "UNDR-002", "UNDR-003", "UNDR-004", "UNDR-010")
+REQUIREMENTS = ("ADDR-001", "ADDR-002", "UNDR-002", "UNDR-003", "UNDR-004", "UNDR-010")
 
 
 def create_vpc(ec2, n, transit):
