@@ -1,77 +1,24 @@
 """Predict which requirements a run would test, from the environment alone.
 
-Capabilities decide most skips, but checks also skip by the plan. So that those rules exist only once, each check is
-called with the real plan and placeholders for all other fixtures: a check that uses a placeholder would be run.
+No check is called. What skips one is declared in its requirement's entry and in its `@requirement`.
 """
 
-import inspect
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import NoReturn
 
-from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
-from meshproof.fixtures.checks import Check, all_checks
+from meshproof.fixtures.checks import Check, all_checks, first_skip
 from meshproof.model.catalogue import load_catalogue, missing_capability_verdict
-from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.model.tier import Tier
-from meshproof.model.verdict import Outcome, Verdict, not_tested
-from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
+from meshproof.model.verdict import Outcome, Verdict
 from meshproof.probes.observers.observer import needs_of
-from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.aggregation import CheckResult, RunResults, aggregate_results
 from meshproof.scenarios.survival.experiments import missing_outage_verdict
 from meshproof.storage.selection import SelectedCheck
 
-_SENT_BY_DATABASE = ("NET-POL-005", "NET-POL-007", "NET-POL-009", "NET-POL-013")
 
-
-class _NeedsObservationError(Exception):
-    pass
-
-
-class _PlaceholderType(type):
-    def __getattr__(cls, name: str) -> NoReturn:
-        """`dataclasses.replace` and its relatives inspect the class, not the object."""
-        raise _NeedsObservationError if name == "__dataclass_fields__" else AttributeError(name)
-
-
-class _Placeholder(metaclass=_PlaceholderType):
-    def __init__(self, **known: object) -> None:
-        vars(self).update(known)
-
-    def _use(self, *_: object) -> NoReturn:
-        raise _NeedsObservationError
-
-    __getattr__ = __iter__ = __len__ = __getitem__ = _use
-
-
-def policy_limits(fleet: Fleet, policies: Policies) -> dict[str, Verdict]:
-    """Return, by requirement, the verdicts of the checks that cannot send their probes under these policies."""
-    intent = fleet.plan.policy
-    if intent is None:
-        return {}
-    limits = {}
-    unusable = len(ProbeTraffic(fleet, policies).test_pod_differences()) == len(fleet.plan.regions)
-    if unusable:
-        limits["NET-POL-015"] = not_tested("", "needs a policy that also selects test pods", opt_in=True)
-    if Capability.WORKLOAD_PROBES in fleet.effective_capabilities:
-        return limits
-    if unusable:
-        limits |= dict.fromkeys(_SENT_BY_DATABASE, NEEDS_REAL_PODS)
-    clients = {flow.source for flow in intent.allow if flow.target == DATABASE} - {DATABASE, CLIENT}
-    for role in map(intent.role, sorted(clients)):
-        if role.namespaces and any(pod.has_role(role) for pod in policies.endpoints):
-            limits["NET-POL-012"] = not_tested("", f"needs probes.workload_access: send, for the role {role.name}")
-    return limits
-
-
-def predict_coverage(
-    fleet: Fleet, *, all_outages: bool = False, limits: Mapping[str, Verdict] | None = None
-) -> RunResults:
+def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Policies | None = None) -> RunResults:
     """Return the results of a run in which every tested requirement is met.
 
     The remarks of a met requirement are the conditions for testing it that only a run can observe.
@@ -79,14 +26,11 @@ def predict_coverage(
     Args:
         fleet: its clusters are not contacted.
         all_outages: as `--outages all`.
-        limits: the result of `policy_limits`.
-
-    Raises:
-        Exception: a check crashed before it used an observation, as it would in a run.
+        policies: those of the clusters, if they were read. They can keep a check from sending its probes.
     """
     selected, results = [], []
     for check in all_checks():
-        verdict = _skip_verdict(check, fleet, all_outages) or (limits or {}).get(check.requirement)
+        verdict = _skip_verdict(check, fleet, all_outages, policies)
         conditions = () if verdict else _conditions(check, fleet)
         verdict = verdict or Verdict(Outcome.MET, "", "")
         selected.append(
@@ -128,32 +72,17 @@ def tier_coverage(fleet: Fleet, *, all_outages: bool = False) -> dict[Tier, list
     return added
 
 
-def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool) -> Verdict | None:
+def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool, policies: Policies | None = None) -> Verdict | None:
     needs = {*map(Capability, check.marks.get("needs", ())), *needs_of(check.inputs)}
     if "disruptive" in check.marks:
         needs.add(Capability.DISRUPTION)
     verdict = load_catalogue().get(check.requirement).skip_verdict(fleet, needs)
     if verdict is None and "outages" in check.inputs:
         verdict = missing_outage_verdict(check.requirement, fleet, all_outages=all_outages)
-    return verdict or _skipped_by_plan(check, fleet)
-
-
-def _skipped_by_plan(check: Check, fleet: Fleet) -> Verdict | None:
-    known = {"plan": fleet.plan, "fleet": fleet, "encapsulation": _Placeholder(skip_reason=crafting_skip_reason(fleet))}
-    if fleet.plan.database:
-        known["database"] = _Placeholder(engine=fleet.plan.database.engine)
-    try:
-        verdict = check.function(
-            *(known.get(name, _Placeholder()) for name in inspect.signature(check.function).parameters)
-        )
-    except (_NeedsObservationError, MeshproofError):
-        return None
-    except TypeError as error:
-        if _Placeholder.__name__ not in str(error):  # Python's operators and built-ins name the type that they reject
-            raise
-        return None
-    skipped = isinstance(verdict, Verdict) and verdict.outcome in (Outcome.NOT_APPLICABLE, Outcome.NOT_TESTED)
-    return verdict if skipped else None
+    known: dict[str, object] = {"plan": fleet.plan, "fleet": fleet}
+    if policies is not None:
+        known["policies"] = policies
+    return verdict or first_skip((*check.marks.get("skip_if", ()), *check.marks.get("predicted_skip", ())), known)
 
 
 def _conditions(check: Check, fleet: Fleet) -> tuple[str, ...]:

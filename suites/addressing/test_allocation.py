@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network
 from itertools import combinations
 
-from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement
+from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -28,6 +28,7 @@ from meshproof.model.formatting import (
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Encapsulation, RegionPlan
 from meshproof.model.verdict import Findings
+from meshproof.suites import skips
 
 DNS_SERVICE = ("kube-system", "kube-dns")
 """(namespace, name) of the cluster DNS Service."""
@@ -38,11 +39,9 @@ OVERLAP_EFFECTS = {
 }
 
 
-@requirement("NET-ADDR-001")
+@requirement("NET-ADDR-001", skip_if=[skips.GLOBAL_VPC])
 def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that the VPC CIDRs are disjoint (NET-ADDR-001)."""
-    if plan.underlay.global_vpc:
-        return not_applicable("the VPC CIDRs do not overlap", "all regions share one VPC (underlay.global_vpc)")
     # Behind transit gateways, VPCs may reuse a secondary CIDR that no cluster uses.
     used = plan.underlay_cidrs + plan.pod_cidrs
     cidrs = [

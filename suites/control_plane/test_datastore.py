@@ -22,9 +22,9 @@ from meshproof.model.formatting import format_list, grouped, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.suites import skips
 
-_NO_EMBEDDED_ETCD = "the design has no k3s with embedded etcd (embedded_etcd)"
 SERVER_ROLES = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
 ETCD_VOTER = "EtcdIsVoter"
 """The node condition that k3s sets on voting members of its embedded etcd."""
@@ -34,6 +34,10 @@ _UNTRUSTED = {
     CredentialKind.UNTRUSTED: "with a certificate from an untrusted CA",
     CredentialKind.PLAINTEXT: "without TLS",
 }
+
+_NO_EMBEDDED_ETCD = skips.not_applicable_if(
+    lambda plan: not plan.has_embedded_etcd, "the design has no k3s with embedded etcd (embedded_etcd)"
+)
 
 
 @requirement("MESH-CP-003")
@@ -209,12 +213,10 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     )
 
 
-@requirement("MESH-CP-019")
+@requirement("MESH-CP-019", skip_if=[_NO_EMBEDDED_ETCD])
 def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that all k3s servers are etcd voters and that quorum survives the loss of one (MESH-CP-019)."""
     expected = "all k3s servers are voting etcd members, and quorum survives the loss of one"
-    if not plan.has_embedded_etcd:
-        return not_applicable(expected, _NO_EMBEDDED_ETCD)
     nodes = inventory.counted_nodes
     listed = {node.region for node in nodes}
     found = Findings(gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, listed, "its nodes"))

@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
 
-from meshproof import ClusterRef, Finding, Plan, PodRef, Verdict, conclude, gap_findings, not_applicable, requirement
+from meshproof import ClusterRef, Finding, Plan, PodRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.dns.coredns import (
     Forward,
     QueryHandling,
@@ -52,24 +52,22 @@ from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
+from meshproof.suites import skips
 
 MIN_DNS_NODES = 2
 
-_NO_SERVERS = not_applicable(
-    "the clusters' DNS servers are configured correctly", "pods query Cloud DNS (regions[].node_local_dns)"
+_NO_SERVERS = skips.not_applicable_if(
+    lambda plan: all(region.uses_cloud_dns for region in plan.regions),
+    "pods query Cloud DNS (regions[].node_local_dns)",
 )
-_NO_FORWARDING = not_applicable(
-    "remote zones are forwarded", "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
+_NO_FORWARDING = skips.not_applicable_if(
+    lambda plan: plan.uses_clusterset, "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
 )
 
 
-@requirement("NET-DNS-001")
+@requirement("NET-DNS-001", skip_if=[_NO_SERVERS, _NO_FORWARDING])
 def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every cluster forwards exactly the zones of the other regions, which exist (NET-DNS-001)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
-    if plan.uses_clusterset:
-        return _NO_FORWARDING
     corefiles = server_corefiles(dns)
     found = Findings(gaps=_config_gaps(plan, dns, "namespaces"))
     for region, other in plan.ordered_pairs():
@@ -202,11 +200,9 @@ def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> b
     )
 
 
-@requirement("NET-DNS-002")
+@requirement("NET-DNS-002", skip_if=[_NO_SERVERS])
 def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
     corefiles = server_corefiles(dns)
     violations: list[Finding] = []
     warnings: list[str] = []
@@ -243,13 +239,9 @@ def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-@requirement("NET-DNS-016")
+@requirement("NET-DNS-016", skip_if=[_NO_SERVERS, _NO_FORWARDING])
 def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no controller reverts the ConfigMap that forwards remote zones (NET-DNS-016)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
-    if plan.uses_clusterset:
-        return _NO_FORWARDING
     reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _reconciled_forwards(plan, dns)}
     forwards = [(region.name, rule) for region, _, rule in planned_forwards(plan, dns)]
     return conclude(
@@ -271,11 +263,9 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-@requirement("NET-DNS-004")
+@requirement("NET-DNS-004", skip_if=[_NO_SERVERS])
 def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
     violations: list[Finding] = []
     warnings: list[str] = []
     for region, corefile in all_corefiles(dns):
@@ -323,13 +313,9 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-@requirement("NET-DNS-005")
+@requirement("NET-DNS-005", skip_if=[_NO_SERVERS, _NO_FORWARDING])
 def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
-    if plan.uses_clusterset:
-        return _NO_FORWARDING
     violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
     found = Findings(violations=violations, warnings=warnings)
     direct = _direct_responses(dns)
@@ -390,11 +376,9 @@ def _file_upstreams(subject: str, forward: Forward, owner: str) -> Iterator[Find
             yield Finding(subject, f"addresses of {owner}", f"also forwarded to {upstream.file}")
 
 
-@requirement("NET-DNS-014")
+@requirement("NET-DNS-014", skip_if=[_NO_SERVERS])
 def test_servers_and_upstreams_are_redundant(plan: Plan, dns: Dns) -> Verdict:
     """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
     found = Findings(gaps=_config_gaps(plan, dns, "frontends", "servers") + _unread_imports(dns))
     for region, other, rule in planned_forwards(plan, dns):
         found.examined += 1
@@ -452,13 +436,9 @@ def _servers_on_too_few_nodes(plan: Plan, dns: Dns) -> Iterator[Finding]:
             )
 
 
-@requirement("NET-DNS-011")
+@requirement("NET-DNS-011", skip_if=[_NO_SERVERS, _NO_FORWARDING])
 def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
     """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
-    if _only_cloud_dns(plan):
-        return _NO_SERVERS
-    if plan.uses_clusterset:
-        return _NO_FORWARDING
     corefiles, limit = server_corefiles(dns), plan.budgets.dns_change.total_seconds()
     violations: list[Finding] = []
     totals: list[int] = []
@@ -501,10 +481,6 @@ def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int, kind: str) -> Iter
         yield seconds
         # A cached record is usually served with its remaining TTL, so the next cache adds only its minimum TTL.
         ttl = kept_ttl(hop.block, seconds) if hop.block and seconds else ttl
-
-
-def _only_cloud_dns(plan: Plan) -> bool:
-    return all(region.uses_cloud_dns for region in plan.regions)
 
 
 def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:

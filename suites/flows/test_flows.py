@@ -6,23 +6,29 @@ from meshproof.model.facts import Policies
 from meshproof.model.facts.flows import Flows
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef, Traffic
-from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Outcome, Verdict, conclude
+from meshproof.suites import skips
+
+_NO_OPEN_FLOW = skips.not_applicable_if(
+    lambda plan: all(flow.expect != "open" for flow in plan.flows), "no flow is declared open"
+)
+_NO_CLOSED_FLOW = skips.not_applicable_if(
+    lambda plan: all(flow.expect != "closed" for flow in plan.flows), "no flow is declared closed"
+)
 
 
-@requirement("NET-FLOW-001")
+@requirement("NET-FLOW-001", skip_if=[_NO_OPEN_FLOW])
 def test_open_flows_connect(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
     return _evaluate(plan, flows, policies, "open")
 
 
-@requirement("NET-FLOW-002")
+@requirement("NET-FLOW-002", skip_if=[_NO_CLOSED_FLOW])
 def test_closed_flows_are_blocked(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
     return _evaluate(plan, flows, policies, "closed")
 
 
 def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdict:
     expected, declared = f"every flow is {state} in every region", [each for each in plan.flows if each.expect == state]
-    if not declared:
-        return not_applicable(expected, f"no flow is declared {state}")
     evaluator = FlowEvaluator(plan, flows, policies)
     verdicts = [verdict for flow in declared for verdict in evaluator.verdicts(flow)]
 

@@ -15,7 +15,6 @@ from meshproof import (
     Verdict,
     conclude,
     gap_findings,
-    not_applicable,
     requirement,
 )
 from meshproof.analysis.formation.members import (
@@ -35,7 +34,6 @@ from meshproof.analysis.formation.members import (
     planned_members,
     pod_templates,
     region_of_node,
-    stand_in_lacks,
 )
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
 from meshproof.model.cidr import parse_ipv4
@@ -44,6 +42,7 @@ from meshproof.model.formatting import check_file_first, format_list, grouped, p
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
+from meshproof.suites import skips
 
 SHUTDOWN_OFFSET_FRACTION = 0.8
 """A CockroachDB node shuts down if its offset from half of its peers exceeds this fraction of --max-offset."""
@@ -349,12 +348,10 @@ def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdic
     )
 
 
-@requirement("DB-FORM-007")
+@requirement("DB-FORM-007", skip_if=[skips.stand_in_without("join list: its members use etcd for discovery")])
 def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every join list has only database nodes and covers all regions."""
     expected = "every join list leads to database nodes only, and to several of each region that has several"
-    if is_stand_in(database):
-        return not_applicable(expected, stand_in_lacks("join list: its members use etcd for discovery"))
     violations: list[Finding] = []
     gaps = gap_findings(workloads.gaps, "stateful_sets")
     sources, starts = pod_templates(workloads), {}

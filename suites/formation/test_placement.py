@@ -2,12 +2,10 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, not_applicable, requirement
+from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import (
     database_of,
     has_primary,
-    is_stand_in,
-    stand_in_lacks,
 )
 from meshproof.analysis.formation.placement import (
     MIN_REGIONS,
@@ -29,6 +27,7 @@ from meshproof.model.facts.database import count_ranges
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts
 from meshproof.model.verdict import Findings
+from meshproof.suites import skips
 
 
 @requirement("DB-SURV-012")
@@ -36,12 +35,10 @@ def test_survival_goals(plan: Plan, database: Database) -> Verdict:
     return check_zone_goals(plan, database)
 
 
-@requirement("DB-FORM-013")
-def test_no_range_is_under_replicated(database: Database) -> Verdict:
+@requirement("DB-FORM-013", skip_if=[skips.stand_in_without("ranges")])
+def test_no_range_is_under_replicated(plan: Plan, database: Database) -> Verdict:
     """Verify that no range is under-replicated or unavailable."""
     expected = "no range is under-replicated or unavailable"
-    if is_stand_in(database):
-        return not_applicable(expected, stand_in_lacks("ranges"))
     moving = any(placement.moving for placement in database.placement)
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "counts")

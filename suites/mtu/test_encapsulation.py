@@ -10,8 +10,6 @@ from meshproof import NodeRef, ObjectRef, PathRef, requirement
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.underlay.nodes import (
     ENCAPSULATION_NAMES,
-    ENCRYPTED,
-    NO_ENCAPSULATION,
     confirmed_public_addresses,
 )
 from meshproof.model.cidr import covers
@@ -34,8 +32,9 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
-from meshproof.model.verdict import Finding, Findings, Outcome, Verdict, conclude, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested
 from meshproof.storage.evidence import Evidence
+from meshproof.suites import skips
 
 PROTOCOLS = {Encapsulation.IPIP: 4, Encapsulation.VXLAN: 17, Encapsulation.GENEVE: 17}
 PROTOCOL_NAMES = {1: "ICMP", 4: "IP-in-IP", 6: "TCP", 17: "UDP"}
@@ -45,24 +44,18 @@ FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
 PCAP_HEADER_BYTES = 24
 
 
-@requirement("NET-MTU-004", needs=["node-probes", "packet-capture"])
+@requirement("NET-MTU-004", needs=["node-probes", "packet-capture"], skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED])
 def test_packets_between_clusters_are_encapsulated(
     plan: Plan, inventory: Inventory, addressing: Addressing, encapsulation: EncapsulationFacts, evidence: Evidence
 ) -> Verdict:
-    verdict = check_encapsulated(plan, inventory, addressing, encapsulation)
-    if verdict.outcome is not Outcome.NOT_APPLICABLE:
-        for name, content in pcap_files(encapsulation.captures).items():
-            evidence.data(name, content)
-    return verdict
+    for name, content in pcap_files(encapsulation.captures).items():
+        evidence.data(name, content)
+    return check_encapsulated(plan, inventory, addressing, encapsulation)
 
 
 def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing, facts: EncapsulationFacts) -> Verdict:
     """Verify that cross-cluster packets use the planned encapsulation and outer node addresses (NET-MTU-004)."""
     encapsulation = plan.encapsulation
-    if encapsulation is Encapsulation.NONE:
-        return not_applicable("packets between clusters are encapsulated", NO_ENCAPSULATION)
-    if plan.encrypted:
-        return not_applicable("packets between clusters are encapsulated", ENCRYPTED)
     headers = _check_outer_headers(plan, inventory, facts)
     pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
     return conclude(
@@ -161,15 +154,17 @@ def _leaked_packets(plan: Plan, captures: Iterable[Capture]) -> Iterator[Finding
 
 
 @requirement(
-    "NET-MTU-009", needs=["node-probes", "outside"], tested_if="probes.capture is set and a node has a public address"
+    "NET-MTU-009",
+    needs=["node-probes", "outside"],
+    tested_if="probes.capture is set and a node has a public address",
+    skip_if=[skips.NO_ENCAPSULATION],
+    predicted_skip=skips.cannot_craft_packets,
 )
 def test_external_tunnel_packets_reach_no_pod(
     plan: Plan, encapsulation: EncapsulationFacts, underlay: Underlay, networks: CloudNetworks
 ) -> Verdict:
     """Verify that tunnel packets from an external host reach no pod (NET-MTU-009)."""
     expected = "tunnel packets from hosts that are not nodes of the mesh are dropped"
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NO_ENCAPSULATION)
     if encapsulation.skip_reason:
         return not_tested(expected, encapsulation.skip_reason, opt_in=True)
     controls = grouped(

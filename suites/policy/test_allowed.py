@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 
-from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, requirement
+from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, not_tested, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.conformance.flows import (
@@ -25,10 +25,12 @@ from meshproof.model.facts import (
     PeerKind,
     Policies,
 )
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.suites import skips
 
 
-@requirement("NET-POL-005", needs=["policy"])
+@requirement("NET-POL-005", needs=["policy"], predicted_skip=skips.no_database_sender)
 def test_database_pods_reach_peers_and_dependencies(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> Verdict:
@@ -76,7 +78,7 @@ def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
             yield f"the database of {each.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
 
 
-@requirement("NET-POL-009", needs=["policy"])
+@requirement("NET-POL-009", needs=["policy"], predicted_skip=skips.no_database_sender)
 def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
     return check_allowed(
@@ -97,13 +99,27 @@ def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: En
     )
 
 
-@requirement("NET-POL-012", needs=["policy"])
+def _no_clients(plan: Plan) -> Verdict | None:
+    if any(_declared_ports(plan, role.name, DATABASE) for role in intent_of(plan).roles if role.name != DATABASE):
+        return None
+    return not_applicable("", "policy.allow declares no clients of the database")
+
+
+def _no_client_sender(fleet: Fleet, policies: Policies) -> Verdict | None:
+    if Capability.WORKLOAD_PROBES in fleet.effective_capabilities:
+        return None
+    clients = {flow.source for flow in intent_of(fleet.plan).allow if flow.target == DATABASE} - {DATABASE}
+    for role in sorted(clients):
+        if not _has_test_pods(fleet.plan, role) and _regions_with(fleet.plan, policies, role):
+            return not_tested("", f"needs probes.workload_access: send, for the role {role}")
+    return None
+
+
+@requirement("NET-POL-012", needs=["policy"], skip_if=[_no_clients], predicted_skip=_no_client_sender)
 def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that each declared client role reaches the database (NET-POL-012)."""
     intent = intent_of(plan)
     sources = [role.name for role in intent.roles if role.name != DATABASE]
-    if not any(_declared_ports(plan, source, DATABASE) for source in sources):
-        return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
     required: dict[Hashable, str] = {
         (source, key): name if _has_test_pods(plan, source) else f"{name} (needs probes.workload_access)"
         for source in sources

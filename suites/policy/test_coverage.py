@@ -30,7 +30,8 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
+from meshproof.suites import skips
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
 """Kinds that preview a policy without enforcing it."""
@@ -41,6 +42,13 @@ _CAUSES = {
     NETWORK_SET: "the set is maintained manually and pod addresses have changed",
     IDENTITY: "the agent has not synced the identities from the remote cluster's kvstore",
 }
+
+_NO_DATABASE_ROLE = skips.not_tested_if(
+    lambda plan: all(role.name != DATABASE for role in intent_of(plan).roles), "needs the policy section"
+)
+_NO_REGION_LABEL = skips.not_applicable_if(
+    lambda plan: not intent_of(plan).region_label, "policy.region_label is empty"
+)
 
 
 @requirement("NET-POL-014", needs=["policy"])
@@ -150,14 +158,10 @@ def _misplaced_policies(plan: Plan, snapshot: PolicySnapshot, local: list[Policy
                 yield f"{policy.path} selects the labels of {other.name}"
 
 
-@requirement("NET-POL-002")
+@requirement("NET-POL-002", skip_if=[_NO_DATABASE_ROLE, _NO_REGION_LABEL])
 def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verdict:
     """Verify that database pods and their templates have the role and region labels (NET-POL-002)."""
     intent = intent_of(plan)
-    if not any(role.name == DATABASE for role in intent.roles):
-        return not_tested("database pods have a region label", "needs the policy section", opt_in=True)
-    if not intent.region_label:
-        return not_applicable("database pods have a region label", "policy.region_label is empty")
     pods = {(pod.region, pod.name): pod for pod in database_pods(plan, policies)}
     violations: list[Finding] = []
     gaps = gap_findings(policies.gaps, "endpoints")

@@ -2,7 +2,7 @@
 
 from collections.abc import Hashable, Iterator
 
-from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, not_applicable, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.access_table import render_access_table
 from meshproof.analysis.policy.conformance.closed_world import remainder_findings
@@ -33,12 +33,15 @@ from meshproof.model.facts.policy import INGRESS_SCANS, NODE_PROBES_DISABLED, TE
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import DATABASE
 from meshproof.storage.evidence import Evidence
+from meshproof.suites import skips
 
 _MAX_LISTED_GAPS = 3
 _NO_LISTENERS = "UDP and SCTP denials follow from the policy objects; to probe them, set probes.workload_access: listen"
 
+_INGRESS_ONLY = skips.not_applicable_if(lambda plan: intent_of(plan).ingress_only, "the file sets policy.ingress_only")
 
-@requirement("NET-POL-007", needs=["policy"])
+
+@requirement("NET-POL-007", needs=["policy"], predicted_skip=skips.no_database_sender)
 def test_undeclared_ports_are_denied(
     plan: Plan, policies: Policies, enforcement: Enforcement, evidence: Evidence
 ) -> Verdict:
@@ -137,11 +140,9 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
     )
 
 
-@requirement("NET-POL-013", needs=["policy"])
+@requirement("NET-POL-013", needs=["policy"], skip_if=[_INGRESS_ONLY], predicted_skip=skips.no_database_sender)
 def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
-    if intent_of(plan).ingress_only:
-        return not_applicable("restricted egress", "the file sets policy.ingress_only")
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
     required: dict[Hashable, str] = {
         (region.name, PeerKind.NO_ROLE): PathRef(f"{DATABASE} pods of " + RegionRef(region.name), "pods without a role")

@@ -47,6 +47,7 @@ from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE
 from meshproof.model.verdict import Findings
 from meshproof.storage.evidence import Evidence
+from meshproof.suites import skips
 
 _STALE = "the CNI agent keeps the rules of the deleted policy"
 _FILTERED = "a firewall outside network policy drops this traffic: it was blocked before the policy too"
@@ -78,7 +79,7 @@ def test_pods_without_a_role_connect(plan: Plan, policies: Policies, enforcement
     )
 
 
-@requirement("NET-POL-015", needs=["policy"])
+@requirement("NET-POL-015", needs=["policy"], predicted_skip=skips.no_usable_test_pods)
 def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that policy applies to new connections to a new or relabelled pod (NET-POL-015)."""
     predictor = PolicyPredictor(plan, policies, enforcement.participants)

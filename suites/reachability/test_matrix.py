@@ -14,7 +14,6 @@ from meshproof import (
     Verdict,
     conclude,
     gap_findings,
-    not_applicable,
     requirement,
 )
 from meshproof.analysis.reachability.matrix import MatrixView, check_source_preserved
@@ -28,6 +27,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.storage.evidence import Evidence
+from meshproof.suites import skips
 
 REUSE_ATTEMPTS = 3
 """Not every CNI honors a requested IP, and other workloads may be allocated it first."""
@@ -45,7 +45,7 @@ def test_no_snat_across_clusters(plan: Plan, reachability: ReachabilityMatrix, i
     return check_each_family(plan, reachability, partial(check_source_preserved, inventory))
 
 
-@requirement("NET-POD-006")
+@requirement("NET-POD-006", skip_if=[skips.SINGLE_NODES])
 def test_pods_reach_each_other_inside_clusters(plan: Plan, reachability: ReachabilityMatrix) -> Verdict:
     return check_each_family(plan, reachability, partial(check_inside_clusters, plan))
 
@@ -55,7 +55,7 @@ def check_each_family(
 ) -> Verdict:
     """Return the worse of the IPv4 and IPv6 verdicts with the findings of both; for IPv4 only, the first."""
     ipv4 = evaluate(matrix)
-    if not plan.dual_stack or ipv4.outcome is Outcome.NOT_APPLICABLE:
+    if not plan.dual_stack:
         return ipv4
     ipv6 = evaluate(matrix.ipv6 or ReachabilityMatrix((), (), ()))
     ipv6 = replace(ipv6, findings=_mark(ipv6.findings), gaps=_mark(ipv6.gaps))
@@ -110,8 +110,6 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
 def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
     expected = "pods on different nodes of one cluster reach each other over TCP and UDP"
-    if all(region.node_counts[-1] < 2 for region in plan.regions):
-        return not_applicable(expected, "every cluster has only one node")
     view = MatrixView(matrix)
     tallies = [view.tally(protocol, ProbeScope.INSIDE_CLUSTER) for protocol in ProbeProtocol]
     probed = {view.regions[source] for tally in tallies for source in set(tally.probes.source)}

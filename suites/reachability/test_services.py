@@ -12,6 +12,9 @@ from meshproof.model.formatting import format_list, group_by_location, missing_r
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome
+from meshproof.suites import skips
+
+_NO_EGRESS = skips.not_tested_if(lambda plan: plan.egress is None, "needs the egress section")
 
 
 @requirement("NET-POD-008")
@@ -165,11 +168,10 @@ def _remote_service_warnings(remote: Sequence[ServiceProbe]) -> list[str]:
     return sorted(warnings)
 
 
-@requirement("NET-POD-009")
+@requirement("NET-POD-009", skip_if=[_NO_EGRESS])
 def test_pods_reach_the_internet(plan: Plan, inventory: Inventory, paths: Paths, addressing: Addressing) -> Verdict:
     """Verify that pods reach the egress target with SNAT (NET-POD-009)."""
-    if plan.egress is None:
-        return not_tested("pods reach the egress target with SNAT", "needs the egress section", opt_in=True)
+    assert plan.egress is not None
     conclusive = [probe for probe in paths.egress if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     return conclude(
         expected=f"pods reach {plan.egress.address}:{plan.egress.port} with SNAT",

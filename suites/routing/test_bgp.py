@@ -36,17 +36,17 @@ from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.suites import skips
 
 RECOMMENDED_REFLECTORS = 2
-FULL_MESH = "cni.bgp is full-mesh"
+
+_FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
 
 
-@requirement("NET-ROUTE-002")
+@requirement("NET-ROUTE-002", skip_if=[_FULL_MESH])
 def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
     """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
-    if plan.bgp is BgpTopology.FULL_MESH:
-        return not_applicable("the node-to-node mesh is disabled", FULL_MESH)
     identities = {identity.region: identity for identity in configuration.identities}
     meshed = Counter((session.region, session.node) for session in routing.sessions if session.name.startswith("Mesh_"))
     return conclude(
@@ -81,11 +81,9 @@ def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, rou
     )
 
 
-@requirement("NET-ROUTE-003")
+@requirement("NET-ROUTE-003", skip_if=[_FULL_MESH])
 def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
     """Verify that every cluster has a route reflector with a unique cluster id (NET-ROUTE-003)."""
-    if plan.bgp is BgpTopology.FULL_MESH:
-        return not_applicable("every cluster has a route reflector", FULL_MESH)
     ids = {(override.region, override.node): override.reflector_cluster_id for override in configuration.node_overrides}
     violations: list[Finding] = []
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
@@ -140,11 +138,9 @@ def _share_an_as(clusters: set[str], configuration: MeshConfiguration) -> bool:
     return len(set(asns)) < len(asns)
 
 
-@requirement("NET-ROUTE-004", needs=["bgp"])
+@requirement("NET-ROUTE-004", needs=["bgp"], skip_if=[_FULL_MESH])
 def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has at least two Ready route reflectors (NET-ROUTE-004)."""
-    if plan.bgp is BgpTopology.FULL_MESH:
-        return not_applicable("route reflectors are redundant", FULL_MESH)
     observed = [region for region in plan.regions if any(node.region == region.name for node in inventory.nodes)]
     violations = []
     for region in observed:
@@ -172,15 +168,13 @@ def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
     )
 
 
-@requirement("NET-ROUTE-005", needs=["bgp"])
+@requirement("NET-ROUTE-005", needs=["bgp"], skip_if=[skips.SINGLE_NODES])
 def test_ibgp_sessions_are_established(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify the iBGP sessions of each node with its route reflectors, or in the full mesh (NET-ROUTE-005)."""
     peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     expected = f"every node has an Established iBGP session with each {peer} of its cluster"
-    if all(region.node_counts[-1] < 2 for region in plan.regions):
-        return not_applicable(expected, "every cluster has a single node")
     index = _SessionIndex(routing, configuration)
     sessions = list(expected_ibgp_sessions(plan, inventory))
     faults: list[_SessionFault] = []

@@ -12,16 +12,17 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
-from meshproof.model.verdict import Finding, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.suites import skips
 
 AS, NAME, ID = "AS", "cluster name", "cluster id"
 
+_NO_BGP = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.NONE, "cni.bgp is none")
 
-@requirement("NET-ROUTE-001")
+
+@requirement("NET-ROUTE-001", skip_if=[_NO_BGP])
 def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfiguration) -> Verdict:
     """Verify that every cluster has its planned identifiers and shares only a planned ASN (NET-ROUTE-001)."""
-    if plan.bgp is BgpTopology.NONE:
-        return not_applicable("every cluster has its planned ASN", "cni.bgp is none")
     planned = {region.name: region for region in plan.regions}
     # A cluster can appear twice: with its agents' running values, and with those that apply after a restart.
     identities = [identity for identity in configuration.identities if identity.region in planned]

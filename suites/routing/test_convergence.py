@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
-from meshproof import NodeRef, Plan, RegionRef, Subject, Verdict, not_applicable, requirement
+from meshproof import NodeRef, Plan, RegionRef, Subject, Verdict, requirement
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import departed_owners, is_reflector, remote_blocks
 from meshproof.model import disruption
@@ -22,9 +22,14 @@ from meshproof.scenarios.control_plane_outage import ControlPlaneOutage, in_ipca
 from meshproof.scenarios.node_drain import NodeDrain
 from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.storage.evidence import Evidence
+from meshproof.suites import skips
 
 IPAM_TIMEOUT = timedelta(seconds=5)
 """The time allowed for Calico IPAM to record or release a block affinity."""
+
+_NO_SPARE_NODE = skips.not_applicable_if(
+    lambda plan: all(region.node_count < 2 for region in plan.regions), "every cluster has a single node"
+)
 
 
 @requirement("NET-ROUTE-017", needs=["bgp"], disrupts=disruption.CHURN_ROUTES)
@@ -116,16 +121,14 @@ def test_ipcache_converges_within_budget(plan: Plan, churn: PodChurn, evidence: 
     )
 
 
-@requirement("NET-ROUTE-017", disrupts=disruption.CORDON_NODE)
+@requirement("NET-ROUTE-017", disrupts=disruption.CORDON_NODE, skip_if=[_NO_SPARE_NODE])
 def test_drained_node_stays_reachable(plan: Plan, churn: PodChurn, drain: NodeDrain, evidence: Evidence) -> Verdict:
     budget = plan.budgets.convergence
     expected = (
         f"an evicted pod becomes unreachable, and its replacement reachable, within {budget.total_seconds():g} s each; "
         "pods that remain on the drained node stay reachable"
     )
-    region = next((region for region in plan.regions if region.node_count > 1), None)
-    if region is None:
-        return not_applicable(expected, "every cluster has a single node")
+    region = next(region for region in plan.regions if region.node_count > 1)
     remaining = churn.probe_pods(on_host=False, inside=region.name)[-1]
     observers = churn.remote_observers(outside=region.name)
     control = f"pod {remaining.address}, which stays on {remaining.node}"

@@ -34,13 +34,20 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.suites import skips
 
 TUNNEL_SOURCE_SETS = {
     Encapsulation.IPIP: frozenset({"cali40all-hosts-net"}),
     Encapsulation.VXLAN: frozenset({"cali40all-vxlan-net"}),
 }
 """Felix's IP sets of allowed tunnel sources."""
+
+_NO_POOLS = skips.not_applicable_if(lambda plan: plan.cni is Cni.NATIVE, "cni.kind is native: there are no IP pools")
+_NO_REMOTE_POOLS = skips.not_applicable_if(
+    lambda plan: plan.bgp is BgpTopology.NONE,
+    "cni.bgp is none: remote CIDRs need no local IPPool; NET-POD-004 verifies source addresses",
+)
 
 
 @requirement("NET-ROUTE-014", needs=["native-routing"])
@@ -121,14 +128,9 @@ def _check_extra_pools(
     return found
 
 
-@requirement("NET-ROUTE-014")
+@requirement("NET-ROUTE-014", skip_if=[_NO_POOLS, _NO_REMOTE_POOLS])
 def test_only_local_pools_masquerade(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
-    if plan.cni is Cni.NATIVE:
-        return not_applicable("only local pools have natOutgoing", "cni.kind is native: there are no IP pools")
-    if plan.bgp is BgpTopology.NONE:
-        reason = "cni.bgp is none: remote CIDRs need no local IPPool; NET-POD-004 verifies source addresses"
-        return not_applicable("only local pools have natOutgoing", reason)
     pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     pools = [pool for pool in addressing.pools if pool.region in pod_cidrs and not pool.load_balancer]
     return conclude(
@@ -240,14 +242,12 @@ def _translated_sources(reachability: ReachabilityMatrix) -> Iterator[Finding]:
             )
 
 
-@requirement("NET-ROUTE-015", needs=["bgp"])
+@requirement("NET-ROUTE-015", needs=["bgp"], skip_if=[skips.NO_ENCAPSULATION])
 def test_tunnels_are_accepted_from_remote_nodes_only(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:
     """Verify that Felix accepts tunnel packets from exactly the planned node subnets (NET-ROUTE-015)."""
     requirement = "tunnel packets are accepted from all remote nodes and from no unplanned source"
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(requirement, "cni.encapsulation is none")
     planned = {region.name for region in plan.regions}
     violations: list[Finding] = []
     observed_regions = set()

@@ -46,7 +46,8 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
+from meshproof.suites import skips
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
 """The kernel route protocols of BGP daemons. 12 is RTPROT_BIRD."""
@@ -58,6 +59,14 @@ KERNEL_PROTOCOL = "kernel"
 """The name prefix of BIRD's kernel protocol instances."""
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
+
+_VPC_ALLOCATES_PODS = skips.not_applicable_if(
+    lambda plan: all(region.allocates_per_pod for region in plan.regions),
+    "block_size is 32: the VPC delivers the addresses that it allocates",
+)
+_ALIAS_IP_RANGES = skips.not_tested_if(
+    lambda plan: plan.underlay.cloud == "gcp", "the cloud facts do not include alias IP ranges"
+)
 
 
 @requirement("NET-ROUTE-008")
@@ -1014,16 +1023,17 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network, local: RegionPlan)
                 yield f"{prefix} is on-link at {devices}"
 
 
-@requirement("NET-ROUTE-008", needs=["native-routing", "cloud-network"], supplementary=True)
+@requirement(
+    "NET-ROUTE-008",
+    needs=["native-routing", "cloud-network"],
+    supplementary=True,
+    skip_if=[_VPC_ALLOCATES_PODS, _ALIAS_IP_RANGES],
+)
 def test_vpc_routes_pod_cidrs_to_nodes(
     plan: Plan, inventory: Inventory, addressing: Addressing, networks: CloudNetworks
 ) -> Verdict:
     """Verify that, with native routing, the VPC routes each node's pod CIDR to that node (NET-ROUTE-008)."""
     expected = "the VPC routes the pod CIDR of every node to that node"
-    if all(region.allocates_per_pod for region in plan.regions):
-        return not_applicable(expected, "block_size is 32: the VPC delivers the addresses that it allocates")
-    if plan.underlay.cloud == "gcp":
-        return not_tested(expected, "the cloud facts do not include alias IP ranges", opt_in=True)
     addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
     tables, violations = route_tables(plan, networks)
     gaps = [

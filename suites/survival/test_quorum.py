@@ -67,15 +67,23 @@ def test_isolated_region_accepts_no_writes(plan: Plan, outages: Sequence[Outage]
     )
 
 
-@requirement("DB-SURV-006", tested_if="the loss of two regions costs the test data its quorum", disruptive=True)
+def _keeps_majority(plan: Plan) -> Verdict | None:
+    regions = len(plan.regions)
+    return not_applicable("", f"{regions} regions keep a majority when two are lost") if regions > 4 else None
+
+
+@requirement(
+    "DB-SURV-006",
+    tested_if="the loss of two regions costs the test data its quorum",
+    disruptive=True,
+    skip_if=[_keeps_majority],
+)
 def test_quorum_loss_stops_writes_without_data_loss(
     plan: Plan, outages: Sequence[Outage], database: Database
 ) -> Verdict:
     """Verify that the loss of two regions stops writes, and that they resume without data loss."""
     limit = plan.budgets.rejoin.total_seconds()
     expected = f"The loss of two regions stops writes; they resume within {limit:g} s of healing, with RPO 0"
-    if len(plan.regions) > 4:
-        return not_applicable(expected, f"{len(plan.regions)} regions keep a majority when two are lost")
     relevant = select_outages(outages, REGION_FAILURES, regions=2)
     violations: list[Finding] = []
     gaps: list[Finding] = []

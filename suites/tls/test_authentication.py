@@ -34,13 +34,18 @@ def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-@requirement("SEC-TLS-002")
+def _no_console_client(plan: Plan) -> Verdict | None:
+    port = database_of(plan).console_port
+    if all(client_regions(plan, region.name, port) for region in plan.regions):
+        return None
+    return not_tested("", f"needs port {port} for the client in policy.allow", opt_in=True)
+
+
+@requirement("SEC-TLS-002", skip_if=[_no_console_client])
 def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
     """Verify that the console port requires TLS, and has a server certificate from the CA declared for it."""
     database = database_of(plan)
     expected = f"port {database.console_port} requires HTTPS and presents a certificate from the CA declared for it"
-    if not all(client_regions(plan, region.name, database.console_port) for region in plan.regions):
-        return not_tested(expected, f"needs port {database.console_port} for the client in policy.allow", opt_in=True)
     handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.CONSOLE]
     plain = [login for login in tls.logins if login.port is DatabasePort.CONSOLE]
     gaps = [_handshake_gap(handshake) for handshake in handshakes if handshake.verified is None]

@@ -8,12 +8,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 
-from meshproof import Finding, PathRef, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
+from meshproof import Finding, PathRef, Plan, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.underlay.nodes import (
     ENCAPSULATION_NAMES,
-    ENCRYPTED,
-    NO_ENCAPSULATION,
     confirmed_public_addresses,
 )
 from meshproof.model.facts import (
@@ -26,17 +24,15 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import describe_node_path, describe_nodes
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, qualify_name
 from meshproof.model.measurements import format_values
-from meshproof.model.plan import Encapsulation
 from meshproof.model.sampling import NodeSample, coverage_note, group_pairs, required_pairs
 from meshproof.model.verdict import Findings
+from meshproof.suites import skips
 
 
-@requirement("NET-UNDR-014", needs=["node-probes", "outside", "packet-capture"])
+@requirement("NET-UNDR-014", needs=["node-probes", "outside", "packet-capture"], skip_if=[skips.NO_ENCAPSULATION])
 def test_tunnels_are_closed_to_internet(plan: Plan, encapsulation: EncapsulationFacts, underlay: Underlay) -> Verdict:
     """Verify that tunnel packets from the internet reach no node's interface (NET-UNDR-014)."""
     expected = "tunnel packets from the internet reach no node"
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NO_ENCAPSULATION)
     public = confirmed_public_addresses(underlay)
     external = [packet for packet in encapsulation.crafted if packet.sender is PacketOrigin.EXTERNAL]
     probed = [packet for packet in external if packet.reached or str(packet.address) in public]
@@ -91,16 +87,17 @@ def _check_captures(encapsulation: EncapsulationFacts, external: Iterable[Crafte
     return found
 
 
-@requirement("NET-UNDR-010", needs=["node-probes"])
+@requirement(
+    "NET-UNDR-010",
+    needs=["node-probes"],
+    skip_if=[skips.ENCRYPTED, skips.NO_ENCAPSULATION],
+    predicted_skip=skips.cannot_craft_packets,
+)
 def test_underlay_carries_tunnel_packets(
     plan: Plan, inventory: Inventory, encapsulation: EncapsulationFacts
 ) -> Verdict:
     """Verify that the underlay carries tunnel packets between any two nodes (NET-UNDR-010)."""
     expected = "the underlay carries tunnel packets between any two nodes"
-    if plan.encrypted:
-        return not_applicable(expected, ENCRYPTED)
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NO_ENCAPSULATION)
     if encapsulation.skip_reason:
         return not_tested(expected, encapsulation.skip_reason, opt_in=True)
     sent = [packet for packet in encapsulation.crafted if packet.sender is PacketOrigin.MESH_NODE]

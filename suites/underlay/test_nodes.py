@@ -164,13 +164,11 @@ def _format_trace(trace: Traceroute) -> str:
     return hops if trace.reached else f"{hops}, and no reply from {trace.target.address}"
 
 
-@requirement("NET-UNDR-011")
+@requirement("NET-UNDR-011", skip_if=[skip_port_checks])
 def test_required_ports_are_unfiltered(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing, underlay: Underlay
 ) -> Verdict:
     """Verify that the ports that nodes need, within a cluster and between clusters, are unfiltered (NET-UNDR-011)."""
-    if skipped := skip_port_checks(plan):
-        return skipped
     port_plan = plan_port_probes(plan, inventory)
     border_nodes = {
         (node.region, node.name) for region in plan.regions for node in list_border_nodes(plan, inventory, region.name)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network
 
-from meshproof import Finding, Plan, Verdict, conclude, gap_findings, not_applicable, not_tested, requirement
+from meshproof import Finding, Plan, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.routing.expected import natively_routed_cidrs
 from meshproof.analysis.underlay.nodes import PORTS, blocked_port_effects, plan_port_probes, skip_port_checks
 from meshproof.analysis.underlay.security_groups.evaluation import (
@@ -40,8 +40,18 @@ from meshproof.model.facts import (
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Encapsulation
+from meshproof.suites import skips
 
 ADMIN_PORTS = {"SSH": PORTS[PortRole.SSH], "the Kubernetes API": PORTS[PortRole.API_SERVER]}
+
+_NO_TUNNEL = skips.not_applicable_if(
+    lambda plan: plan.encapsulation is Encapsulation.NONE and not (plan.encrypted or plan.vpc_routes_pods),
+    "cni.encapsulation is none",
+)
+_NO_OUTER_PACKETS = skips.not_applicable_if(
+    lambda plan: plan.encapsulation is Encapsulation.NONE and not plan.encrypted,
+    "security groups are stateful, and without a tunnel the pods' probes observe this message directly",
+)
 
 
 @requirement("NET-UNDR-006", needs=["cloud-network"], supplementary=True)
@@ -56,7 +66,7 @@ def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_netwo
     )
 
 
-@requirement("NET-UNDR-010", needs=["cloud-network"], supplementary=True)
+@requirement("NET-UNDR-010", needs=["cloud-network"], supplementary=True, skip_if=[_NO_TUNNEL])
 def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
     if plan.encrypted:
@@ -67,18 +77,14 @@ def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_net
         return _check_ingress(
             plan, inventory, node_networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions"
         )
-    if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable("security groups allow tunnel traffic", "cni.encapsulation is none")
     return _check_ingress(plan, inventory, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
 
 
-@requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True)
+@requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True, skip_if=[skip_port_checks])
 def test_security_groups_allow_required_ports(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks, routing: Routing
 ) -> Verdict:
     """Verify that security groups allow the ports that nodes need, in and between clusters (NET-UNDR-011)."""
-    if skipped := skip_port_checks(plan):
-        return skipped
     traffic = "the ports of Kubernetes, the CNI and the mesh control plane between nodes"
     port_plan = plan_port_probes(plan, inventory)
     local = port_ingress(plan, port_plan, cross_region=False)
@@ -99,14 +105,11 @@ def test_security_groups_allow_required_ports(
     return replace(verdict, warnings=tuple(warnings))
 
 
-@requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True)
+@requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True, skip_if=[_NO_OUTER_PACKETS])
 def test_security_groups_allow_pmtu_discovery(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks
 ) -> Verdict:
     """Verify that security groups allow ICMP type 3 code 4 for PMTU discovery (NET-MTU-002, RFC 1191)."""
-    if plan.encapsulation is Encapsulation.NONE and not plan.encrypted:
-        reason = "security groups are stateful, and without a tunnel the pods' probes observe this message directly"
-        return not_applicable("security groups allow ICMP Fragmentation Needed", reason)
     required = icmp_ingress(plan, "ICMP Fragmentation Needed", FRAGMENTATION_NEEDED)
     return _check_ingress(plan, inventory, node_networks, required, "ICMP Fragmentation Needed from the other regions")
 

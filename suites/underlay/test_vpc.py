@@ -40,13 +40,13 @@ from meshproof.model.fleet import Fleet, VantageKind
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Encapsulation, Plan, RegionPlan
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_applicable
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.scenarios.peering_loss import PeeringOutage
 from meshproof.storage.evidence import Evidence
+from meshproof.suites import skips
 
 ALWAYS = "always"
 UNENCAPSULATED = "none"
-GLOBAL_VPC = "all regions share one VPC (underlay.global_vpc)"
 
 
 @dataclass
@@ -105,12 +105,10 @@ def _next_hops(routes: Iterable[CloudRoute | None]) -> str:
     return "via " + format_list(sorted({route.via or route.target.value for route in routes if route}))
 
 
-@requirement("NET-UNDR-003")
+@requirement("NET-UNDR-003", skip_if=[skips.GLOBAL_VPC])
 def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict:
     """Verify that every VPC has an active peering or transit gateway attachment for every other (NET-UNDR-003)."""
     expected = f"each of the {len(plan.regions)} VPCs has an active peering or transit attachment for every other"
-    if plan.underlay.global_vpc:
-        return not_applicable(expected, GLOBAL_VPC)
     observed = _observed_regions(node_networks)
     findings = _Findings(
         gap_findings(node_networks.gaps, "peerings") + missing_region_gaps(plan, observed, "its peerings")
@@ -189,12 +187,10 @@ def _inactive_cause(ends: list[PeeringEnd]) -> str | None:
     return None
 
 
-@requirement("NET-UNDR-004")
+@requirement("NET-UNDR-004", skip_if=[skips.GLOBAL_VPC])
 def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) -> Verdict:
     """Verify that the routes to remote CIDRs lead to their region's VPC (NET-UNDR-004)."""
     expected = "every remote node subnet is routed to its region, through a peering or transit gateways"
-    if plan.underlay.global_vpc:
-        return not_applicable(expected, GLOBAL_VPC)
     tables, unassociated = route_tables(plan, node_networks, pods=True)
     findings = _Findings(cloud_gaps(plan, node_networks, "peerings", "transit_attachments"), unassociated)
     used = set()
@@ -330,13 +326,16 @@ def _instance_name(instance: Instance) -> str:
     return ObjectRef(instance.region, f"instance {instance.node or instance.address}")
 
 
-@requirement("NET-UNDR-008", disrupts=disruption.REMOVE_PEERING)
+def _cannot_remove_peering(fleet: Fleet) -> Verdict | None:
+    if any(point.kind is VantageKind.ROUTER for point in fleet.vantage_points):
+        return None
+    return not_tested("", "needs a lab: this provider cannot remove a peering", opt_in=True)
+
+
+@requirement("NET-UNDR-008", disrupts=disruption.REMOVE_PEERING, skip_if=[_cannot_remove_peering])
 def test_peering_loss_disconnects_only_its_pair(
     plan: Plan, fleet: Fleet, peerings: PeeringOutage, evidence: Evidence
 ) -> Verdict:
-    if not any(point.kind is VantageKind.ROUTER for point in fleet.vantage_points):
-        reason = "needs a lab: this provider cannot remove a peering"
-        return not_tested("removing a peering disconnects only its own pair of regions", reason, opt_in=True)
     a, b = (region.name for region in plan.regions[:2])
     loss = peerings.measure_loss(a, b)
 

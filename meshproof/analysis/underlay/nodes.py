@@ -69,8 +69,6 @@ ADMIN_PORT_ROLES = (PortRole.SSH, PortRole.API_SERVER)
 INTERNAL_PORT_ROLES = (PortRole.KUBELET, PortRole.ETCD, PortRole.BGP, PortRole.TYPHA, PortRole.HEALTH)
 
 ENCAPSULATION_NAMES = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
-NO_ENCAPSULATION = "cni.encapsulation is none"
-ENCRYPTED = "cni.encryption hides the tunnel from the underlay; see NET-MTU-012"
 
 
 def confirmed_public_addresses(underlay: Underlay) -> frozenset[str]:

@@ -13,19 +13,19 @@ import click
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
-from meshproof.cli.coverage import policy_limits, predict_coverage, tier_coverage
+from meshproof.cli.coverage import predict_coverage, tier_coverage
 from meshproof.cli.output import StatusLine, json_option
 from meshproof.gathering.dry_run import Diagnostic, check_admission
 from meshproof.gathering.on_demand import check_database
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
-from meshproof.model.facts import COCKROACHDB
+from meshproof.model.facts import COCKROACHDB, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.tier import Tier
-from meshproof.model.verdict import Outcome, Verdict
+from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -94,11 +94,11 @@ def doctor(
         if disruption or outage:
             fleet = OutageSelection(names=outage).restrict(provider.allow_disruption(fleet, fleet.plan.name))
         with closing(Clusters(fleet, "doctor")) as clusters:
-            diagnostics, limits = _examine(clusters, shlex.quote(str(file)))
+            diagnostics, policies = _examine(clusters, shlex.quote(str(file)))
         if not no_database and _can_query(fleet) and not _has_error(diagnostics):
             status.stage("trying the database's statements")
             diagnostics["CockroachDB"] = check_database(fleet, verbose=verbose)
-    results = predict_coverage(fleet, all_outages=outages == "all", limits=limits)
+    results = predict_coverage(fleet, all_outages=outages == "all", policies=policies)
     tiers = tier_coverage(fleet, all_outages=outages == "all")
     gate = Gate(results, level, fleet.plan.scope, fleet.plan.waivers, datetime.now(UTC).date())
     if local := list(_check_file(environment, fleet, gate)):
@@ -159,8 +159,8 @@ def connect_existing(environment: Environment) -> Fleet:
     )
 
 
-def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]], dict[str, Verdict]]:
-    """Return the diagnostics by region, and the `policy_limits`."""
+def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]], Policies | None]:
+    """Return the diagnostics by region, and the policies if they were read."""
     diagnostics = {
         each.region: [
             Diagnostic("ok", f"API server {each.server} ({each.version})" + (f" as {each.user}" if each.user else ""))
@@ -187,12 +187,12 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
         else:
             accessible.append(region)
     if not accessible or Capability.PROBE_PODS not in clusters.fleet.effective_capabilities:
-        return diagnostics, {}
+        return diagnostics, None
     policies = read_policies(clusters)
     traffic = ProbeTraffic(clusters.fleet, policies)
     for region in accessible:
         diagnostics[region] += _check_traffic(traffic, region, preflight.grant_command(region, file))
-    return diagnostics, policy_limits(clusters.fleet, policies)
+    return diagnostics, policies
 
 
 def _check_traffic(traffic: ProbeTraffic, region: str, command: str) -> list[Diagnostic]:

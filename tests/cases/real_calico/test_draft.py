@@ -9,12 +9,11 @@ from dataclasses import replace
 import pytest
 
 from meshproof.cli.commands.doctor import _check_traffic, predict_answers
-from meshproof.cli.coverage import policy_limits, predict_coverage
+from meshproof.cli.coverage import predict_coverage
 from meshproof.gathering import replay
 from meshproof.model.facts import PeerKind
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT
-from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.reporting.model import Answer
 from meshproof.storage.facts import write_facts
@@ -82,13 +81,14 @@ def test_without_workload_access_doctor_and_the_checks_agree():
     mesh, facts = Recording("real-calico-3.33"), MESH.enforcement
     trials = tuple(each for each in facts.trials if facts.participants[each.source].kind is not PeerKind.MEMBER)
     mesh.enforcement = replace(facts, trials=trials, sweeps=())
-    limits = policy_limits(fleet, mesh.policies)
+    predicted = predict_coverage(fleet, policies=mesh.policies)
 
     for requirement in (f"NET-POL-{number:03}" for number in (1, 5, 9, 11, 12, 13, 15)):
-        expected = Outcome.NOT_TESTED if requirement in limits else Outcome.MET
+        expected = predicted.row(requirement).verdict
         assert mesh.judge(requirement)[0] == expected, requirement
-    assert check_undeclared_ports(mesh.plan, mesh.policies, mesh.enforcement).observed == limits["NET-POL-007"].observed
-    ports = predict_answers(predict_coverage(fleet, limits=limits), fleet.plan)[-1]
+    verdict = check_undeclared_ports(mesh.plan, mesh.policies, mesh.enforcement)
+    assert verdict.observed == predicted.row("NET-POL-007").reason
+    ports = predict_answers(predicted, fleet.plan)[-1]
     assert ports.answer is Answer.PARTLY
     assert "probes.workload_access: send" in ports.step
 
@@ -96,4 +96,5 @@ def test_without_workload_access_doctor_and_the_checks_agree():
 @pytest.mark.parametrize("name", ["aws-calico", "azure-cilium"])
 def test_a_policy_that_selects_test_pods_limits_nothing(name):
     mesh = Recording(name)
-    assert policy_limits(recorded(Fleet, mesh.folder / "fleet.json"), mesh.policies) == {}
+    fleet = recorded(Fleet, mesh.folder / "fleet.json")
+    assert predict_coverage(fleet, policies=mesh.policies).counts == predict_coverage(fleet).counts

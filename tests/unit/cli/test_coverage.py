@@ -4,8 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof import not_applicable
+from meshproof import requirement as declare
 from meshproof.cli import coverage
 from meshproof.cli.coverage import predict_coverage, tier_coverage
+from meshproof.fixtures.checks import Check
 from meshproof.model.fleet import ENABLED_BY, Capability
 from meshproof.model.plan import GateScope
 from meshproof.model.tier import Tier
@@ -97,6 +100,29 @@ def test_requirements_above_the_tier_name_it_and_pass_the_gate():
         assert {gate.results.row(each).reason for each in ids} == expected
     tiers = {each: tier for tier, ids in added.items() for each in ids}
     assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]
+
+
+@pytest.mark.parametrize("skip", [None, not_applicable("", "by design")])
+def test_doctor_and_a_run_share_the_skip_rules_and_doctor_calls_no_check(skip, monkeypatch):
+    fleet, calls = fleet_of("eks"), []
+
+    @declare("NET-ADDR-005", skip_if=[lambda fleet: None, lambda plan: skip])
+    def check(fleet, plan):
+        calls.append(plan)
+
+    monkeypatch.setattr(
+        coverage, "all_checks", lambda: [Check(check, {mark.name: mark.args for mark in check.pytestmark})]
+    )
+    assert predict_coverage(fleet).row("NET-ADDR-005").verdict is (skip.outcome if skip else Outcome.MET)
+    assert calls == []
+    assert check(fleet, plan=fleet.plan) is skip
+    assert calls == ([] if skip else [fleet.plan])
+
+
+@pytest.mark.parametrize("rules", [[lambda inventory: None], [lambda fleet: None], lambda plan: None])
+def test_a_skip_rule_that_doctor_or_a_run_could_not_call_is_rejected(rules):
+    with pytest.raises(ValueError, match=r"skip_if.*expected"):
+        declare("NET-ADDR-005", skip_if=rules)(lambda plan, inventory: None)
 
 
 def test_a_policy_without_clients_needs_no_check_of_them():

@@ -1,16 +1,13 @@
 """--log-level, and the bugs of commands."""
 
-from dataclasses import replace
 from unittest.mock import Mock
 
 import click
 import pytest
 
-from meshproof.cli import coverage
 from meshproof.cli.main import COMMANDS, cli, main
 from meshproof.logs import log
 from meshproof.probes.observers.observer import families
-from tests.unit.cli.test_coverage import fleet_of
 
 families()  # before any pytester run, which would unload the observers but leave them declared
 
@@ -55,15 +52,3 @@ def test_a_crash_does_not_log_the_watched_command(monkeypatch, tmp_path):
     assert main() == 3
     [file] = tmp_path.glob("*.log")
     assert "c4nary" not in file.read_text()
-
-
-def test_doctor_tells_the_crash_of_a_check_from_its_use_of_facts(monkeypatch):
-    check = next(each for each in coverage.all_checks() if each.requirement == "NET-ADDR-005")
-
-    def predict(function):
-        monkeypatch.setattr(coverage, "all_checks", lambda: [replace(check, function=function)])
-        return coverage.predict_coverage(fleet_of("eks")).row(check.requirement).verdict
-
-    assert predict(lambda inventory: replace(inventory)) == predict(lambda inventory: inventory + 1) == "met"
-    with pytest.raises(TypeError):
-        predict(lambda plan, inventory: plan.name + 1)

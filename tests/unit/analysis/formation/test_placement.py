@@ -196,23 +196,23 @@ def test_lost_member_leaves_too_few_regions(stand_in):
         (ReplicationCount("4", 0, None), INCONCLUSIVE),
     ],
 )
-def test_reports_unhealthy_range_counts(database, count, outcome):
+def test_reports_unhealthy_range_counts(plan, database, count, outcome):
     broken = change(database, "counts", lambda _: count, lambda item: item.node == "4")
-    verdict = test_no_range_is_under_replicated(broken)
+    verdict = test_no_range_is_under_replicated(plan, broken)
     assert verdict.outcome is outcome
     assert verdict.findings[0].subject == f"{B}: node 4"
 
 
-def test_missing_metrics_are_inconclusive(database):
+def test_missing_metrics_are_inconclusive(plan, database):
     broken = change(database, "counts", lambda _: None, lambda item: item.node == "4")
-    assert test_no_range_is_under_replicated(broken).outcome is INCONCLUSIVE
+    assert test_no_range_is_under_replicated(plan, broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("unavailable", "outcome"), [(0, INCONCLUSIVE), (1, VIOLATED)])
-def test_only_unavailable_ranges_violate_during_rebalancing(database, unavailable, outcome):
+def test_only_unavailable_ranges_violate_during_rebalancing(plan, database, unavailable, outcome):
     moving = with_units(database, unit(A, B, moving=True))
     broken = change(moving, "counts", lambda item: replace(item, underreplicated=2, unavailable=unavailable))
-    assert test_no_range_is_under_replicated(broken).outcome is outcome
+    assert test_no_range_is_under_replicated(plan, broken).outcome is outcome
 
 
 # --- survival goals -----------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from dataclasses import replace
 from ipaddress import IPv4Address
+from unittest.mock import Mock
 
 import pytest
 
@@ -30,6 +31,7 @@ from meshproof.suites.mtu.test_encapsulation import (
     check_encapsulated,
     pcap_files,
     test_external_tunnel_packets_reach_no_pod,
+    test_packets_between_clusters_are_encapsulated,
 )
 from meshproof.suites.underlay.test_encapsulation import (
     test_tunnels_are_closed_to_internet,
@@ -133,7 +135,9 @@ def build_facts(**changes):
 
 def verdicts(facts, plan=PLAN, underlay=None):
     return {
-        "NET-MTU-004": check_encapsulated(plan, inventory(), Addressing((), ()), facts),
+        "NET-MTU-004": test_packets_between_clusters_are_encapsulated(
+            plan, inventory(), Addressing((), ()), facts, Mock()
+        ),
         "NET-MTU-009": test_external_tunnel_packets_reach_no_pod(
             plan, facts, underlay or admin_ssh_control(LAB), CloudNetworks(())
         ),

@@ -32,7 +32,7 @@ def doctor(monkeypatch, capsys, plan, servers, certificates):
         for module, name, result in (
             (command, "load_environment", None),
             (command, "connect_existing", fleet),
-            (command, "_examine", ({}, {})),
+            (command, "_examine", ({}, None)),
             (command, "_check_file", ()),
             (on_demand, "Clusters", SimpleNamespace(fleet=fleet, regions=REGIONS, run_id="run", close=Mock())),
             (on_demand, "journal_probes", Mock()),

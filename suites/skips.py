@@ -1,0 +1,60 @@
+"""The rules for `@requirement(skip_if=...)` and `predicted_skip` that several files of checks share."""
+
+from collections.abc import Callable
+
+from meshproof.analysis.formation.members import stand_in_lacks
+from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
+from meshproof.fixtures.checks import SkipRule
+from meshproof.model.facts import POSTGRESQL, Policies
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.verdict import Verdict, not_applicable, not_tested
+from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
+from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
+
+
+def not_applicable_if(condition: Callable[[Plan], bool], reason: str) -> SkipRule:
+    """Return the rule for a design that lacks what the check verifies."""
+    return lambda plan: not_applicable("", reason) if condition(plan) else None
+
+
+def not_tested_if(condition: Callable[[Plan], bool], reason: str) -> SkipRule:
+    """Return the rule for a plan that lacks an optional setting."""
+    return lambda plan: not_tested("", reason, opt_in=True) if condition(plan) else None
+
+
+GLOBAL_VPC = not_applicable_if(lambda plan: plan.underlay.global_vpc, "all regions share one VPC (underlay.global_vpc)")
+NO_ENCAPSULATION = not_applicable_if(lambda plan: plan.encapsulation is Encapsulation.NONE, "cni.encapsulation is none")
+ENCRYPTED = not_applicable_if(
+    lambda plan: plan.encrypted, "cni.encryption hides the tunnel from the underlay; see NET-MTU-012"
+)
+SINGLE_NODES = not_applicable_if(
+    lambda plan: all(region.node_counts[-1] < 2 for region in plan.regions), "every cluster has a single node"
+)
+
+
+def stand_in_without(feature: str) -> SkipRule:
+    """Return the rule for a feature of CockroachDB that the lab's stand-in lacks."""
+    return not_applicable_if(
+        lambda plan: plan.database is not None and plan.database.engine == POSTGRESQL, stand_in_lacks(feature)
+    )
+
+
+def cannot_craft_packets(fleet: Fleet) -> Verdict | None:
+    """Predict `EncapsulationFacts.skip_reason`."""
+    reason = crafting_skip_reason(fleet)
+    return not_tested("", reason, opt_in=True) if reason else None
+
+
+def no_usable_test_pods(fleet: Fleet, policies: Policies) -> Verdict | None:
+    """Predict that in no region does policy treat a test pod like a database pod."""
+    if len(ProbeTraffic(fleet, policies).test_pod_differences()) == len(fleet.plan.regions):
+        return not_tested("", "needs a policy that also selects test pods", opt_in=True)
+    return None
+
+
+def no_database_sender(fleet: Fleet, policies: Policies) -> Verdict | None:
+    """Predict that neither a real pod nor a test pod can send the flows of the database."""
+    if Capability.WORKLOAD_PROBES not in fleet.effective_capabilities and no_usable_test_pods(fleet, policies):
+        return NEEDS_REAL_PODS
+    return None
