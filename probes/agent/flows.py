@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 import struct
 import time
-from typing import Sequence
+from typing import Container, Sequence
 
 from meshproof.probes.agent.background import Daemon, start_daemon
 from meshproof.probes.agent.linux import RESET_ON_CLOSE
@@ -135,48 +135,52 @@ def flow_loss(operation: FlowLossRequest, _deadline: float) -> FlowLossResult:
     `stuck`; the data packets `sent` and `lost` by the flows that were in time; and whether the flows `held` their path.
     The source ports cover the ephemeral range; `LossSample` describes the `failing_ports`.
     """
-    count, segments, timeout = operation["flows"], operation["segments"], operation["timeout"]
-    groups = open_flows(operation["targets"], count, segments)
-    run_flows([flow for group in groups for flow in group], timeout)
-    resent = {flow: flow.retransmits() for group in groups for flow in group if flow.delivered}
+    timeout = operation["timeout"]
+    groups = open_flows(operation["targets"], operation["flows"], operation["segments"])
+    flows = [flow for group in groups for flow in group]
+    run_flows(flows, timeout)
+    lost = count_lost_segments(flows, timeout)
+    late = [flow for group in groups for flow in late_flows(group, lost)]
+    neighbours = [open_neighbours(group) for group in groups]
+    further = [flow for group in neighbours for flow in group]
+    run_flows(late + further, 2 * timeout)
+    for flow in flows + further:
+        flow.sock.close()
+    held = all(flow.held for flow in flows)
+    return {"targets": [count_flows(group, neighbours[index], lost, held) for index, group in enumerate(groups)]}
+
+
+def count_lost_segments(flows: list[Flow], timeout: float) -> dict[Flow, int]:
+    """Return the number of lost data segments of each flow that was delivered in time."""
+    resent = {flow: flow.retransmits() for flow in flows if flow.delivered}
     # A retransmission is no loss if the receiver reports it as a duplicate (RFC 2883). That report can be queued for
     # long, but it arrives before the acknowledgement of one more packet.
     run_flows([flow for flow in resent if resent[flow] and flow.send(1)], timeout)
-    flows = [flow for group in groups for flow in group]
-    held = all(flow.held for flow in flows)
-    results: list[FlowCounts] = []
-    late = []
-    for group in groups:
-        done = [flow for flow in group if flow in resent]
-        lost = sum(max(0, resent[flow] - tcp_state(flow.sock)["duplicates"]) for flow in done)
-        delayed = sum(bool(flow.syn_retransmits) for flow in done)
-        results.append(
-            {
-                "flows": count,
-                "held": held,
-                "delivered": len(done),
-                "delayed": delayed,
-                "stuck": [],
-                "failing_ports": [],
-                "sent": len(done) * segments + lost,
-                "lost": lost,
-            }
-        )
-        late.append([flow for flow in group if done and flow not in resent])
-    neighbours = [open_neighbours(group) for group in groups]
-    run_flows([flow for group in late + neighbours for flow in group], 2 * timeout)
-    for group, further, result in zip(groups, neighbours, results):  # noqa: B905 (3.8 has no strict)
-        runs = failing_runs({flow.port: flow.delivered for flow in group + further})
-        result["failing_ports"] = [(run[0], run[-1], len(run)) for run in runs if len(run) > 1]
-        flows += further
-    for group, result in zip(late, results):  # noqa: B905 (3.8 has no strict)
-        recovered = sum(flow.delivered for flow in group)
-        result["stuck"] = [flow.port for flow in group if not flow.delivered]
-        result["delivered"] += recovered
-        result["delayed"] += recovered
-    for flow in flows:
-        flow.sock.close()
-    return {"targets": results}
+    return {flow: max(0, count - tcp_state(flow.sock)["duplicates"]) for flow, count in resent.items()}
+
+
+def late_flows(group: list[Flow], in_time: Container[Flow]) -> list[Flow]:
+    """Return the flows to one target that get more time: those that have failed, unless all have."""
+    failed = [flow for flow in group if flow not in in_time]
+    return failed if len(failed) < len(group) else []
+
+
+def count_flows(group: list[Flow], neighbours: list[Flow], lost: dict[Flow, int], held: bool) -> FlowCounts:
+    """Return the result of `flow_loss` for one target. `lost` is the result of `count_lost_segments`."""
+    in_time = [flow for flow in group if flow in lost]
+    late = late_flows(group, lost)
+    recovered = sum(flow.delivered for flow in late)
+    runs = failing_runs({flow.port: flow.delivered for flow in group + neighbours})
+    return {
+        "flows": len(group),
+        "held": held,
+        "delivered": len(in_time) + recovered,
+        "delayed": sum(bool(flow.syn_retransmits) for flow in in_time) + recovered,
+        "stuck": [flow.port for flow in late if not flow.delivered],
+        "failing_ports": [(run[0], run[-1], len(run)) for run in runs if len(run) > 1],
+        "sent": sum(flow.segments + lost[flow] for flow in in_time),
+        "lost": sum(lost[flow] for flow in in_time),
+    }
 
 
 class IdleConnections(Daemon):

@@ -81,6 +81,17 @@ class _Target:
     frontend: bool = False
 
 
+@dataclass(frozen=True)
+class _Sources:
+    """The real source pods of a flow in one region: a `sample` of all that are `running`."""
+
+    flow: DeclaredFlow
+    region: str
+    role: PolicyRole | None
+    sample: tuple[Participant, ...]
+    running: int
+
+
 class FlowProber:
     """Probes the flows of a mesh's plan once.
 
@@ -132,47 +143,72 @@ class FlowProber:
 
     def _senders(self, cleanup: ExitStack) -> Iterator[tuple[DeclaredFlow, FlowAttempt]]:
         """Yield an attempt without a target for each pod that sends a flow, and each workload that it represents."""
-        real: dict[tuple[DeclaredFlow, str], list[Participant]] = {}
-        counts: dict[tuple[DeclaredFlow, str], int] = {}
+        all_sources = list(self._sample_sources())
+        probes = self._probes_on({node for sources in all_sources for node in self._sending_nodes(sources)})
+        missing: dict[tuple[PolicyRole | None, str], list[_Sources]] = {}
+        for sources in all_sources:
+            if attempts := self._from_real_pods(sources, probes):
+                yield from ((sources.flow, attempt) for attempt in attempts)
+            else:
+                missing.setdefault((sources.role, sources.region), []).append(sources)
+        look_alikes = self._clusters.each(
+            missing, lambda key: key[1], lambda _api, key: self._look_alike(*key, probes, cleanup)
+        )
+        for key, result in look_alikes:
+            for sources in missing[key]:
+                if isinstance(result, ProbeError):
+                    self._gap(sources.flow, sources.region, result)
+                else:
+                    yield from ((sources.flow, attempt) for attempt in self._from_look_alike(sources, *result))
+
+    def _sample_sources(self) -> Iterator[_Sources]:
         for flow in self._plan.flows:
             role = self._plan.source_role(flow)
             for region in self._plan.source_regions(flow):
                 try:
                     running = self._sources(region, role) if role else []
-                    sample = _sample(running, PODS_PER_ROLE)
-                    real[flow, region] = [_member(region, pod, role.name) for pod in sample if role]
-                    counts[flow, region] = len(running)
+                    sample = tuple(_member(region, pod, role.name) for pod in _sample(running, PODS_PER_ROLE) if role)
                 except ProbeError as error:
                     self._gap(flow, region, error)
-        may_enter = Capability.WORKLOAD_PROBES in self._clusters.fleet.effective_capabilities
-        nodes = {key: [pod.node for pod in pods[:PODS_PER_ROLE] if may_enter] for key, pods in real.items()}
-        probes = self._probes_on({(region, node) for (_, region), names in nodes.items() for node in names or [""]})
-        missing: dict[tuple[PolicyRole | None, str], list[DeclaredFlow]] = {}
-        for (flow, region), pods in real.items():
-            entered = [(pod, host) for pod in pods if (host := probes.entering(region, pod.node))][:PODS_PER_ROLE]
-            if not entered:
-                missing.setdefault((self._plan.source_role(flow), region), []).append(flow)
-                continue
-            senders = {pod: self._add(pod, host.inside(pod.name, pod.address)) for pod, host in entered}
-            for pod in pods:
-                original = None if pod in senders else self._add(pod)
-                yield flow, FlowAttempt(flow.name, senders.get(pod, min(senders.values())), original)
-            if omitted := counts[flow, region] - len(entered):
-                self._unprobed.add((flow.name, region, f"{omitted} of {counts[flow, region]} source pods"))
-        stand_ins = self._clusters.each(
-            missing, lambda key: key[1], lambda _api, key: self._look_alike(*key, probes, cleanup)
-        )
-        for (role, region), result in stand_ins:
-            for flow in missing[role, region]:
-                if isinstance(result, ProbeError):
-                    self._gap(flow, region, result)
-                elif role and role.namespaces and not real[flow, region] and result[0].namespace not in role.namespaces:
-                    self._gap(flow, region, f"no pod of {flow.source} is running")
                 else:
-                    if role and not real[flow, region]:
-                        self._unprobed.add((flow.name, region, "real source pods (none is running)"))
-                    for original in [*map(self._add, real[flow, region])] or (None,):
-                        yield flow, FlowAttempt(flow.name, self._add(*result), original)
+                    yield _Sources(flow, region, role, sample, running=len(running))
+
+    def _sending_nodes(self, sources: _Sources) -> list[NodeKey]:
+        """Return the nodes that need a probe pod: those of the pods to enter, or else any one of the region."""
+        if sources.sample and Capability.WORKLOAD_PROBES in self._clusters.fleet.effective_capabilities:
+            return [(sources.region, pod.node) for pod in sources.sample[:PODS_PER_ROLE]]
+        return [(sources.region, "")]
+
+    def _from_real_pods(self, sources: _Sources, probes: ProbeSet) -> list[FlowAttempt]:
+        """Return an attempt for each pod of the sample; none if no pod can be entered."""
+        senders: dict[Participant, int] = {}
+        for pod in sources.sample:
+            if len(senders) < PODS_PER_ROLE and (host := probes.entering(sources.region, pod.node)):
+                senders[pod] = self._add(pod, host.inside(pod.name, pod.address))
+        if not senders:
+            return []
+        name = sources.flow.name
+        if omitted := sources.running - len(senders):
+            self._unprobed.add((name, sources.region, f"{omitted} of {sources.running} source pods"))
+        representative = min(senders.values())
+        return [
+            FlowAttempt(name, senders[pod], None)
+            if pod in senders
+            else FlowAttempt(name, representative, self._add(pod))
+            for pod in sources.sample
+        ]
+
+    def _from_look_alike(self, sources: _Sources, look_alike: Participant, pod: ProbePod) -> list[FlowAttempt]:
+        """Return an attempt for each pod of the sample or, if there is none, one for the role itself."""
+        flow, role = sources.flow, sources.role
+        if originals := [self._add(original) for original in sources.sample]:
+            return [FlowAttempt(flow.name, self._add(look_alike, pod), original) for original in originals]
+        if role and role.namespaces and look_alike.namespace not in role.namespaces:
+            self._gap(flow, sources.region, f"no pod of {flow.source} is running")
+            return []
+        if role:
+            self._unprobed.add((flow.name, sources.region, "real source pods (none is running)"))
+        return [FlowAttempt(flow.name, self._add(look_alike, pod), None)]
 
     def _look_alike(
         self, role: PolicyRole | None, region: str, probes: ProbeSet, cleanup: ExitStack
@@ -245,30 +281,37 @@ class FlowProber:
 
     def _service_targets(self, flow: DeclaredFlow, home: str, region: str, service: KubeObject) -> list[_Target] | str:
         """Return the ClusterIP, if the source can use it, and some backends, which show where a failure is."""
-        spec, name, protocol = service["spec"], _name(service), flow.protocol.upper()
-        address, selector = cluster_ipv4(spec), spec.get("selector")
-        ports = {(each.get("protocol", "TCP"), each["port"]): each.get("targetPort") for each in spec.get("ports", ())}
+        spec, name = service["spec"], _name(service)
         if spec.get("externalName"):
             raise ProbeError(f"Service {name} is an alias: declare the flow to {spec['externalName']}")
-        if address and (protocol, flow.port) not in ports:
-            return f"Service {name} of {region} has no {protocol} port {flow.port}"
-        target_port = (ports[protocol, flow.port] if address else None) or flow.port
+        address = cluster_ipv4(spec)
+        target_port = _target_port(service, flow) if address else flow.port
+        if target_port is None:
+            return f"Service {name} of {region} has no {flow.protocol.upper()} port {flow.port}"
         routed = address and (region == home or self._plan.services_routed)
-        if not routed and (not selector or (not address and spec.get("clusterIP") != "None")):
+        has_ipv4_backends = spec.get("selector") and (address or spec.get("clusterIP") == "None")
+        if not (routed or has_ipv4_backends):
             raise ProbeError(f"Service {name} has no IPv4 ClusterIP that {home} can use: declare the flow to its pods")
-        backends = [
-            pod
-            for pod in self._running(region, PolicyRole(namespaces=(name.partition("/")[0],)))
-            if selector and selector.items() <= (pod["metadata"].get("labels") or {}).items()
-            if is_ready(pod) or spec.get("publishNotReadyAddresses")
-            if _container_port(pod, target_port) and (_in_pod_network(pod) or not routed)
-        ]
+        backends = self._backends(region, service, target_port)
+        if routed:  # the ClusterIP covers the backends that cannot be probed
+            backends = list(filter(_in_pod_network, backends))
         sample = self._sample_targets(flow, home, region, backends) if backends else []
         targets = [_Target(_member(region, pod), _container_port(pod, target_port)) for pod in sample]
         if address and routed:
             frontend = Participant(region, PeerKind.OUTSIDE, f"Service {name}", address)
             targets.append(_Target(frontend, flow.port, frontend=bool(targets)))
         return targets or f"Service {name} of {region} has no ready pod"
+
+    def _backends(self, region: str, service: KubeObject, target_port: int | str) -> list[KubeObject]:
+        """Return the pods to which a Service forwards. Raises ProbeError."""
+        selector = service["spec"].get("selector")
+        return [
+            pod
+            for pod in self._running(region, PolicyRole(namespaces=(service["metadata"]["namespace"],)))
+            if selector and selector.items() <= (pod["metadata"].get("labels") or {}).items()
+            if is_ready(pod) or service["spec"].get("publishNotReadyAddresses")
+            if _container_port(pod, target_port)
+        ]
 
     def _sample_targets(self, flow: DeclaredFlow, home: str, region: str, pods: list[KubeObject]) -> list[KubeObject]:
         """Return the pods to probe, and record what that leaves out. Raises ProbeError."""
@@ -499,6 +542,14 @@ def _member(region: str, pod: KubeObject, role: str = "") -> Participant:
         node=pod["spec"]["nodeName"],
         namespace=metadata["namespace"],
     )
+
+
+def _target_port(service: KubeObject, flow: DeclaredFlow) -> int | str | None:
+    """Return the `targetPort` for a flow; None if the Service lacks the flow's port."""
+    for port in service["spec"].get("ports", ()):
+        if (port.get("protocol", "TCP"), port["port"]) == (flow.protocol.upper(), flow.port):
+            return port.get("targetPort") or flow.port
+    return None
 
 
 def _container_port(pod: KubeObject, port: int | str) -> int:

@@ -12,6 +12,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -20,7 +21,7 @@ from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
 from meshproof.probes.observers.mtu.crafted_packets import build_udp_packet
 from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowSpec, TrialBatch, probe_flows, quick_probe
-from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
+from meshproof.probes.observers.policy.matrix import FlowMatrix, Peer, one_per_region
 from meshproof.probes.observers.policy.pods import may_spoof
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_without_control
@@ -106,63 +107,54 @@ def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:
 
     A real database pod is never exposed through a NodePort.
     """
+    sources = [*matrix.no_role(), *one_per_region(matrix.senders(DATABASE))]
     for target in matrix.select(PeerKind.ROLE, DATABASE):
-        region = matrix.endpoints[target].participant.region
-        for source in [*matrix.no_role(), *first_of_each_region(matrix.endpoints, matrix.senders(DATABASE))]:
-            for node in matrix.select(PeerKind.NODE, region=region) if source != target else ():
-                control = _reachability_control(matrix, source, node)
-                for port, node_port in matrix.endpoints[target].node_ports:
-                    if control is None or port in matrix.allowed_ports(source, target):
-                        continue
+        for source, node in product(sources, matrix.select(PeerKind.NODE, region=target.region)):
+            control = _reachability_control(matrix, source, node)
+            if source == target or control is None:
+                continue
+            for port, node_port in target.endpoint.node_ports:
+                if port not in matrix.allowed_ports(source, target):
                     controls = (*matrix.controls(source, target), control, *_local_controls(matrix, target, node))
-                    flow = FlowSpec(
-                        source,
-                        target,
-                        "tcp",
-                        port,
-                        ProbeMode.NODE_PORT,
-                        controls=controls,
-                        via=(_address(matrix, node), node_port),
-                    )
-                    sender, hop = matrix.endpoints[source].participant, matrix.endpoints[node].participant
-                    yield _Bypass(flow, control, sender.region, (hop.region, hop.node))
+                    via = _via(node, node_port)
+                    flow = source.flow_to(target, "tcp", port, mode=ProbeMode.NODE_PORT, controls=controls, via=via)
+                    yield _Bypass(flow, control, source.region, (node.region, node.participant.node))
 
 
-def _reachability_control(matrix: FlowMatrix, source: int, node: int) -> FlowSpec | None:
+def _reachability_control(matrix: FlowMatrix, source: Peer, node: Peer) -> FlowSpec | None:
     """Return a flow through the node to a pod without a role. A nearby probe replaces a restricted source."""
-    unrestricted = [source] if matrix.endpoints[source].participant.kind is PeerKind.NO_ROLE else []
-    for target in matrix.no_role(matrix.region(node)):
-        for port, node_port in matrix.endpoints[target].node_ports:
+    unrestricted = [source] if source.participant.kind is PeerKind.NO_ROLE else []
+    for target in matrix.no_role(node.region):
+        for port, node_port in target.endpoint.node_ports:
             for client in (*unrestricted, *matrix.probes_near(source)):
                 if client != target:
-                    return FlowSpec(client, target, "tcp", port, via=(_address(matrix, node), node_port))
+                    return client.flow_to(target, "tcp", port, via=_via(node, node_port))
     return None
 
 
-def _local_controls(matrix: FlowMatrix, target: int, node: int) -> Iterator[FlowSpec]:
+def _local_controls(matrix: FlowMatrix, target: Peer, node: Peer) -> Iterator[FlowSpec]:
     """Yield a control from a client through the target's own node.
 
     Other nodes apply SNAT, so policy denies even declared clients through them.
     """
-    node_name = matrix.endpoints[node].participant.node
     for client in matrix.probes_near(target)[:1]:
-        if node_name == matrix.endpoints[target].participant.node == matrix.endpoints[client].participant.node:
-            for port, node_port in matrix.endpoints[target].node_ports:
+        if node.shares_node(target) and node.shares_node(client):
+            for port, node_port in target.endpoint.node_ports:
                 if port in matrix.allowed_ports(client, target):
-                    yield FlowSpec(client, target, "tcp", port, via=(_address(matrix, node), node_port))
+                    yield client.flow_to(target, "tcp", port, via=_via(node, node_port))
 
 
-def _address(matrix: FlowMatrix, node: int) -> str:
-    return str(matrix.endpoints[node].participant.address)
+def _via(node: Peer, node_port: int) -> tuple[str, int]:
+    return str(node.participant.address), node_port
 
 
 @dataclass(frozen=True)
 class _SpoofCase:
-    """Endpoint indexes of the sender, the target and the impersonated pod."""
+    """The sender, the target and the impersonated pod."""
 
-    sender: int
-    target: int
-    victim: int
+    sender: Peer
+    target: Peer
+    victim: Peer
 
 
 def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
@@ -171,13 +163,9 @@ def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
         reason = "needs probes.capture, and test pods in the probe namespace"
         return TrialBatch((), gaps=(Gap("", "packets with a database pod's address", reason, (SPOOFING_DISABLED,)),))
     trials, gaps = [], []
-    for attempt, result in clusters.each(
-        _spoof_cases(matrix),
-        lambda case: matrix.endpoints[case.sender].participant.region,
-        lambda cluster, case: _send_spoofed(cluster, matrix, case),
-    ):
+    for attempt, result in clusters.each(_spoof_cases(matrix), lambda case: case.sender.region, _send_spoofed):
         if isinstance(result, ProbeError):
-            sender = matrix.endpoints[attempt.sender].participant
+            sender = attempt.sender.participant
             gaps.append(Gap.of(sender.region, f"spoofed packets from {sender.name}", result, (SPOOFING,)))
         else:
             trials.append(result)
@@ -190,16 +178,16 @@ def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
     The victim is a test pod, so that no packet has the address of a real one.
     """
     victims = matrix.select(PeerKind.ROLE, DATABASE)
-    for sender in first_of_each_region(matrix.endpoints, matrix.no_role()):
-        victims.sort(key=lambda index: matrix.region(index) == matrix.region(sender))
+    for sender in one_per_region(matrix.no_role()):
+        victims.sort(key=lambda victim: victim.region == sender.region)
         probes = matrix.probes_near(sender)
         if victims and probes:
             yield _SpoofCase(sender, probes[-1], victims[0])
 
 
-def _send_spoofed(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> FlowTrial:
+def _send_spoofed(cluster: Cluster, attempt: _SpoofCase) -> FlowTrial:
     """Send the packets and query the target. Raises ProbeError if sending or a control fails."""
-    sender, target, victim = (matrix.endpoints[index] for index in (attempt.sender, attempt.target, attempt.victim))
+    sender, target, victim = (peer.endpoint for peer in (attempt.sender, attempt.target, attempt.victim))
     assert sender.pod is not None
     assert target.pod is not None
     token, port = secrets.token_hex(4), target.pod.udp_port
@@ -228,8 +216,8 @@ def _send_spoofed(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> 
         raise ProbeError(f"the control packets did not reach {target.participant.name}")
     arrived = SPOOFED in received
     return FlowTrial(
-        attempt.sender,
-        attempt.target,
+        attempt.sender.index,
+        attempt.target.index,
         "UDP",
         port,
         ProbeOutcome.OPEN if arrived else ProbeOutcome.DROPPED,

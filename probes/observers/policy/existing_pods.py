@@ -1,6 +1,6 @@
 """Decide which policy probes the existing pods can send and receive, and which need a test pod."""
 
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
@@ -12,7 +12,7 @@ from meshproof.model.plan import DATABASE
 from meshproof.probes.observers.policy.endpoints import as_policy_pod, to_flow_endpoint
 from meshproof.probes.observers.policy.flows import TIMEOUT_S, FlowEndpoint, FlowSpec, quick_probe
 from meshproof.probes.observers.policy.ingress_scan import probe_pod_sources
-from meshproof.probes.observers.policy.matrix import FlowMatrix, first_of_each_region
+from meshproof.probes.observers.policy.matrix import FlowMatrix, Peer, one_per_region
 from meshproof.probes.observers.policy.pods import RegionNeeds, roles_with_test_pods
 from meshproof.probes.observers.policy.port_scan import RATE
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
@@ -59,12 +59,12 @@ def use_existing_pods(
 
 
 def _database_nodes(matrix: FlowMatrix, *, except_for: Container[int] = ()) -> set[NodeKey]:
-    indexes = (index for index in matrix.select(PeerKind.MEMBER, DATABASE) if index not in except_for)
-    return {(matrix.region(index), matrix.endpoints[index].participant.node) for index in indexes}
+    pods = matrix.select(PeerKind.MEMBER, DATABASE)
+    return {(pod.region, pod.participant.node) for pod in pods if pod.index not in except_for}
 
 
 def _is_represented(matrix: FlowMatrix, role: str, region: str) -> bool:
-    real = (matrix.endpoints[index] for index in matrix.select(PeerKind.MEMBER, role, region))
+    real = (pod.endpoint for pod in matrix.select(PeerKind.MEMBER, role, region))
     return any(each.pod if role == DATABASE else each.replaces_test_pod for each in real)
 
 
@@ -84,45 +84,46 @@ def _with_real_pods_as_test_pods(
 
     One with a policy of its own, a proxy or a sandbox would hide or fake the results at the database's end.
     """
-    candidates = {index: pod for index, pod in _candidates(probe_set, matrix) if _is_open(matrix, predictor, index)}
-    expected = {index: dict(_expected_outcomes(matrix, index)) for index in candidates}
+    candidates = [pod for pod in _candidates(probe_set, matrix) if _is_open(matrix, predictor, pod)]
+    expected = {pod: dict(_expected_outcomes(matrix, pod)) for pod in candidates}
     flows = [flow for outcomes in expected.values() for flow in outcomes]
     batch = quick_probe(clusters, _replaced(matrix, candidates).endpoints, flows, timeout=TIMEOUT_S)
     # A closed TCP port sends no ICMP error, but a filter may.
     observed = {flow: trial.outcome for flow, trial in zip(flows, batch.trials, strict=True) if not trial.icmp}
-    usable = (index for index, outcomes in expected.items() if outcomes and outcomes.items() <= observed.items())
-    return _replaced(matrix, {index: candidates[index] for index in usable})
+    usable = (pod for pod, outcomes in expected.items() if outcomes and outcomes.items() <= observed.items())
+    return _replaced(matrix, usable)
 
 
-def _replaced(matrix: FlowMatrix, endpoints: Mapping[int, FlowEndpoint]) -> FlowMatrix:
+def _replaced(matrix: FlowMatrix, peers: Iterable[Peer]) -> FlowMatrix:
+    endpoints = {peer.index: peer.endpoint for peer in peers}
     return replace(matrix, endpoints=tuple(endpoints.get(index, each) for index, each in enumerate(matrix.endpoints)))
 
 
-def _candidates(probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[tuple[int, FlowEndpoint]]:
+def _candidates(probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[Peer]:
     """No node gets a privileged probe pod for them: they have to be on one that has it anyway."""
     for role in roles_with_test_pods(matrix.policy):
-        enterable = {}
-        for index in matrix.select(PeerKind.MEMBER, role) if role != DATABASE else ():
-            real = matrix.endpoints[index].participant
+        enterable = []
+        for pod in matrix.select(PeerKind.MEMBER, role) if role != DATABASE else ():
+            real = pod.participant
             if host := probe_set.entering(real.region, real.node):
                 inside = host.inside(real.name, real.address, real.ipv6_address)
-                enterable[index] = FlowEndpoint(real, inside, identity=inside.identity, replaces_test_pod=True)
-        yield from ((index, enterable[index]) for index in first_of_each_region(matrix.endpoints, enterable))
+                endpoint = FlowEndpoint(real, inside, identity=inside.identity, replaces_test_pod=True)
+                enterable.append(replace(pod, endpoint=endpoint))
+        yield from one_per_region(enterable)
 
 
-def _is_open(matrix: FlowMatrix, predictor: PolicyPredictor, pod: int) -> bool:
+def _is_open(matrix: FlowMatrix, predictor: PolicyPredictor, pod: Peer) -> bool:
     """Return whether a pod's own policies allow all TCP traffic to and from the database pods."""
     return all(
-        predictor.allows_all_ports(pod, database, Direction.EGRESS)
-        and predictor.allows_all_ports(database, pod, Direction.INGRESS)
-        for database in first_of_each_region(matrix.endpoints, matrix.select(PeerKind.MEMBER, DATABASE))
+        predictor.allows_all_ports(pod.index, database.index, Direction.EGRESS)
+        and predictor.allows_all_ports(database.index, pod.index, Direction.INGRESS)
+        for database in one_per_region(matrix.select(PeerKind.MEMBER, DATABASE))
     )
 
 
-def _expected_outcomes(matrix: FlowMatrix, pod: int) -> Iterator[tuple[FlowSpec, ProbeOutcome]]:
+def _expected_outcomes(matrix: FlowMatrix, pod: Peer) -> Iterator[tuple[FlowSpec, ProbeOutcome]]:
     """Yield connections between a pod and the probe pods, with their outcomes if nothing is in between."""
-    probes = (index for index, each in enumerate(matrix.endpoints) if each.unrestricted)
-    for probe in first_of_each_region(matrix.endpoints, probes):
-        yield FlowSpec(pod, probe, "connect", matrix.any_tcp_port(probe)), ProbeOutcome.OPEN
-        yield FlowSpec(pod, probe, "connect", CLOSED_PORT), ProbeOutcome.REFUSED
-        yield FlowSpec(probe, pod, "connect", undeclared_port(matrix.policy)), ProbeOutcome.REFUSED
+    for probe in one_per_region(matrix.probes()):
+        yield pod.flow_to(probe, "connect", probe.any_tcp_port), ProbeOutcome.OPEN
+        yield pod.flow_to(probe, "connect", CLOSED_PORT), ProbeOutcome.REFUSED
+        yield probe.flow_to(pod, "connect", undeclared_port(matrix.policy)), ProbeOutcome.REFUSED

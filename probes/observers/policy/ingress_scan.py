@@ -19,7 +19,7 @@ from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE
 from meshproof.probes.messages import PortScanResult
 from meshproof.probes.observers.policy.flows import FlowSpec, await_flows, control_passed, probe_flows, quick_probe
-from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.matrix import FlowMatrix, Peer
 from meshproof.probes.observers.policy.port_scan import (
     MAX_PORT,
     RATE,
@@ -48,10 +48,10 @@ MAX_PASSES = 3
 
 @dataclass(frozen=True)
 class _Scan:
-    """A scan between two endpoints, by index. `ports` is empty for all."""
+    """A scan between two peers. `ports` is empty for all."""
 
-    source: int
-    target: int
+    source: Peer
+    target: Peer
     ports: tuple[int, ...]
     controls: tuple[FlowSpec, ...]
     limited_by: str
@@ -70,9 +70,12 @@ def scan_ingress(
     matrix = replace(matrix, endpoints=tuple(replace(each, listener_name="") for each in matrix.endpoints))
     sample = sample_ports(clusters, TCP_SAMPLE)
     batch = begin_scans(clusters, matrix, ((source, target) for target, source in sources.items()))
-    scans = [_plan_scan(matrix, source, target, budget, sample) for source, target in batch.pending]
+    scans = [
+        _plan_scan(matrix, matrix.peers[source], matrix.peers[target], budget, sample)
+        for source, target in batch.pending
+    ]
     controls = list(dict.fromkeys(control for scan in scans for control in scan.controls))
-    by_source = grouped((scan.source, scan) for scan in scans)
+    by_source = grouped((scan.source.index, scan) for scan in scans)
     await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
 
     def run(cluster: Cluster, source: int) -> list[PortSweep]:
@@ -95,27 +98,26 @@ def probe_pod_sources(clusters: Clusters, matrix: FlowMatrix, predictor: PolicyP
 
     A probe pod may be a client. Its scan then also finds the ports that are open only to clients.
     """
-    probes = [index for index, each in enumerate(matrix.endpoints) if each.unrestricted or each.scan_only]
+    probes = [pod for pod in matrix.peers if pod.endpoint.unrestricted or pod.endpoint.scan_only]
     sources = {
         target: source
         for target, source in product(matrix.select(PeerKind.MEMBER, DATABASE), probes)
-        if matrix.share_node(source, target) and matrix.controls(source, target)
-        if predictor.allows_all_ports(source, target, Direction.EGRESS)
+        if source.shares_node(target) and matrix.controls(source, target)
+        if predictor.allows_all_ports(source.index, target.index, Direction.EGRESS)
     }
     unfiltered = _sending_to_undeclared_port(clusters, matrix, set(sources.values()))
-    return {target: source for target, source in sources.items() if source in unfiltered}
+    return {target.index: source.index for target, source in sources.items() if source.index in unfiltered}
 
 
-def _sending_to_undeclared_port(clusters: Clusters, matrix: FlowMatrix, sources: Iterable[int]) -> set[int]:
-    """Return the sources that reach another probe pod on an undeclared port.
+def _sending_to_undeclared_port(clusters: Clusters, matrix: FlowMatrix, sources: Iterable[Peer]) -> set[int]:
+    """Return the indexes of the sources that reach another probe pod on an undeclared port.
 
     A client's control uses a declared port, and a filter that the predictor does not know may allow only those.
     """
-    probes = [index for index, each in enumerate(matrix.endpoints) if each.unrestricted]
     flows = [
-        FlowSpec(source, peer, "tcp", undeclared_port(matrix.policy))
+        source.flow_to(peer, "tcp", undeclared_port(matrix.policy))
         for source in sources
-        for peer in [index for index in (*matrix.probes_near(source), *probes) if index != source][:1]
+        for peer in [probe for probe in (*matrix.probes_near(source), *matrix.probes()) if probe != source][:1]
     ]
     trials = quick_probe(clusters, matrix.endpoints, flows, timeout=TIMEOUT_S).trials
     return {trial.source for trial in trials if trial.outcome is ProbeOutcome.OPEN}
@@ -128,15 +130,15 @@ def no_role_sources(matrix: FlowMatrix) -> dict[int, int]:
     """
     sources = {}
     for target in matrix.select(PeerKind.MEMBER, DATABASE):
-        local = [each for each in matrix.select(PeerKind.NO_ROLE) if matrix.share_node(each, target)]
-        if pods := local or matrix.no_role(matrix.region(target)):
-            sources[target] = pods[-1]
+        local = [pod for pod in matrix.select(PeerKind.NO_ROLE) if pod.shares_node(target)]
+        if pods := local or matrix.no_role(target.region):
+            sources[target.index] = pods[-1].index
     return sources
 
 
-def _plan_scan(matrix: FlowMatrix, source: int, target: int, budget: ScanBudget, sample: tuple[int, ...]) -> _Scan:
-    sender, receiver = matrix.endpoints[source].participant, matrix.endpoints[target].participant
-    if matrix.share_node(source, target):
+def _plan_scan(matrix: FlowMatrix, source: Peer, target: Peer, budget: ScanBudget, sample: tuple[int, ...]) -> _Scan:
+    sender, receiver = source.participant, target.participant
+    if source.shares_node(target):
         limited_by = budget.reserve(sender, receiver, rate=RATE)
     else:
         objection = budget.local_objection((receiver.region, receiver.node), rate=RATE)
@@ -146,13 +148,13 @@ def _plan_scan(matrix: FlowMatrix, source: int, target: int, budget: ScanBudget,
 
 def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _Scan, budget: ScanBudget) -> PortSweep:
     """Scan the ports, and again while too many controls are lost. Raises ProbeError if the agent fails."""
-    sender, receiver = matrix.endpoints[scan.source].participant, matrix.endpoints[scan.target].participant
+    sender, receiver = scan.source.participant, scan.target.participant
     scan_ports = partial(_scan_ports, cluster, matrix, scan)
     before = _controls_pass(clusters, matrix, scan.controls)
     passes = []
     while True:
         passes.append(resume_scan(scan_ports(scan.ports), scan_ports))
-        sweep = tcp_sweep(scan.source, scan.target, scan.ports, *passes)
+        sweep = tcp_sweep(scan.source.index, scan.target.index, scan.ports, *passes)
         repeat = before and sweep.lossy and not sweep.undecided and len(passes) < MAX_PASSES
         if not repeat or (not scan.ports and budget.reserve(sender, receiver, rate=RATE)):
             break
@@ -162,12 +164,12 @@ def _run_scan(clusters: Clusters, cluster: Cluster, matrix: FlowMatrix, scan: _S
 
 def _scan_ports(cluster: Cluster, matrix: FlowMatrix, scan: _Scan, ports: Sequence[int]) -> PortScanResult:
     """Send one SYN to each port within a node if the source has a control of its own, and otherwise two."""
-    pod = matrix.endpoints[scan.source].pod
+    pod = scan.source.endpoint.pod
     assert pod is not None
-    own = (each for each in scan.controls if each.source == scan.source and matrix.share_node(scan.source, scan.target))
+    own = (each for each in scan.controls if each.source == scan.source.index and scan.source.shares_node(scan.target))
     control = next(((str(matrix.endpoints[each.target].participant.ip), each.port) for each in own), None)
     operation = ops.port_scan(
-        address=str(matrix.endpoints[scan.target].participant.ip),
+        address=str(scan.target.participant.ip),
         ports=port_ranges(ports),
         timeout=LOCAL_TIMEOUT_S if control else TIMEOUT_S,
         rate=RATE,

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import reduce
+from itertools import permutations
 from random import Random
 
 from meshproof.analysis.policy.sets import IntervalSet
@@ -19,7 +20,7 @@ from meshproof.model.plan import DATABASE
 from meshproof.probes.messages import BatchSpec, PortScanResult
 from meshproof.probes.observers.policy.endpoints import SCAN_SUFFIX
 from meshproof.probes.observers.policy.flows import PASSED, FlowEndpoint
-from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.matrix import FlowMatrix, by_region
 from meshproof.probes.observers.policy.scan_budget import ScanBudget
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_agent, run_operation, start_port_listeners
@@ -104,7 +105,8 @@ def begin_scans(clusters: Clusters, matrix: FlowMatrix, pairs: Iterable[tuple[in
         return Measurement(key, (source.region, source.node), (target.region, target.node))
 
     def is_as_declared(sweep: PortSweep) -> bool:
-        declared = matrix.allowed_ports(sweep.source, sweep.target) if sweep.protocol == "TCP" else ()
+        source, target = matrix.peers[sweep.source], matrix.peers[sweep.target]
+        declared = matrix.allowed_ports(source, target) if sweep.protocol == "TCP" else ()
         return set(sweep.reached) == set(declared)
 
     return clusters.measurements.begin(pairs, describe, passed=lambda sweeps: all(map(is_as_declared, sweeps)))
@@ -178,13 +180,8 @@ def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScan
 
 def _pairs(matrix: FlowMatrix) -> Iterator[tuple[int, int]]:
     """Pair the first database pod of each region with the last one of every other."""
-    pods: dict[str, list[int]] = {}
-    for index in matrix.senders(DATABASE):
-        pods.setdefault(matrix.region(index), []).append(index)
-    for source_region, sources in pods.items():
-        for target_region, targets in pods.items():
-            if source_region != target_region:
-                yield sources[0], targets[-1]
+    for sources, targets in permutations(by_region(matrix.senders(DATABASE)), 2):
+        yield sources[0].index, targets[-1].index
 
 
 def _may_listen(endpoint: FlowEndpoint) -> bool:
@@ -209,7 +206,7 @@ def _sweep_pair(
     assert pod is not None
     address = str(peer.participant.ip)
     ranges = port_ranges(tcp)
-    allowed = matrix.allowed_ports(source, target)
+    allowed = matrix.allowed_ports(matrix.peers[source], matrix.peers[target])
     ranges += [(port, port) for port in sorted(allowed) if tcp and port not in tcp]
     operations: list[Operation[object]] = [
         ops.port_scan(address=address, ports=ranges, timeout=TIMEOUT_S, rate=rate),

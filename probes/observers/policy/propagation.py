@@ -17,7 +17,7 @@ from meshproof.model.facts import FlowTrial, Gap, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
-from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.matrix import FlowMatrix, Peer
 from meshproof.probes.runtime import deploy, ops
 from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
@@ -37,7 +37,7 @@ POLL_WAIT = timedelta(seconds=0.2)
 class _Case:
     """A pod whose labels change, and the flows to it that policy must deny and allow while it has them."""
 
-    target: int
+    target: Peer
     denied: tuple[FlowSpec, ...]
     allowed: tuple[FlowSpec, ...]
 
@@ -60,7 +60,7 @@ def probe_relabelling(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
         try:
             return TrialBatch(_probe_relabelled(clusters, matrix, case))
         except ProbeError as error:
-            gap = Gap.of(matrix.region(case.target), "relabelled test pod", error, ("changes",))
+            gap = Gap.of(case.target.region, "relabelled test pod", error, ("changes",))
             return TrialBatch((), gaps=(gap,))
 
     batches = [batch for _, batch in map_concurrently(probe, _cases(matrix))]
@@ -70,23 +70,23 @@ def probe_relabelling(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 
 def _cases(matrix: FlowMatrix) -> list[_Case]:
     """Probe from a pod without a role and from a database pod that keeps its labels, preferably of another region."""
-    targets = [index for index, endpoint in enumerate(matrix.endpoints) if endpoint.relabelled]
-    senders = [index for index in matrix.senders(DATABASE) if index not in targets]
+    targets = [pod for pod in matrix.peers if pod.endpoint.relabelled]
+    senders = [pod for pod in matrix.senders(DATABASE) if pod not in targets]
     cases = []
     for target in targets:
-        peers = _remote_first(matrix, senders, target)[:1]
+        peers = _remote_first(senders, target)[:1]
         declared = {port for peer in peers for port in matrix.allowed_ports(peer, target)}
-        no_role = _remote_first(matrix, matrix.no_role(), target)[:1]
+        no_role = _remote_first(matrix.no_role(), target)[:1]
         denied = _tcp_flows(matrix, no_role, target, {undeclared_port(matrix.policy), *declared})
         cases.append(_Case(target, denied=denied, allowed=_tcp_flows(matrix, peers, target, declared)))
     return cases
 
 
-def _remote_first(matrix: FlowMatrix, indexes: Iterable[int], target: int) -> list[int]:
-    return sorted(indexes, key=lambda index: matrix.region(index) == matrix.region(target))
+def _remote_first(pods: Iterable[Peer], target: Peer) -> list[Peer]:
+    return sorted(pods, key=lambda pod: pod.region == target.region)
 
 
-def _tcp_flows(matrix: FlowMatrix, sources: Iterable[int], target: int, ports: set[int]) -> tuple[FlowSpec, ...]:
+def _tcp_flows(matrix: FlowMatrix, sources: Iterable[Peer], target: Peer, ports: set[int]) -> tuple[FlowSpec, ...]:
     flows = (flow for source in sources for flow in matrix.port_flows(source, target))
     return tuple(flow for flow in flows if flow.kind == "tcp" and flow.port in ports)
 
@@ -95,10 +95,10 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
     """Probe a pod without its labels, and after they have returned. Raises ProbeError."""
     if not case.denied or not case.allowed:
         raise ProbeError("no source to probe from: a pod without a role and a database pod are needed")
-    pod, budgets = matrix.endpoints[case.target].pod, clusters.fleet.plan.budgets
+    pod, budgets = case.target.endpoint.pod, clusters.fleet.plan.budgets
     assert pod is not None
     cluster, labels = clusters.cluster(pod.region), matrix.policy.labels(DATABASE, pod.region)
-    source = case.denied[0].source
+    source = matrix.peers[case.denied[0].source]
     stop, connected = threading.Event(), threading.Event()
 
     common_labels = dict(clusters.fleet.pod_settings.labels)
@@ -107,7 +107,7 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
     _await(clusters, matrix, unlabelled[:1], passes=True, timeout=budgets.convergence)
     port = _start_sink(cluster, pod)
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="hold") as pool:
-        holding = pool.submit(_hold, clusters, matrix.endpoints[source], pod, port, connected, stop)
+        holding = pool.submit(_hold, clusters, source.endpoint, pod, port, connected, stop)
         try:
             before = _probe_without_labels(clusters, matrix, unlabelled, declared=case.allowed[0])
             connected.wait(CONNECT_TIMEOUT.total_seconds())
@@ -119,7 +119,7 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
         finally:
             stop.set()
         outcome, detail = holding.result()
-    established = FlowTrial(source, case.target, "TCP", port, outcome, ProbeMode.ESTABLISHED, detail=detail)
+    established = FlowTrial(source.index, case.target.index, "TCP", port, outcome, ProbeMode.ESTABLISHED, detail=detail)
     return (*(replace(trial, before_labelling=True) for trial in before), *after.trials, established)
 
 
@@ -131,10 +131,10 @@ def _probe_without_labels(
     Only that shows that the source's cluster has seen the change: the other flows are decided on the target's node.
     """
     compared = []
-    if neighbours := _no_role_neighbours(matrix, declared.target):
-        controls = matrix.controls(declared.source, neighbours[0])
+    if neighbours := _no_role_neighbours(matrix, matrix.peers[declared.target]):
+        controls = matrix.controls(matrix.peers[declared.source], neighbours[0])
         to_pod = replace(declared, mode=ProbeMode.LABELLED_LATER, must_pass=False, controls=controls)
-        compared = [to_pod, replace(to_pod, target=neighbours[0])]
+        compared = [to_pod, replace(to_pod, target=neighbours[0].index)]
     return poll(
         lambda: probe_flows(clusters, matrix.endpoints, [*flows, *compared]).trials,
         until=lambda trials: len({trial.outcome is ProbeOutcome.OPEN for trial in trials[len(flows) :]}) < 2,
@@ -143,8 +143,8 @@ def _probe_without_labels(
     )
 
 
-def _no_role_neighbours(matrix: FlowMatrix, pod: int) -> list[int]:
-    return [index for index in matrix.no_role() if matrix.share_node(index, pod)]
+def _no_role_neighbours(matrix: FlowMatrix, pod: Peer) -> list[Peer]:
+    return [neighbour for neighbour in matrix.no_role() if neighbour.shares_node(pod)]
 
 
 def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None]) -> None:
@@ -154,8 +154,9 @@ def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None
 
 def _without_labels(matrix: FlowMatrix, denied: FlowSpec) -> FlowSpec:
     """Return the flow as one that must pass. Its control is the same flow to the pod without a role on that node."""
-    neighbours = (index for index in _no_role_neighbours(matrix, denied.target) if index != denied.source)
-    controls = tuple(FlowSpec(denied.source, index, denied.kind, denied.port) for index in neighbours)
+    source = matrix.peers[denied.source]
+    neighbours = _no_role_neighbours(matrix, matrix.peers[denied.target])
+    controls = tuple(source.flow_to(pod, denied.kind, denied.port) for pod in neighbours if pod != source)
     return replace(denied, mode=ProbeMode.LABELLED_LATER, must_pass=True, controls=controls)
 
 

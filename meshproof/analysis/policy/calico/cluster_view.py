@@ -37,7 +37,7 @@ from meshproof.analysis.policy.model import (
 )
 from meshproof.analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
 from meshproof.analysis.policy.selectors.label_index import LabelIndex, bit_positions, to_bitset
-from meshproof.analysis.policy.sets import address_number, dual_stack_set
+from meshproof.analysis.policy.sets import IntervalSet, address_number, dual_stack_set
 from meshproof.analysis.policy.settings import CALICO_TIERS
 from meshproof.model.cidr import IpAddress
 from meshproof.model.formatting import grouped
@@ -99,31 +99,12 @@ class ClusterView:
     def __init__(self, snapshot: PolicySnapshot, cluster: str) -> None:
         self.cluster = cluster
         self._snapshot = snapshot
-        federated = snapshot.options.federation
-        pods = [each for each in snapshot.endpoints if is_selectable(each) and (federated or each.cluster == cluster)]
-        self.remote_pods = tuple(each for each in snapshot.endpoints if is_selectable(each) and each.cluster != cluster)
-        hosts = [each for each in snapshot.host_endpoints if federated or each.cluster == cluster]
-        sets = [each for each in snapshot.network_sets if each.cluster == cluster]
-        self.resources: tuple[Selectable, ...] = (*pods, *hosts, *sets)
-        self.has_pods = bool(pods)
-        self.index = LabelIndex(
-            [
-                *(pod_labels(each, snapshot) for each in pods),
-                *(each.labels for each in hosts),
-                *(network_set_labels(each, snapshot) for each in sets),
-            ]
-        )
-        self._positions = {_key(each): position for position, each in enumerate(self.resources)}
-        first_set = len(pods) + len(hosts)
-        self._local = to_bitset(
-            position for position, each in enumerate(self.resources[:first_set]) if each.cluster == cluster
-        )
-        self._by_address: defaultdict[IpAddress, list[int]] = defaultdict(list)
-        for position, each in enumerate(self.resources[:first_set]):
-            if not isinstance(each, NetworkSet):
-                for address in each.addresses:
-                    self._by_address[address].append(position)
-        self._sets = [(dual_stack_set(each.nets), position) for position, each in enumerate(sets, first_set)]
+        self.resources = _selectable_resources(snapshot, cluster)
+        self.has_pods = any(isinstance(resource, Endpoint) for resource in self.resources)
+        self.remote_pods = tuple(pod for pod in snapshot.endpoints if is_selectable(pod) and pod.cluster != cluster)
+        self.index = LabelIndex([_labels(resource, snapshot) for resource in self.resources])
+        self._positions = {_key(resource): position for position, resource in enumerate(self.resources)}
+        self._local = to_bitset(position for position, endpoint in self._endpoints() if endpoint.cluster == cluster)
         self._address_cache: dict[IpAddress, int] = {}
         self._services: Mapping[tuple[str, str], Service] = {
             (each.namespace, each.name): each for each in snapshot.services if each.cluster == cluster
@@ -134,6 +115,27 @@ class ClusterView:
         self._policy_cache: dict[
             tuple[int, Direction, EnforcementStage], list[tuple[TierPolicies, list[CalicoPolicy]]]
         ] = {}
+
+    def _endpoints(self) -> Iterator[tuple[int, Endpoint | HostEndpoint]]:
+        """Yield the pods and host endpoints, each after its position."""
+        for position, resource in enumerate(self.resources):
+            if not isinstance(resource, NetworkSet):
+                yield position, resource
+
+    @cached_property
+    def _by_address(self) -> Mapping[IpAddress, list[int]]:
+        return grouped(
+            (address, position) for position, endpoint in self._endpoints() for address in endpoint.addresses
+        )
+
+    @cached_property
+    def _sets(self) -> list[tuple[IntervalSet, int]]:
+        """The addresses and the position of each network set."""
+        return [
+            (dual_stack_set(resource.nets), position)
+            for position, resource in enumerate(self.resources)
+            if isinstance(resource, NetworkSet)
+        ]
 
     @cached_property
     def remote_index(self) -> LabelIndex:
@@ -165,10 +167,9 @@ class ClusterView:
     @cached_property
     def _by_port_name(self) -> Mapping[str, int]:
         positions: defaultdict[str, list[int]] = defaultdict(list)
-        for position, each in enumerate(self.resources):
-            if not isinstance(each, NetworkSet):
-                for name in dict.fromkeys(name for name, _, _ in each.ports):
-                    positions[name].append(position)
+        for position, endpoint in self._endpoints():
+            for name in dict.fromkeys(name for name, _, _ in endpoint.ports):
+                positions[name].append(position)
         return {name: to_bitset(each) for name, each in positions.items()}
 
     def service(self, name: tuple[str, str]) -> Service | None:
@@ -245,6 +246,21 @@ class ClusterView:
             backend == address and (not by_port or (protocol, port) == (flow.protocol, flow.port))
             for backend, protocol, port in service.backends
         )
+
+
+def _selectable_resources(snapshot: PolicySnapshot, cluster: str) -> tuple[Selectable, ...]:
+    """Federation shares the endpoints of other clusters, but not their network sets."""
+    federated = snapshot.options.federation
+    pods = (pod for pod in snapshot.endpoints if is_selectable(pod) and (federated or pod.cluster == cluster))
+    hosts = (host for host in snapshot.host_endpoints if federated or host.cluster == cluster)
+    sets = (network_set for network_set in snapshot.network_sets if network_set.cluster == cluster)
+    return (*pods, *hosts, *sets)
+
+
+def _labels(resource: Selectable, snapshot: PolicySnapshot) -> Mapping[str, str]:
+    if isinstance(resource, Endpoint):
+        return pod_labels(resource, snapshot)
+    return network_set_labels(resource, snapshot) if isinstance(resource, NetworkSet) else resource.labels
 
 
 def _key(resource: Selectable) -> tuple[type[Selectable], str, str, str]:

@@ -79,8 +79,9 @@ def client_egress(*rules):
 def test_each_database_pod_is_scanned_by_the_probe_pod_of_its_node(use):
     existing = use()
     assert len(existing.scan_sources) == len(NODES)
-    for target, source in existing.scan_sources.items():
-        assert existing.matrix.share_node(source, target)
+    for indexes in existing.scan_sources.items():
+        target, source = (existing.matrix.peers[index] for index in indexes)
+        assert source.shares_node(target)
         assert existing.matrix.controls(source, target)
     assert not existing.needs[EAST].scan_nodes
 
@@ -150,7 +151,7 @@ def test_a_real_pod_gets_the_probes_of_the_test_pod_that_it_replaces(use):
     (store,) = matrix.senders("store")
     flows = matrix.flows()
     for database in matrix.senders("database"):
-        for ends in ((store, database), (database, store)):
+        for ends in ((store.index, database.index), (database.index, store.index)):
             tcp = [flow for flow in flows if (flow.source, flow.target) == ends and flow.kind == "connect"]
             assert {flow.port for flow in tcp} == set(ports_to_probe(INTENT))
             assert all(flow.must_pass or flow.controls for flow in tcp)

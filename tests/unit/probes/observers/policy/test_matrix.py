@@ -138,7 +138,7 @@ def real(matrix):
 
 
 def test_every_pair_of_real_pods_is_probed_on_every_declared_port(real):
-    pods = real.select(PeerKind.MEMBER, "database")
+    pods = [pod.index for pod in real.select(PeerKind.MEMBER, "database")]
     probed = {(flow.source, flow.target, flow.port) for flow in real.flows() if flow.must_pass}
     assert probed >= {(*pair, port) for pair in permutations(pods, 2) for port in (26257, 8080)}
 
@@ -147,8 +147,8 @@ def test_every_real_pod_is_probed_with_every_kind_of_peer(real):
     flows = real.flows()
     assert all(flow.must_pass != bool(flow.controls) for flow in flows)
     for pod in real.select(PeerKind.MEMBER, "database"):
-        sources = {ends(real, flow)[0][:2] for flow in flows if flow.target == pod and flow.controls}
-        targets = {ends(real, flow)[1][:2] for flow in flows if flow.source == pod and flow.controls}
+        sources = {ends(real, flow)[0][:2] for flow in flows if flow.target == pod.index and flow.controls}
+        targets = {ends(real, flow)[1][:2] for flow in flows if flow.source == pod.index and flow.controls}
         pods = {
             (PeerKind.MEMBER, "database"),
             (PeerKind.NO_ROLE, ""),
@@ -157,13 +157,13 @@ def test_every_real_pod_is_probed_with_every_kind_of_peer(real):
         }
         assert sources == {*pods, (PeerKind.NODE, "")}
         assert targets >= {*pods, (PeerKind.API_SERVER, ""), (PeerKind.OUTSIDE, "")}
-        assert {flow.kind for flow in flows if flow.source == pod and flow.must_pass} >= {"dns-udp", "dns-tcp"}
+        assert {flow.kind for flow in flows if flow.source == pod.index and flow.must_pass} >= {"dns-udp", "dns-tcp"}
 
 
 def test_real_pods_replace_the_test_pods_of_their_region(matrix):
     pod = make_endpoint("east", PeerKind.MEMBER, "database", listeners=(("UDP", 26257),))
     mixed = FlowMatrix(POLICY, services_routed=True, endpoints=(*matrix.endpoints, pod))
-    senders = {(mixed.region(index), mixed.endpoints[index].participant.kind) for index in mixed.senders("database")}
+    senders = {(sender.region, sender.participant.kind) for sender in mixed.senders("database")}
     assert senders == {("east", PeerKind.MEMBER), ("west", PeerKind.ROLE)}
 
 
@@ -213,7 +213,7 @@ def test_denial_needs_an_allowed_flow_to_the_target(matrix):
         sparse = FlowMatrix(policy, services_routed=True, endpoints=tuple(rest))
         (source,), (target,) = sparse.no_role("east"), sparse.select(PeerKind.MEMBER, "database", "west")
         controls = sparse.controls(source, target)
-        assert bool(controls) == any(control.target == target for control in controls) == has_control
+        assert bool(controls) == any(control.target == target.index for control in controls) == has_control
 
 
 @pytest.mark.parametrize("fields", [{"client_only": True}, {"workload": "web-0"}])
@@ -223,5 +223,5 @@ def test_controls_of_a_client_with_an_egress_policy_are_declared_flows(real, fie
     local = replace(POLICY, all_flows=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
     matrix = FlowMatrix(local, services_routed=True, endpoints=(client, *real.endpoints))
     target = matrix.select(PeerKind.MEMBER, "database", "west")[0]
-    outbound, inbound = matrix.controls(0, target)
-    assert (outbound.source, outbound.must_pass, inbound.target, inbound.must_pass) == (0, True, target, True)
+    outbound, inbound = matrix.controls(matrix.peers[0], target)
+    assert (outbound.source, outbound.must_pass, inbound.target, inbound.must_pass) == (0, True, target.index, True)
