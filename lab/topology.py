@@ -36,6 +36,7 @@ from meshproof.model.plan import (
     UnderlayPlan,
     Waiver,
 )
+from meshproof.model.subjects import NodeRef
 from meshproof.provision.lab_options import (
     AWS_CALICO,
     AZURE_CILIUM,
@@ -158,6 +159,11 @@ class LabNode:
     tunnel_address: IPv4Address
     tunnel_mac: str
     is_reflector: bool
+
+    @property
+    def ref(self) -> NodeRef:
+        """The node as findings name it."""
+        return NodeRef(self.region, self.name)
 
     @property
     def is_control_plane(self) -> bool:

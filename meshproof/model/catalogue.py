@@ -19,7 +19,7 @@ from meshproof.model.plan import Cni
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.tier import Tier
-from meshproof.model.verdict import Outcome, Verdict, not_applicable, not_tested
+from meshproof.model.verdict import Outcome, Verdict, met_controls, not_applicable, not_tested
 from meshproof.model.yaml_nodes import duplicate_keys
 
 E = TypeVar("E", bound=Enum)
@@ -178,7 +178,7 @@ class FailureMode:
 
     def is_ruled_out(self, outcomes: Mapping[str, Outcome]) -> bool:
         """Return whether it has controls that apply, and all of those are met."""
-        return {outcomes.get(each) for each in self.controls} - {Outcome.NOT_APPLICABLE} == {Outcome.MET}
+        return bool(met_controls(self.controls, outcomes))
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """The result of verifying a requirement, and the rules that derive it from violations and missing facts."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
@@ -276,6 +276,12 @@ def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
     candidates = list(outcomes)
     applicable = [outcome for outcome in candidates if outcome is not Outcome.NOT_APPLICABLE]
     return max(applicable or candidates, key=lambda outcome: outcome.rank, default=Outcome.NOT_COVERED)
+
+
+def met_controls(controls: Iterable[str], outcomes: Mapping[str, Outcome]) -> list[str]:
+    """Return those of some requirement ids that apply, if all are met. What was not measured rules nothing out."""
+    applicable = [control for control in controls if outcomes.get(control) is not Outcome.NOT_APPLICABLE]
+    return applicable if all(outcomes.get(control) is Outcome.MET for control in applicable) else []
 
 
 def lowest_layer(findings: Sequence[Finding]) -> Layer | None:

@@ -7,7 +7,7 @@ from meshproof.analysis.diagnosis.root_cause import RootCause
 from meshproof.model.catalogue import ALL, Level
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import GateScope, Waiver
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, met_controls
 from meshproof.reporting.aggregation import RequirementResult, RunResults
 from meshproof.reporting.model import format_counts
 
@@ -49,10 +49,7 @@ def count_advisories(count: int) -> str:
 
 
 def _overruling(row: RequirementResult, results: RunResults) -> list[str]:
-    """Return the applicable ids of `overruled_by`, if all are met. What was not measured overrules nothing."""
-    verdicts = {each.requirement.id: each.verdict for each in results.rows}
-    applicable = [each for each in row.requirement.overruled_by if verdicts.get(each) is not Outcome.NOT_APPLICABLE]
-    return applicable if all(verdicts.get(each) is Outcome.MET for each in applicable) else []
+    return met_controls(row.requirement.overruled_by, {each.requirement.id: each.verdict for each in results.rows})
 
 
 def _has_gaps(row: RequirementResult) -> bool:

@@ -31,7 +31,6 @@ from meshproof.lab.faults.steps.node import (
 )
 from meshproof.lab.faults.steps.tunnel import TunRelay, tunnel_of
 from meshproof.lab.topology import LabNode, LabTopology
-from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
@@ -51,10 +50,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     for kind in (_loss, _blackouts, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
         yield from kind(lab)
     yield from _real_clients(lab)
-
-
-def _name(node: LabNode) -> str:
-    return qualify_name((node.region, node.name))
 
 
 def _percent(share: int) -> str:
@@ -85,19 +80,19 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
     )
     yield _filtered(
         "loss-on-one-node-pair",
-        f"5% of the pod packets from {_name(a)} to {_name(b)} are lost",
+        f"5% of the pod packets from {a.ref} to {b.ref} are lost",
         "NET-POD-015",
         Layer.ENCAPSULATION,
-        f"{_name(a)} -> {_name(b)}",
+        f"{a.ref} -> {b.ref}",
         drop_on_node(a, f"ip saddr {a.block} ip daddr {b.block} {_percent(5)}"),
         follows=_RANDOM_LOSS,
     )
     yield _filtered(
         "tcp-loss-to-control-plane-node",
-        f"4% of the TCP packets to the pods of {_name(control_plane)} are lost; ICMP and UDP are not",
+        f"4% of the TCP packets to the pods of {control_plane.ref} are lost; ICMP and UDP are not",
         "NET-POD-015",
         Layer.ENCAPSULATION,
-        f"any node -> {_name(control_plane)}",
+        f"any node -> {control_plane.ref}",
         drop_on_node(control_plane, f"ip daddr {control_plane.block} meta l4proto tcp {_percent(4)}"),
         follows=_THROUGHPUT | {"NET-POD-022"},
     )
@@ -112,10 +107,10 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
     )
     yield _filtered(
         "new-connections-dropped",
-        f"{_name(b)} drops 10% of the new pod connections, as with a conntrack table at its limit",
+        f"{b.ref} drops 10% of the new pod connections, as with a conntrack table at its limit",
         "NET-POD-015",
         Layer.ENCAPSULATION,
-        _name(b),
+        b.ref,
         drop_on_node(b, f"meta l4proto tcp ct state new {_percent(10)}"),
         follows=frozenset({"NET-POD-002", "NET-POD-006", "NET-POD-022"}),
     )
@@ -126,7 +121,7 @@ def _blackouts(lab: LabTopology) -> Iterator[Fault]:
     node, regions = second.nodes[1], _link(first.name, third.name)
     for name, location, match, period, milliseconds, place in (
         ("between-regions", router_location(first), f"ip daddr {third.plan.network}", 7, 800, regions),
-        ("of-one-node", node_location(node), f"ip daddr {node.block}", 5, 700, _name(node)),
+        ("of-one-node", node_location(node), f"ip daddr {node.block}", 5, 700, node.ref),
     ):
         # The first packet after an element of `period` has expired starts the next blackout.
         timer = "  set {} {{ typeof meta nfproto; flags dynamic, timeout; timeout {}; size 64; }}\n".format
@@ -156,7 +151,7 @@ def _ecmp(lab: LabTopology) -> Iterator[Fault]:
     bad_path = f"{tunnel.nft_match} {inner_protocol} 6 jhash ip saddr . ip daddr . {flow} mod 16 seed 7 == 3"
     for name, source, target, ends in (
         ("between-regions", second.name, third.name, f"ip daddr {third.plan.network}"),
-        ("of-one-node-pair", _name(a), _name(b), f"ip saddr {a.address} ip daddr {b.address}"),
+        ("of-one-node-pair", a.ref, b.ref, f"ip saddr {a.address} ip daddr {b.address}"),
     ):
         yield _filtered(
             f"ecmp-path-{name}",
@@ -175,12 +170,12 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
     slow, jittery = second.nodes[1], third.nodes[0]
     yield Fault(
         name="delay-on-one-node",
-        summary=f"the tunnels of {_name(slow)} add 12 ms, which is within the budget but far above its peers",
+        summary=f"the tunnels of {slow.ref} add 12 ms, which is within the budget but far above its peers",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-017",
         steps=(TunRelay(slow, f"iif lo {tunnel.selector}", delay=timedelta(milliseconds=12)),),
         follows=frozenset({"NET-POD-018", "NET-POD-019"}),
-        place=_name(slow),
+        place=slow.ref,
     )
     yield Fault(
         name="delay-between-regions",
@@ -196,23 +191,23 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
     )
     yield Fault(
         name="jitter-on-one-link",
-        summary=f"the tunnels from {_name(jittery)} to {second.name} add 0 to 40 ms at random",
+        summary=f"the tunnels from {jittery.ref} to {second.name} add 0 to 40 ms at random",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-018",
         steps=(TunRelay(jittery, tunnel.selector_to(second), jitter=timedelta(milliseconds=40)),),
         follows=frozenset({"NET-POD-015", "NET-POD-017", "NET-POD-019"}),
-        place=f"{_name(jittery)} <-> {second.name}",
+        place=f"{jittery.ref} <-> {second.name}",
     )
 
 
 def _shaping(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     worker, control_plane = first.nodes[1], third.nodes[0]
-    limits = [("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{_name(worker)} -> any node")]
+    limits = [("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{worker.ref} -> any node")]
     # This one is above the budget, so only the comparison with its peers finds it. They must exceed 140 Mbit/s, and
     # the relay that stands in for a missing IP-in-IP module carries about 50.
     if lab.cni is not Cni.CALICO_BGP:
-        place = f"any node -> {_name(control_plane)}"
+        place = f"any node -> {control_plane.ref}"
         limits.append(("downlink-shaped", router_location(third), control_plane.alias, "20mbit", place))
     for name, location, device, rate, place in limits:
         yield Fault(
@@ -227,10 +222,10 @@ def _shaping(lab: LabTopology) -> Iterator[Fault]:
     node = second.nodes[0]
     yield _filtered(
         "large-tcp-segments-dropped",
-        f"{_name(node)} drops TCP packets over 1200 bytes to its pods; large pings and datagrams pass",
+        f"{node.ref} drops TCP packets over 1200 bytes to its pods; large pings and datagrams pass",
         "NET-POD-019",
         Layer.MTU,
-        f"any node -> {_name(node)}",
+        f"any node -> {node.ref}",
         drop_on_node(node, f"ip daddr {node.block} meta l4proto tcp meta length > 1200"),
         follows=DATABASE_POD_DOWN | {"NET-POD-022"},
     )
@@ -297,18 +292,18 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
     node = first.nodes[1]
     yield Fault(
         name="conntrack-timeout-short",
-        summary=f"conntrack on {_name(node)} forgets idle connections after 20 s",
+        summary=f"conntrack on {node.ref} forgets idle connections after 20 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-021",
         steps=(forget(node_location(node), 20),),
         follows=frozenset({"NET-POD-020"}),
-        place=_name(node),
+        place=node.ref,
     )
     node = third.nodes[0]
     location, mark = node_location(node), f"udp dport 9 ip daddr 127.0.0.0/8 ct mark set {_MARK}"
     yield Fault(
         name="conntrack-table-nearly-full",
-        summary=f"the conntrack table of {_name(node)} is 85% full",
+        summary=f"the conntrack table of {node.ref} is 85% full",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-021",
         steps=(
@@ -319,17 +314,17 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         confirm=command_succeeds(
             location, ("sh", "-c", f"[ $(cat {_CONNTRACK}count) -gt $(($(cat {_CONNTRACK}max) * 4 / 5)) ]")
         ),
-        place=_name(node),
+        place=node.ref,
     )
     node = second.nodes[0]
     yield Fault(
         name="idle-pod-connections-dropped",
-        summary=f"{_name(node)} drops pod connections that were idle for 3 s",
+        summary=f"{node.ref} drops pod connections that were idle for 3 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-020",
         steps=(forget(node_location(node), 3), drop_on_node(node, "ct state invalid")),
         follows=frozenset({"NET-POD-021", "NET-DNS-012"}),  # the watch of a DNS pod is such a connection
-        place=_name(node),
+        place=node.ref,
         options=("--soak", "5s"),
     )
     # The lab's own long-lived connections between the regions are exempt, so that it stays healthy.
@@ -362,7 +357,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             a,
             f"tcp dport {sql} meta length > 1200",
             Layer.MTU,
-            _name(a),
+            a.ref,
             f"packets over 1200 bytes to port {sql}",
         ),
         (
@@ -370,7 +365,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             b,
             f"ip saddr {b.block} tcp sport {sql} meta length > 1200",
             Layer.MTU,
-            f"any node -> {_name(b)}",
+            f"any node -> {b.ref}",
             f"packets over 1200 bytes from port {sql}",
         ),
         (
@@ -378,7 +373,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             b,
             f"ip daddr {b.block} tcp dport {http} {_percent(6)}",
             Layer.POLICY,
-            f"any node -> {_name(b)}",
+            f"any node -> {b.ref}",
             f"6% of the packets to port {http}",
         ),
         (
@@ -386,13 +381,13 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             client,
             f"ip saddr {client.block} tcp dport {sql}",
             Layer.POLICY,
-            f"{_name(client)} -> any node",
+            f"{client.ref} -> any node",
             f"its pods' packets to port {sql}",
         ),
     ):
         yield Fault(
             name=name,
-            summary=f"{_name(node)} drops {summary}",
+            summary=f"{node.ref} drops {summary}",
             layer=layer,
             requirement="NET-POD-022",
             steps=(drop_on_node(node, match),),
@@ -407,23 +402,23 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
     ):
         yield Fault(
             name=name,
-            summary=f"{_name(client)} drops {summary} to the ClusterIP of the database",
+            summary=f"{client.ref} drops {summary} to the ClusterIP of the database",
             layer=Layer.POLICY,
             requirement="NET-POD-022",
             steps=(drop_on_node(client, match, "prerouting"),),
             follows=DATABASE_POD_DOWN,
             database=True,
-            place=_name(client),
+            place=client.ref,
         )
     tunnel = tunnel_of(lab).device
     yield Fault(
         name="delay-on-sql-port",
-        summary=f"{_name(b)} delays the packets from other nodes to port {sql} by 15 ms",
+        summary=f"{b.ref} delays the packets from other nodes to port {sql} by 15 ms",
         layer=Layer.POLICY,
         requirement="NET-POD-022",
         steps=(TunRelay(b, f"iif {tunnel} ipproto tcp dport {sql}", delay=timedelta(milliseconds=15)),),
         database=True,
-        place=f"any node -> {_name(b)}",
+        place=f"any node -> {b.ref}",
     )
 
 
@@ -457,13 +452,13 @@ def _database_routes(lab: LabTopology) -> Iterator[Fault]:
     ):
         yield Fault(
             name=name,
-            summary=f"{_name(node)} has the routing rule `{rule.format('DATABASE_POD')}`",
+            summary=f"{node.ref} has the routing rule `{rule.format('DATABASE_POD')}`",
             layer=Layer.FIB,
             requirement="NET-POD-023",
             steps=(*([detour] if "lookup" in rule else []), RuleForDatabasePod(node, region.name, rule)),
             follows=DATABASE_POD_DOWN | {"NET-POD-022", "NET-ROUTE-008"},
             database=True,
-            place=f"{_name(node)} -> {target.name}/{database.service}-0",
+            place=f"{node.ref} -> {target.name}/{database.service}-0",
         )
 
 
@@ -501,7 +496,7 @@ def _real_clients(lab: LabTopology) -> Iterator[Fault]:
     )
     yield Fault(
         name="database-veth-too-small",
-        summary=f"the node's end of the veth of the database pod on {_name(node)} has a smaller MTU than the pod's",
+        summary=f"the node's end of the veth of the database pod on {node.ref} has a smaller MTU than the pod's",
         layer=Layer.MTU,
         requirement="NET-POD-022",
         steps=(ShrinkDatabaseVeth(node),),
@@ -517,11 +512,11 @@ def _real_clients(lab: LabTopology) -> Iterator[Fault]:
     ):
         yield Fault(
             name=name,
-            summary=f"{_name(node)} drops {summary} to port {database.sql_port}",
+            summary=f"{node.ref} drops {summary} to port {database.sql_port}",
             layer=layer,
             requirement="NET-POD-022",
             steps=(drop_on_node(node, f"ip daddr {node.block} tcp dport {database.sql_port} {match}"),),
             follows=DATABASE_POD_DOWN,
             database=True,
-            place=f"any node -> {_name(node)}",
+            place=f"any node -> {node.ref}",
         )

@@ -6,7 +6,6 @@ from meshproof.lab.faults.expectations import DATABASE_POD_DOWN
 from meshproof.lab.faults.model import Fault, NftFilter
 from meshproof.lab.faults.steps.node import chain, node_location
 from meshproof.lab.topology import LabNode, LabTopology
-from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer
 
 
@@ -14,10 +13,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield faults on workers, and on control plane nodes, which take no part in the bulk transfers."""
     yield from _payloads(lab)
     yield from _handshakes(lab)
-
-
-def _name(node: LabNode) -> str:
-    return qualify_name((node.region, node.name))
 
 
 def _overwrite(node: LabNode, match: str, *, every: int) -> NftFilter:
@@ -31,7 +26,7 @@ def _payloads(lab: LabTopology) -> Iterator[Fault]:
     worker, control_plane = first.nodes[-1], third.nodes[0]
     yield Fault(
         name="payload-changed-between-regions",
-        summary=f"{_name(worker)} overwrites two bytes of every 20th large TCP packet to {second.name}",
+        summary=f"{worker.ref} overwrites two bytes of every 20th large TCP packet to {second.name}",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-003",
         steps=(_overwrite(worker, f"ip daddr {second.plan.pod_cidr}", every=20),),
@@ -40,12 +35,12 @@ def _payloads(lab: LabTopology) -> Iterator[Fault]:
     )
     yield Fault(
         name="payload-changed-on-one-node",
-        summary=f"{_name(control_plane)} overwrites two bytes of every large TCP packet from its pods to others",
+        summary=f"{control_plane.ref} overwrites two bytes of every large TCP packet from its pods to others",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-019",
         steps=(_overwrite(control_plane, f"ip saddr {control_plane.block}", every=1),),
         follows=frozenset({"NET-POD-022"}),
-        place=f"{_name(control_plane)} -> any node",
+        place=f"{control_plane.ref} -> any node",
     )
 
 
@@ -55,21 +50,21 @@ def _handshakes(lab: LabTopology) -> Iterator[Fault]:
     rule = f"ip saddr {node.block} tcp flags & (syn | ack) == syn | ack reset tcp option window"
     yield Fault(
         name="window-scale-removed",
-        summary=f"{_name(node)} removes the window scale option from the SYN-ACKs of its pods",
+        summary=f"{node.ref} removes the window scale option from the SYN-ACKs of its pods",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-019",
         steps=(NftFilter(node_location(node), chain("forward", rule)),),
-        place=f"any node -> {_name(node)}",
+        place=f"any node -> {node.ref}",
     )
     node, flow = first.nodes[1], "ip saddr . tcp sport . tcp sequence"
     seen = f"  set seen {{ typeof {flow}; flags dynamic, timeout; timeout 10s; size 65536; }}\n"
     rule = f"ip daddr {first.plan.service_cidr} tcp flags syn {flow} != @seen add @seen {{ {flow} }} counter drop"
     yield Fault(
         name="first-syn-to-services-dropped",
-        summary=f"{_name(node)} drops the first SYN of every connection to a ClusterIP",
+        summary=f"{node.ref} drops the first SYN of every connection to a ClusterIP",
         layer=Layer.POLICY,
         requirement="NET-POD-022",
         steps=(NftFilter(node_location(node), seen + chain("prerouting", rule, priority=-300)),),
         database=True,
-        place=_name(node),
+        place=node.ref,
     )

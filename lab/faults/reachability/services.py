@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from meshproof.lab.faults.model import Fault
 from meshproof.lab.faults.steps.node import run_in_node
 from meshproof.lab.topology import LabTopology
-from meshproof.model.formatting import qualify_name
 from meshproof.model.layer import Layer
 
 
@@ -19,7 +18,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-POD-008",
         steps=(run_in_node(node, _signal_proxy("STOP"), _signal_proxy("CONT")),),
         follows=frozenset({"MESH-CP-018", "NET-POL-011"}),
-        place=qualify_name((node.region, node.name)),
+        place=node.ref,
     )
 
 
