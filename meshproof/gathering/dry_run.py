@@ -9,6 +9,7 @@ from typing import Literal
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.nodes import list_nodes
+from meshproof.kube.objects import is_ready
 from meshproof.kube.owners import jobs_path, owner_job
 from meshproof.kube.pods import dry_run_pod, explained_refusal
 from meshproof.model.fleet import Capability, Fleet
@@ -45,7 +46,7 @@ def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
         cluster.create(NAMESPACES, temporary_namespace(fleet), dryRun="All")
         yield Diagnostic("warning", f"pods cannot be dry-run until namespace {namespace} exists; a run creates it")
         return
-    nodes = list(filter(deploy.is_ready, list_nodes(cluster, fleet.plan.region(cluster.region).exclude_nodes)))
+    nodes = list(filter(is_ready, list_nodes(cluster, fleet.plan.region(cluster.region).exclude_nodes)))
     if not nodes:
         yield Diagnostic("error", "no node is Ready, except those in regions[].exclude_nodes")
         return

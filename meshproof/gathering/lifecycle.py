@@ -12,12 +12,13 @@ from meshproof.kube.cluster import KubeObject
 from meshproof.kube.database import STATEFUL_SET, STATELESS_CONTROLLERS, controller_of, is_member
 from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
 from meshproof.kube.nodes import is_leaving, is_unreachable
+from meshproof.kube.objects import is_ready
 from meshproof.kube.pods import has_terminated, pull_failure
 from meshproof.model.changes import Dependency
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.model.flows import FlowEnd
 from meshproof.model.plan import Cni, Plan
-from meshproof.probes.runtime.deploy import PROBE_ROLES, ipv4_of, is_ready, restart_count
+from meshproof.probes.runtime.deploy import PROBE_ROLES, ipv4_of, restart_count
 from meshproof.probes.runtime.permissions import CALICO_NAMESPACES, planned_cni_namespace
 from meshproof.probes.runtime.workloads import has_role
 

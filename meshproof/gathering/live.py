@@ -18,6 +18,7 @@ from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
 from meshproof.gathering.stop_condition import sample_first_pods
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.objects import is_ready
 from meshproof.logs import ignore_errors, log
 from meshproof.model.bugs import is_bug, report_bug
 from meshproof.model.changes import Dependency
@@ -381,9 +382,7 @@ def wait_for_nodes(clusters: Clusters, environment_ready: Future[None]) -> None:
 
     def nodes_ready() -> bool:
         nodes_by_region = clusters.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
-        counts = {
-            region: sum(map(deploy.is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)
-        }
+        counts = {region: sum(map(is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)}
         return all(counts.get(region.name, 0) >= region.node_count for region in clusters.fleet.plan.regions)
 
     poll(lambda: environment_ready.done() or nodes_ready(), wait=NODE_POLL_INTERVAL)

@@ -14,6 +14,7 @@ from meshproof.kube.cluster import KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import excluding_label
+from meshproof.kube.objects import is_ready
 from meshproof.kube.view import NODES, PODS, ClusterView
 from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import RESUME_TIME, ClusterChange, Dependency
@@ -21,7 +22,7 @@ from meshproof.model.plan import Plan
 from meshproof.probes.observers.crashes import last_crashes, purpose_of
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import is_ready, run_label
+from meshproof.probes.runtime.deploy import run_label
 from meshproof.storage.changes import ChangeLog
 
 POLL_INTERVAL = timedelta(milliseconds=250)

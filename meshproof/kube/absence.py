@@ -10,6 +10,7 @@ from meshproof.analysis.scope import component_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import controller_of, may_be_member
 from meshproof.kube.errors import ApiError
+from meshproof.kube.objects import is_ready
 from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import NODES, PODS
 from meshproof.logs import ignore_errors
@@ -88,12 +89,7 @@ def _shared_component(pod: KubeObject) -> str:
 
 
 def _ready_names(nodes: Sequence[KubeObject]) -> set[str]:
-    return {
-        node["metadata"]["name"]
-        for node in nodes
-        for condition in (node.get("status") or {}).get("conditions") or ()
-        if (condition["type"], condition["status"]) == ("Ready", "True")
-    }
+    return {node["metadata"]["name"] for node in nodes if is_ready(node)}
 
 
 def _node_of(pod: KubeObject) -> str:

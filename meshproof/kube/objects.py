@@ -16,6 +16,12 @@ class ObjectList(NamedTuple):
     version: str
 
 
+def is_ready(resource: KubeObject) -> bool:
+    """Return whether a Pod or Node is Ready."""
+    conditions = (resource.get("status") or {}).get("conditions") or ()
+    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
+
+
 def _fields(*whole: str, **partly: Mapping[str, Any]) -> dict[str, Any]:
     return {**dict.fromkeys(whole), **partly}
 

@@ -12,6 +12,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import list_database_pods
 from meshproof.kube.errors import DeadlineExceeded, PodGone
+from meshproof.kube.objects import is_ready
 from meshproof.model import disruption
 from meshproof.model.facts import DnsResponse, QueryPurpose
 from meshproof.model.formatting import format_list
@@ -22,7 +23,7 @@ from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.resolution import DnsQuery, send_queries
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.provision.outages.components import plan_database_pod_deletion, plan_pod_deletion, plan_scale_down
 from meshproof.scenarios.disruptor import RECOVERY_TIMEOUT, Disruptor

@@ -15,6 +15,7 @@ from meshproof.analysis.policy.probe_policies import UNDECLARED_PORT
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
+from meshproof.kube.objects import is_ready
 from meshproof.model.changes import Dependency
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeOutcome
@@ -32,7 +33,7 @@ from meshproof.probes.observers.policy.flows import ONE_SYN_S, FlowEndpoint, Flo
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, probe_rules, selector_rules
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.workloads import (

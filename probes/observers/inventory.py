@@ -13,13 +13,14 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_cordoned, is_leaving, is_new
+from meshproof.kube.objects import is_ready
 from meshproof.model.changes import Dependency
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.permissions import RbacRule
 from meshproof.probes.runtime.probe_pods import ProbeSet
 

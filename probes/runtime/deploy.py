@@ -27,6 +27,7 @@ from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
 from meshproof.kube.nodes import is_cordoned, is_leaving, is_new, list_nodes
+from meshproof.kube.objects import is_ready
 from meshproof.kube.owners import delete_owner, ensure_owner
 from meshproof.kube.pods import PROBE_RESOURCES, explained_refusal, pull_failure, with_settings
 from meshproof.kube.transport import IDLE_CONNECTIONS
@@ -608,12 +609,6 @@ def pod_state(resource: KubeObject) -> PodState:
             return PodState(f"the pod terminated ({phase}): {reason}", final=True, error=NodeFull)
         return PodState(f"the pod terminated ({phase}): {reason}", final=True)
     return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""), waiting=waiting)
-
-
-def is_ready(resource: KubeObject) -> bool:
-    """Return whether a Pod or Node is Ready."""
-    conditions = resource.get("status", {}).get("conditions") or ()
-    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
 
 
 def restart_count(pod: KubeObject) -> int:

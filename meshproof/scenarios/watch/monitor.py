@@ -9,12 +9,12 @@ from dataclasses import replace
 from meshproof.analysis.survival.interruptions import Interval
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import is_cordoned, list_nodes
+from meshproof.kube.objects import is_ready
 from meshproof.logs import ignore_errors, log
 from meshproof.model.facts import DatabasePod
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.replacement import intact_pods, replace_lost_pods
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor

@@ -9,12 +9,13 @@ from ipaddress import IPv4Address
 from meshproof.analysis.parsers.corefile import normalize_dns_name
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.objects import is_ready
 from meshproof.kube.pods import has_terminated
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import DnsConfiguration
 from meshproof.model.plan import CLUSTER_DOMAIN, DnsPlan
 from meshproof.probes.observers.dns.service import DNS_PORT
-from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 
 DEFAULT_SELECTOR = {"k8s-app": "kube-dns"}

@@ -20,6 +20,7 @@ from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, is_member, is_non_member, service_selects
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.objects import is_ready
 from meshproof.model.cidr import cluster_ipv4, parse_ipv4
 from meshproof.model.facts import (
     AddressOwner,
@@ -62,7 +63,7 @@ from meshproof.probes.observers.underlay.nodes import public_nodes
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import ipv4_of, is_ready
+from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope, database_exec_rules
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agent_at

@@ -23,6 +23,7 @@ from meshproof.kube.database import (
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import may_run_on
+from meshproof.kube.objects import is_ready
 from meshproof.kube.stores import has_ephemeral_store
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
@@ -40,7 +41,6 @@ from meshproof.model.quantity import parse_bytes, parse_millicores, pod_requests
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import merge_parts, observer
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.deploy import is_ready
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.workloads import has_database_role
