@@ -138,7 +138,6 @@ requirements:
     per_path: true
     symptom_of: [wrong-path, MESH-CP-014]
     causes: [pod-traffic-loss]
-    # Gateways route unencapsulated packets, which changes the hop count.
 
   NET-MTU-006:
     title: All clusters use the planned encapsulation, in the same mode, and not IP-in-IP on Azure.

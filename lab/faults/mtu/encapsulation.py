@@ -18,7 +18,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
 _TUNNEL_BYPASSED = frozenset({"NET-ROUTE-008", "NET-UNDR-013", "NET-UNDR-016"})
-"""Affected by a tunnel bypass: it adds a route, hops and unplanned cloud rules."""
+"""Affected by a tunnel bypass: it adds a route and unplanned cloud rules."""
 
 _WRONG_DEVICE = "wrong0"
 
