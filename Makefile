@@ -127,7 +127,7 @@ schema: ## Regenerate the JSON schemas of the environment file and compliance.js
 
 verdicts: ## Store the verdicts that the recordings give now in tests/recordings/verdicts
 	@.ci/setup.sh --dev
-	@UPDATE_VERDICTS=1 $(PYTEST) -q tests/fixtures/test_recordings.py tests/unit/cli/test_demo.py
+	@UPDATE_VERDICTS=1 $(PYTEST) -q tests/fixtures/test_recordings.py tests/unit/cli/test_demo.py tests/unit/analysis/test_gap_table.py
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
 	@test -x .venv/bin/uv || .ci/setup.sh --dev

@@ -373,3 +373,14 @@ def test_witness_probe_is_limited_to_probe_namespace_and_egress_port(peer, port,
     flow = choose_probe_flow(PLAN, world, excess, test_pod, points)
     assert (flow and (flow.target.name, flow.port)) == probed
     assert labels_to_probe(PLAN, world, excess, "probes") == labels
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "is_excess"),
+    [(EndpointKind.HOST_POD, "n1", False), (EndpointKind.HOST_POD, "n2", True), (EndpointKind.POD, "n1", True)],
+)
+def test_only_the_own_node_of_a_pod_needs_no_declaration(kind, node, is_excess):
+    peer = Endpoint("peer", kind, PLAN.region(EAST).node_cidr[9], EAST, "dev", node)
+    extra = policy("calico", ingress=[calico_rule(INGRESS, ("cidr", f"{peer.address}/32"), ("TCP", 22, None))])
+    world = world_with(CALICO, correct("calico"), extra, pods=(PODS[0], peer))
+    assert bool(compute_remainder(PLAN, world, PODS[:1]).excess) is is_excess

@@ -244,3 +244,10 @@ def test_an_interrupt_keeps_the_record(servers):
         attempt.heal_environment(fleet)
         raise KeyboardInterrupt
     assert EAST in recovery.recorded_outages(fleet)
+
+
+@pytest.mark.usefixtures("record", "tagged")
+def test_heals_a_cluster_that_answers_only_after_its_machines_have_started(servers, east, heal):
+    servers.unreachable.add(EAST)
+    StoppedInstances.apply.side_effect = lambda: servers.unreachable.remove(EAST) or "started"
+    assert (heal()[0], east.replicas(), servers.leases) == (0, 3, {})

@@ -513,3 +513,10 @@ def test_egress_to_a_declared_cidr_is_permitted(port, intended):
     host = Participant("", PeerKind.OUTSIDE, "telemetry", IPv4Address("203.0.113.9"))
     flow = ObservedFlow(PARTICIPANTS[member(EAST)], host, FlowTrial(0, 1, "TCP", port, ProbeOutcome.OPEN))
     assert is_intended(intent, flow) is intended
+
+
+@pytest.mark.parametrize("end", [role(EAST), role(WEST)], ids=["source", "target"])
+def test_a_declared_flow_with_an_unhealthy_end_is_not_blocked(end):
+    facts = with_dropped(enforcement(), role(EAST), role(WEST), SQL)
+    facts = change(facts, "participants", lambda each: each is PARTICIPANTS[end], healthy=False)
+    assert run_judge(test_database_pods_reach_peers_and_dependencies, facts).outcome is Outcome.INCONCLUSIVE

@@ -1,0 +1,176 @@
+"""Test a seeded sample of Cosmic Ray's mutations, in a copy of HEAD. See CONTRIBUTING.md.
+
+Cosmic Ray's own runner draws no sample, runs every test for every mutant, and counts a timeout as a detection.
+"""
+# ruff: noqa: T201
+
+import argparse
+import gc
+import importlib
+import json
+import os
+import random
+import resource
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import coverage
+import pytest
+from cosmic_ray.ast import ast_nodes, get_ast_from_path
+from cosmic_ray.mutating import use_mutation
+from cosmic_ray.operators.provider import OperatorProvider
+from hypothesis import Phase, settings
+
+SOURCES = ("suites", "meshproof/analysis", "provision/outages")
+TESTS = ("tests/cases", *(f"tests/unit/{name}" for name in ("analysis", "provision/outages", "scenarios")))
+NEGATIONS = ("Eq_NotEq", "NotEq_Eq", "Is_IsNot", "IsNot_Is", "Lt_GtE", "GtE_Lt", "Gt_LtE", "LtE_Gt")
+BOUNDARIES = ("Lt_LtE", "LtE_Lt", "Gt_GtE", "GtE_Gt")
+ARITHMETIC = ("Add_Sub", "Sub_Add", "Mul_Div", "Div_Mul", "FloorDiv_Mul", "BitAnd_BitOr", "BitOr_BitAnd")
+OPERATORS = (
+    *(f"ReplaceComparisonOperator_{pair}" for pair in NEGATIONS + BOUNDARIES),
+    *(f"ReplaceBinaryOperator_{pair}" for pair in ARITHMETIC),
+    *("AddNot", "ReplaceUnaryOperator_Delete_Not", "ReplaceAndWithOr", "ReplaceOrWithAnd"),
+    *("ReplaceTrueWithFalse", "ReplaceFalseWithTrue", "NumberReplacer", "ExceptionReplacer"),
+    *("ReplaceBreakWithContinue", "ReplaceContinueWithBreak", "ZeroIterationForLoop"),
+)
+"""Plausible mistakes. With all operators, a sample consists mostly of such changes as `+` to `<<`."""
+PRELOADED = ("cryptography.x509", "kubernetes", "psycopg", "meshproof.model.facts", "meshproof.model.fleet")
+"""Imported once, rather than for each mutant. They must import nothing from `SOURCES`."""
+DURATIONS, LOG = Path("durations.json"), Path("pytest.log")
+
+
+class Recorder:
+    """A pytest plugin that stores the lines and the duration of each test."""
+
+    def __init__(self):
+        self.coverage = coverage.Coverage(config_file=False, branch=True, include=[f"{path}/*" for path in SOURCES])
+        self.seconds = {}
+
+    def pytest_load_initial_conftests(self):
+        self.coverage.start()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item):
+        self.coverage.switch_context(item.nodeid)
+        start = time.monotonic()
+        result = yield
+        self.seconds[item.nodeid] = time.monotonic() - start
+        return result
+
+    def pytest_sessionfinish(self, exitstatus):
+        self.coverage.stop()
+        self.coverage.save()
+        if exitstatus == pytest.ExitCode.OK:
+            DURATIONS.write_text(json.dumps(self.seconds))
+
+
+class Selector:
+    """A pytest plugin that runs only the given tests, in that order, and limits the resources of a mutant."""
+
+    def __init__(self, tests):
+        self.tests = tests
+
+    def pytest_load_initial_conftests(self):
+        resource.setrlimit(resource.RLIMIT_AS, (8 << 30, 8 << 30))
+        signal.alarm(900)
+
+    def pytest_sessionstart(self):
+        settings.register_profile("no-shrinking", settings(), phases=[Phase.explicit, Phase.generate], database=None)
+        settings.load_profile("no-shrinking")
+
+    def pytest_collection_modifyitems(self, items):
+        by_id = {item.nodeid: item for item in items}
+        items[:] = [by_id[test] for test in self.tests if test in by_id]
+
+    def pytest_runtest_logstart(self):
+        signal.setitimer(signal.ITIMER_PROF, 30)  # CPU seconds
+
+
+def run_pytest(paths, plugin):
+    """Return the exit code of pytest in a child process, or the negative number of the signal that ended it."""
+    if pid := os.fork():
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    with LOG.open("w", buffering=1) as sys.stdout:
+        sys.stderr = sys.stdout
+        options = ["-qx", "--tb=line", "--assert=plain", "--timeout=0", "-m", "not needs_root"]
+        os._exit(pytest.main([*options, *paths], plugins=[plugin]))
+
+
+def is_declaration(node):
+    """Return whether a node is a union of types or an option of a dataclass. mypy checks those."""
+    if node.parent is None:
+        return False
+    if node.type == "decorator":
+        return "@dataclass" in node.get_code()
+    is_annotation = node.parent.type in ("annassign", "tfpdef", "funcdef") and node.type not in ("suite", "simple_stmt")
+    return (is_annotation and node.get_previous_sibling() in (":", "->")) or is_declaration(node.parent)
+
+
+def mutations(path):
+    """Yield (path, line, operator, occurrence) for each mutation of a file."""
+    nodes = list(ast_nodes(get_ast_from_path(path)))
+    for name in OPERATORS:
+        operator = OperatorProvider()[name]()
+        places = ((node, line) for node in nodes for (line, _), _ in operator.mutation_positions(node))
+        for occurrence, (node, line) in enumerate(places):
+            if not is_declaration(node):
+                yield path, line, name, occurrence
+
+
+def covering_tests(path, line):
+    """Return the tests that run a line, fastest first. For a line that runs on import, those that use its file."""
+    data, seconds = coverage.CoverageData(), json.loads(DURATIONS.read_text())
+    data.read()
+    by_line = data.contexts_by_lineno(str(path.resolve()))
+    tests = set(by_line.get(line, ()))
+    if "" in tests or not tests:
+        tests = set().union(*by_line.values())
+    return sorted(tests & seconds.keys(), key=lambda test: (seconds[test], test))
+
+
+def run_tests(tests):
+    """Return the result for the present mutant. Most fail in the first batch, which has few files to collect."""
+    for batch in filter(None, (tests[:30], tests[30:])):
+        code = run_pytest(sorted({test.partition("::")[0] for test in batch}), Selector(batch))
+        failures = [line for line in LOG.read_text().splitlines() if line.startswith(("FAILED ", "ERROR "))]
+        if code:
+            return f"detected: {failures[0]}" if failures else f"UNDECIDED: exit code {code}"
+    return f"SURVIVED {len(tests)} tests"
+
+
+def report(path, line, operator, occurrence):
+    """Test one mutation, and print its result and the changed line."""
+    with use_mutation(path, OperatorProvider()[operator](), occurrence) as (_, mutant):
+        result = run_tests(covering_tests(path, line))
+    print(f"{path}:{line} {operator} {occurrence} {result}\n    {mutant.splitlines()[line - 1].strip()}", flush=True)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("copy", type=Path, help="a new folder, or that of an earlier sample to reuse its coverage")
+    parser.add_argument("--seed", type=int, required=True)
+    parser.add_argument("--size", type=int, default=100)
+    options = parser.parse_args()
+    if not (options.copy / DURATIONS).exists():
+        subprocess.run(["git", "clone", "--quiet", ".", options.copy], check=True)
+    os.chdir(options.copy)
+    sys.path[0] = str(Path.cwd())
+    for package in PRELOADED:
+        importlib.import_module(package)
+    gc.freeze()
+    sys.dont_write_bytecode = False
+    if not DURATIONS.exists() and run_pytest(TESTS, Recorder()):
+        sys.exit(f"The tests fail without a mutation: see {LOG.resolve()}")
+    sys.dont_write_bytecode = True  # Python could mistake the bytecode of a mutant for that of the original
+    files = sorted(path for source in SOURCES for path in Path(source).rglob("*.py"))
+    population = [mutation for path in files for mutation in mutations(path)]
+    print(f"{options.size} of {len(population)} mutations", flush=True)
+    for mutation in random.Random(options.seed).sample(population, options.size):
+        report(*mutation)
+
+
+if __name__ == "__main__":
+    main()
