@@ -71,8 +71,8 @@ requirements:
       met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: >-
-        An agent or its positive control failed, a cluster with several nodes has no probes, or a sample omits a node
-        pair.
+        A probe pod did not start, an agent or its positive control failed, a cluster with several nodes has no probes,
+        or a sample omits a node pair.
     remedy: >-
       Check the CNI agent and routes on the reported nodes, the security group rules within the cluster, and network
       policies that select the probe pods.

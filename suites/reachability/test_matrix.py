@@ -120,6 +120,7 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
         measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
         violations=view.violations(tallies),
         gaps=[
+            *gap_findings(matrix.gaps),
             *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
             *view.agent_gaps(),
             *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),

@@ -71,7 +71,7 @@ NET-MTU-010 test_large_rows_cross_between_regions: {examined: 3, database: '* la
 NET-MTU-012 test_no_cleartext_between_clusters: {}
 NET-POD-002 test_pods_reach_each_other_across_clusters: {examined: 288, inventory: all, reachability: all}
 NET-POD-004 test_no_snat_across_clusters: {examined: 192, inventory: none, reachability: all}
-NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 72, reachability: none}
+NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 72, reachability: all}
 NET-POD-007 test_native_routing_has_no_extra_hops: {examined: 3, reachability: all, underlay: none}
 NET-POD-007 test_tunnel_has_no_extra_hops: {examined: 96, reachability: all}
 NET-POD-008 test_cluster_ips_respond: {examined: 18, paths: '* propagation services'}

@@ -51,7 +51,7 @@ def test_empty_facts_are_inconclusive():
         ("configuration", {"NET-ROUTE-001", "NET-ROUTE-002", "NET-ROUTE-003", "NET-ROUTE-007", "NET-ROUTE-015"}),
         ("paths", {"NET-POD-008", "NET-POD-009"}),
         ("performance", {"NET-POD-012", "NET-POD-013"}),
-        ("reachability", {"NET-POD-002", "NET-POD-004"}),
+        ("reachability", {"NET-POD-002", "NET-POD-004", "NET-POD-006"}),
     ],
 )
 def test_api_error_is_inconclusive(family, area):
