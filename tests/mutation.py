@@ -15,12 +15,13 @@ import signal
 import subprocess
 import sys
 import time
+from itertools import islice
 from pathlib import Path
 
 import coverage
 import pytest
 from cosmic_ray.ast import ast_nodes, get_ast_from_path
-from cosmic_ray.mutating import use_mutation
+from cosmic_ray.mutating import mutate_code, use_mutation
 from cosmic_ray.operators.provider import OperatorProvider
 from hypothesis import Phase, settings
 
@@ -120,13 +121,23 @@ def mutations(path):
                 yield path, line, name, occurrence
 
 
+def compiles(mutation):
+    """Return whether a mutant is valid Python. Any test would detect `if not name := value`."""
+    path, _, operator, occurrence = mutation
+    try:
+        compile(mutate_code(path.read_text(), OperatorProvider()[operator](), occurrence), path, "exec")
+    except SyntaxError:
+        return False
+    return True
+
+
 def covering_tests(path, line):
     """Return the tests that run a line, fastest first. For a line that runs on import, those that use its file."""
     data, seconds = coverage.CoverageData(), json.loads(DURATIONS.read_text())
     data.read()
     by_line = data.contexts_by_lineno(str(path.resolve()))
     tests = set(by_line.get(line, ()))
-    if "" in tests or not tests:
+    if tests == {""}:
         tests = set().union(*by_line.values())
     return sorted(tests & seconds.keys(), key=lambda test: (seconds[test], test))
 
@@ -168,7 +179,8 @@ def main():
     files = sorted(path for source in SOURCES for path in Path(source).rglob("*.py"))
     population = [mutation for path in files for mutation in mutations(path)]
     print(f"{options.size} of {len(population)} mutations", flush=True)
-    for mutation in random.Random(options.seed).sample(population, options.size):
+    drawn = random.Random(options.seed).sample(population, 2 * options.size)
+    for mutation in islice(filter(compiles, drawn), options.size):
         report(*mutation)
 
 
