@@ -26,7 +26,7 @@ from cosmic_ray.operators.provider import OperatorProvider
 from hypothesis import Phase, settings
 
 SOURCES = ("suites", "meshproof/analysis", "provision/outages")
-TESTS = ("tests/cases", *(f"tests/unit/{name}" for name in ("analysis", "provision/outages", "scenarios")))
+
 NEGATIONS = ("Eq_NotEq", "NotEq_Eq", "Is_IsNot", "IsNot_Is", "Lt_GtE", "GtE_Lt", "Gt_LtE", "LtE_Gt")
 BOUNDARIES = ("Lt_LtE", "LtE_Lt", "Gt_GtE", "GtE_Gt")
 ARITHMETIC = ("Add_Sub", "Sub_Add", "Mul_Div", "Div_Mul", "FloorDiv_Mul", "BitAnd_BitOr", "BitOr_BitAnd")
@@ -154,9 +154,10 @@ def run_tests(tests):
 
 def report(path, line, operator, occurrence):
     """Test one mutation, and print its result and the changed line."""
-    with use_mutation(path, OperatorProvider()[operator](), occurrence) as (_, mutant):
+    with use_mutation(path, OperatorProvider()[operator](), occurrence) as (original, mutant):
         result = run_tests(covering_tests(path, line))
-    print(f"{path}:{line} {operator} {occurrence} {result}\n    {mutant.splitlines()[line - 1].strip()}", flush=True)
+    changed = next(new for old, new in zip(original.splitlines(), mutant.splitlines(), strict=False) if old != new)
+    print(f"{path}:{line} {operator} {occurrence} {result}\n    {changed.strip()}", flush=True)
 
 
 def main():
@@ -164,6 +165,7 @@ def main():
     parser.add_argument("copy", type=Path, help="a new folder, or that of an earlier sample to reuse its coverage")
     parser.add_argument("--seed", type=int, required=True)
     parser.add_argument("--size", type=int, default=100)
+    parser.add_argument("--tests", nargs="+", default=["tests/unit", "tests/cases"], help="for a new folder")
     options = parser.parse_args()
     if not (options.copy / DURATIONS).exists():
         subprocess.run(["git", "clone", "--quiet", ".", options.copy], check=True)
@@ -173,7 +175,7 @@ def main():
         importlib.import_module(package)
     gc.freeze()
     sys.dont_write_bytecode = False
-    if not DURATIONS.exists() and run_pytest(TESTS, Recorder()):
+    if not DURATIONS.exists() and run_pytest(options.tests, Recorder()):
         sys.exit(f"The tests fail without a mutation: see {LOG.resolve()}")
     sys.dont_write_bytecode = True  # Python could mistake the bytecode of a mutant for that of the original
     files = sorted(path for source in SOURCES for path in Path(source).rglob("*.py"))

@@ -26,7 +26,6 @@ MESH-CP-005 test_datastores_reject_unauthorized_clients: {examined: 9, federatio
 MESH-CP-006 test_certificates_verify: {examined: 6, federation: '* certificates'}
 MESH-CP-008 test_remote_clusters_are_configured: {examined: 6, federation: '* settings'}
 MESH-CP-012 test_mesh_endpoints_are_open: {examined: 24, federation: none, inventory: all}
-MESH-CP-013 test_no_etcd_port_conflict: {}
 MESH-CP-014 test_datapaths_match: {examined: 6, components: none, inventory: all}
 MESH-CP-015 test_agents_reach_all_nodes: {examined: 30, federation: none, inventory: all}
 MESH-CP-015 test_all_sessions_are_established: {examined: 30, configuration: all, inventory: all, routing: none}
@@ -72,8 +71,6 @@ NET-MTU-012 test_no_cleartext_between_clusters: {}
 NET-POD-002 test_pods_reach_each_other_across_clusters: {examined: 288, inventory: all, reachability: all}
 NET-POD-004 test_no_snat_across_clusters: {examined: 192, inventory: none, reachability: all}
 NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 72, reachability: all}
-NET-POD-007 test_native_routing_has_no_extra_hops: {examined: 3, reachability: all, underlay: none}
-NET-POD-007 test_tunnel_has_no_extra_hops: {examined: 96, reachability: all}
 NET-POD-008 test_cluster_ips_respond: {examined: 18, paths: '* propagation services'}
 NET-POD-009 test_pods_reach_the_internet: {examined: 6, addressing: none, inventory: all, paths: '* egress services'}
 NET-POD-012 test_latency_overhead_within_budget: {examined: 6, performance: '* pairs'}
@@ -125,7 +122,6 @@ NET-ROUTE-016 test_only_planned_prefixes_are_exchanged: {examined: 972, addressi
 NET-ROUTE-018 test_best_paths_are_direct: {examined: 36, addressing: all, inventory: all, routing: none}
 NET-ROUTE-019 test_remote_nodes_are_synchronized: {examined: 24, addressing: all, federation: none, inventory: all}
 NET-ROUTE-020 test_identities_are_synchronized: {examined: 18, federation: identities, inventory: all}
-NET-UNDR-001 test_each_region_has_one_vpc: {examined: 3, networks: '* networks'}
 NET-UNDR-002 test_node_subnets_route_to_internet: {examined: 3, inventory: none, networks: '* gateways instances nat_gateways route_tables'}
 NET-UNDR-003 test_vpcs_are_connected: {examined: 6, inventory: none, networks: '* peerings'}
 NET-UNDR-004 test_routes_lead_to_remote_vpcs: {examined: 6, inventory: none, networks: '* peerings route_tables transit_attachments'}

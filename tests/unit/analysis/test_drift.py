@@ -16,6 +16,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.storage.facts import facts_file, read_facts
 from meshproof.storage.serialization import from_json, to_json
 from tests.paths import ROOT
+from tests.unit.analysis.policy.conformance.policy_world import PLAN, policies
 
 
 @cache
@@ -151,3 +152,16 @@ def test_upgrade_and_certificate_rotation():
         return replace(recorded(), facts={"tls": tls}, kubernetes={"east": version})
 
     assert compare(run("v1", "aa"), run("v2", "bb")).summary == "2 changes since A (versions 1, certificates 1)"
+
+
+def test_the_address_of_a_database_pod_in_a_policy_is_not_drift():
+    def run(address):
+        policy = PolicyObject(
+            "east", "GlobalNetworkSet", "projectcalico.org/v3", "", "db", json.dumps({"spec": {"nets": [address]}})
+        )
+        pod = replace(policies().endpoints[0], address=IPv4Address(address))
+        return replace(
+            recorded(), plan=PLAN, facts={"policies": replace(policies(), objects=(policy,), endpoints=(pod,))}
+        )
+
+    assert changes(run("192.168.99.1"), run("192.168.99.2")) == []

@@ -6,7 +6,8 @@ from dataclasses import fields, replace
 
 import pytest
 
-from meshproof.model.facts import Gap, ProbeOutcome, ProbeProtocol
+from meshproof.analysis.crashes import check_crashes
+from meshproof.model.facts import Crashes, Gap, PodPurpose, ProbeOutcome, ProbeProtocol
 from meshproof.model.verdict import Outcome
 from tests.unit.analysis.judges import JUDGES, verdicts
 from tests.unit.analysis.world import healthy_world, remove_item
@@ -224,3 +225,10 @@ def test_sessions_without_reflector_are_inconclusive():
     }
     assert results["NET-ROUTE-005"] is Outcome.INCONCLUSIVE
     assert results["NET-ROUTE-006"] is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize(
+    ("gaps", "outcome"), [((), Outcome.NOT_TESTED), ((Gap("a", "pods", "timed out"),), Outcome.INCONCLUSIVE)]
+)
+def test_crashes_without_a_watched_pod(gaps, outcome):
+    assert check_crashes(Crashes(gaps=gaps), PodPurpose.CNI).outcome is outcome

@@ -96,3 +96,9 @@ def test_chains_of_a_private_ca(rsa_key, chain, reason):
 def test_keys_that_only_openssl_writes(file, reason):
     leaf, ca = describe_certificates(load_certificates((Path(__file__).with_name("chains") / file).read_text()))
     assert [reason in each for each in rejections(leaf, ca)] == [True]
+
+
+@pytest.mark.parametrize(("bits", "rejected"), [(1023, True), (1024, False), (8192, False), (8193, True)])
+def test_sizes_of_rsa_keys(bits, rejected):
+    leaf, ca = issue(new_key())
+    assert bool(rejections(replace(leaf, key_type="rsa", key_bits=bits), ca)) is rejected

@@ -77,3 +77,9 @@ def test_every_test_function_of_the_suites_is_a_check():
         if name.startswith("test_")
     }
     assert functions == {check.name for check in all_checks()}
+
+
+def test_cloud_facts_are_optional_where_another_check_needs_none():
+    cloud = [check for check in all_checks() if "cloud-network" in check.marks.get("needs", ())]
+    others = {check.requirement for check in all_checks() if "cloud-network" not in check.marks.get("needs", ())}
+    assert [check.name for check in cloud if ("supplementary" in check.marks) != (check.requirement in others)] == []

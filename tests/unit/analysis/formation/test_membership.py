@@ -116,6 +116,7 @@ def test_reports_extra_node(plan, database, first):
     extra = replace(database.nodes[0], name="10", advertised=f"elsewhere.{first}:26257")
     verdict = test_membership.test_all_nodes_are_live(plan, replace(database, nodes=(*database.nodes, extra)))
     assert findings(verdict) == [f"database in {first}: 4 live nodes"]
+    assert verdict.cause is None
 
 
 def test_unknown_liveness_is_inconclusive(plan, database):

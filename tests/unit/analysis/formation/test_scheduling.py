@@ -209,3 +209,11 @@ def test_strict_liveness_probe_is_a_remark(timeout, remarks):
         database_world.workloads(plan), "stateful_sets", lambda each: replace(each, liveness_timeout=timeout)
     )
     assert len(check_readiness(plan, facts).warnings) == remarks
+
+
+@pytest.mark.parametrize(
+    ("cpu", "memory", "too_small"), [(4000, 8 * GIB, False), (3999, 8 * GIB, True), (4000, 8 * GIB - 1, True)]
+)
+def test_a_node_that_fits_the_pod_when_empty_is_not_too_small(plan, objects, cpu, memory, too_small):
+    nodes = change(requesting(objects, 4000), "capacities", lambda node: replace(node, cpu=cpu, memory=memory), bool)
+    assert ("too small" in test_nodes_have_capacity(plan, nodes).cause) is too_small

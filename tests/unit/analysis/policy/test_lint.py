@@ -500,3 +500,9 @@ def test_inventory_addresses() -> None:
     assert list(map(str, read_inventory(pod).endpoints[0].addresses)) == ["10.0.0.1", "fd00::1"]
     with pytest.raises(InventoryError, match="malformed address"):
         read_inventory(pod.replace("fd00::1", "pending"))
+
+
+@pytest.mark.parametrize("text", ["{", "["])
+def test_malformed_inventory(text: str) -> None:
+    with pytest.raises(InventoryError):
+        read_inventory(text)

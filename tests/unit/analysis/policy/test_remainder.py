@@ -384,3 +384,23 @@ def test_only_the_own_node_of_a_pod_needs_no_declaration(kind, node, is_excess):
     extra = policy("calico", ingress=[calico_rule(INGRESS, ("cidr", f"{peer.address}/32"), ("TCP", 22, None))])
     world = world_with(CALICO, correct("calico"), extra, pods=(PODS[0], peer))
     assert bool(compute_remainder(PLAN, world, PODS[:1]).excess) is is_excess
+
+
+@pytest.mark.parametrize(
+    ("name", "number"),  # from IANA's ICMPv6 parameters
+    [
+        ("ParameterProblem", 4),
+        ("MulticastListenerDone", 132),
+        ("RedirectMessage", 137),
+        ("RouterRenumbering", 138),
+        ("InverseNeighborDiscoverySolicitation", 141),
+        ("HomeAgentAddressDiscoveryReply", 145),
+        ("MobilePrefixAdvertisement", 147),
+        ("DuplicateAddressRequestCodeSuffix", 157),
+        ("ExtendedEchoReply", 161),
+    ],
+)
+def test_an_icmpv6_type_is_denied_by_its_name(name, number):
+    allow, deny = ([{"icmps": [{"fields": [{"family": "IPv6", "type": each}]}]}] for each in (number, name))
+    assert remainder_with(CILIUM, policy("cilium", egress=allow)).excess
+    assert not remainder_with(CILIUM, policy("cilium", egress=allow, egressDeny=deny)).excess

@@ -176,3 +176,9 @@ def test_loss(change, expected, reported):
 def test_database_ports(pair, change, expected):
     exchanges = tuple(facts.PayloadExchange(pair, pod, 26257, (replace(ANSWERED, **change),)) for pod in "ab")
     assert result(gray.test_database_ports_carry_full_size_segments(PLAN, facts.DatabasePorts(exchanges))) == expected
+
+
+@pytest.mark.parametrize(("between_hosts", "layer"), [(0, Layer.ENCAPSULATION), (1, Layer.UNDERLAY)])
+def test_layer_of_a_changed_payload(between_hosts, layer):
+    payloads = facts.PayloadComparison(THERE, 100, 1), facts.PayloadComparison(HOSTS, 100, between_hosts)
+    assert performance.test_throughput_of_every_node(PLAN, facts.PathPerformance((), payloads=payloads)).layer is layer

@@ -216,3 +216,8 @@ def test_violation_names_the_node_of_a_probe_pod():
     history = ConvergenceHistory((change,), (Sample(observer, "route", 5, 6, present=False),))
     [violation] = check_convergence(history=history, expected="convergence").findings
     assert violation.subject == "route at west/node-1"
+
+
+def test_an_invariant_reports_its_first_failure():
+    verdict = judge_invariant(*series("west-1", True, True), *series("west-2", True, False, True, False))
+    assert "1.0 s" in verdict.observed

@@ -9,6 +9,7 @@ from meshproof.analysis.service.indicator import Indicator, Kind, Window, add_up
 from meshproof.analysis.service.measure import Samples, check_service
 from meshproof.analysis.service.nodes import count_leaderless, measure_pods, measure_ranges
 from meshproof.analysis.survival import availability, network
+from meshproof.analysis.survival.impact import unavailable_ranges
 from meshproof.analysis.survival.interruptions import find_interruptions, is_within, overlap
 from meshproof.analysis.watch.downtime import Service, Totals
 from meshproof.analysis.watch.loss import find_loss
@@ -366,3 +367,26 @@ def test_probe_loss_during_a_routing_restart(failed, delayed, expected):
     samples = (*paths(range(65), target=C), *paths(failed), PathSample(20, B, B, True, delayed))
     record = outage(OutageMode.ROUTING, downtime={}, paths=samples)
     assert counts(test_control_plane.test_sessions_survive_routing_restart(PLAN, [record])) == expected
+
+
+@pytest.mark.parametrize(("monitored", "expected"), [(A, (OutageMode.PODS, 19, 19, 31)), (B, None)])
+def test_unready_pods_are_a_loss_only_if_their_region_is_monitored(monitored, expected):
+    readiness = tuple(ReadinessSample(at, A, "db", at not in range(20, 31)) for at in range(65))
+    loss = find_loss(replace(EMPTY, paths=paths([], source=monitored), readiness=readiness), A, [])
+    assert (loss and astuple(loss)[1:]) == expected
+
+
+def test_a_final_read_shows_that_reads_have_resumed_but_not_writes():
+    record = outage()
+    record = replace(
+        record,
+        operations=tuple(op for op in record.operations if op.region != A or op.completed < 53),
+        checked=CheckedHistory(),
+    )
+    findings = test_failover.test_regions_rejoin_automatically(PLAN, [record]).findings
+    assert [each.subject for each in findings] == [record.about(f"writes in {A}")]
+
+
+def test_unavailable_ranges_add_up_the_latest_count_of_each_node():
+    samples = [(9, B, "1", 7), (10, B, "2", 1), (11, B, "3", 2), (12, A, "4", 7), (13, B, "2", None), (20, B, "2", 7)]
+    assert unavailable_ranges((RangeSample(*each) for each in samples), [B], 10, 20) == [(10, 1), (11, 3)]

@@ -580,3 +580,8 @@ def test_every_port_of_a_node_needs_its_own_probe():
     case = healthy_case()
     for attempt in (probe for probe in case.underlay.port_probes if probe.role is PortRole.KUBELET):
         assert JUDGES[11](case.edit("port_probes", remove_item, attempt.__eq__)).outcome is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize(("phase", "cause"), [("WITHOUT", "transits"), ("AFTER", "recover")])
+def test_the_cause_of_a_lost_ping_depends_on_its_phase(phase, cause):
+    assert cause in loss(**{f"{phase} {EAST} {WEST}": DROPPED}).cause

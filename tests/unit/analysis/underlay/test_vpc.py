@@ -8,6 +8,7 @@ from dataclasses import dataclass, fields, replace
 import pytest
 
 from meshproof.analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
+from meshproof.analysis.underlay.vpc import scope_to_nodes
 from meshproof.model.facts import CloudRoute, Gap, Instance, RouteTarget, SecurityRule
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
@@ -563,3 +564,18 @@ def test_forwarded_traffic_is_needed_only_without_encapsulation():
     routed = replace(world, plan=vary(world.plan, encapsulation=Encapsulation.NONE))
     assert "NET-UNDR-003" in violated(routed)
     assert "allowForwardedTraffic is off" in verdicts(routed)["NET-UNDR-003"].observed
+
+
+@pytest.mark.parametrize(
+    ("in_vnet", "services_routed", "needed"), [(False, False, True), (True, True, True), (True, False, False)]
+)
+def test_forwarded_traffic_is_needed_only_for_addresses_outside_the_vnet(in_vnet, services_routed, needed):
+    world = azure().edit("peerings", lambda end: replace(end, allows_forwarded=False))
+    regions = tuple(replace(each, pod_cidrs=each.node_cidrs) if in_vnet else each for each in world.plan.regions)
+    plan = vary(world.plan, encapsulation=Encapsulation.NONE, services_routed=services_routed, regions=regions)
+    assert bool(JUDGES["NET-UNDR-003"](replace(world, plan=plan)).violations) is needed
+
+
+def test_each_security_group_is_evaluated_once():
+    world = aws()
+    assert scope_to_nodes(world.plan, world.inventory, world.networks).security_groups == world.networks.security_groups

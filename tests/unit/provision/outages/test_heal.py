@@ -251,3 +251,9 @@ def test_heals_a_cluster_that_answers_only_after_its_machines_have_started(serve
     servers.unreachable.add(EAST)
     StoppedInstances.apply.side_effect = lambda: servers.unreachable.remove(EAST) or "started"
     assert (heal()[0], east.replicas(), servers.leases) == (0, 3, {})
+
+
+def test_a_journal_that_is_gone_has_nothing_left(servers):
+    journal = journal_of(servers.fleet("laptop"))
+    journal.write(PLAN.name, "shutdown", ())
+    assert [journal.forget(()), journal.forget(())] == [True, True]

@@ -379,3 +379,9 @@ def test_unmatched_selector_with_unread_pods_is_inconclusive():
     unread = replace(facts, endpoints=facts.endpoints[:1], gaps=(Gap(WEST, "pods", "timed out", ("endpoints",)),))
     assert test_every_selector_matches_something(PLAN, replace(unread, gaps=())).outcome is Outcome.VIOLATED
     assert test_every_selector_matches_something(PLAN, unread).outcome is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize("local", [(), (policy_object(EAST, policy_spec(WEST)),)])
+def test_only_a_cluster_without_any_policy_is_said_to_lack_a_copy(local):
+    objects = (*local, *(item for item in policies().objects if not in_east(item)))
+    assert bool(test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects)).cause) == (not local)
