@@ -1,10 +1,20 @@
 """Compare the replay of a recording with its table in tests/recordings/verdicts/."""
 
 import os
+import re
 
 import yaml
 
 from tests.paths import ROOT
+
+
+def recorded_rows(report):
+    """Return the requirements in compliance.json, except those that need a family newer than the recording.
+
+    The stored verdicts detect the loss of a family that was recorded.
+    """
+    unrecorded = re.compile(r"the recording .+ has no \w+ facts")
+    return [row for row in report["requirements"] if not unrecorded.search(row["reason"])]
 
 
 def assert_stored_verdicts(recording, report):

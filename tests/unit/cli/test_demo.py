@@ -11,7 +11,7 @@ from meshproof.cli.coverage import predict_coverage
 from meshproof.model.fleet import Fleet
 from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
-from tests.stored_verdicts import assert_stored_verdicts
+from tests.stored_verdicts import assert_stored_verdicts, recorded_rows
 
 pytestmark = pytest.mark.usefixtures("fast_python")
 
@@ -42,10 +42,8 @@ def test_names_the_rejected_route(tmp_path):
     assert report["summary"].endswith(next(line for line in lines if line.startswith("FAILED: "))), "on one line"
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))
     assert predicted.counts["not-applicable"] == report["counts"]["not-applicable"], "`doctor` counts as a run does"
-    stale = [
-        row["id"] for row in report["requirements"] if row["verdict"] == "inconclusive" and not row["follows_from"]
-    ]
-    assert not stale, "run `python -m meshproof.lab.tools.record_demo`"
+    stale = [row["id"] for row in recorded_rows(report) if row["verdict"] == "inconclusive" and not row["follows_from"]]
+    assert not stale, "run `python -m meshproof.lab.tools.record demo`"
     assert (tmp_path / "latest" / "compliance.html").is_file()
 
 
