@@ -25,6 +25,7 @@ from tests.cases.harness import judge, plan_of
 from tests.cases.tool_output.test_tool_output import Recording, recorded
 from tests.kernel_routes import read_routes
 from tests.topologies import vary
+from tests.unit.analysis.large_world import LargeMesh
 
 AREAS = ("NET-ADDR", "NET-ROUTE", "NET-MTU", "MESH-CP")
 SINGLE_REPLICA = "NET-ROUTE-004"
@@ -54,7 +55,10 @@ class Setup(Recording):
         missing = {each.value for each in set(Capability) - self.fleet.effective_capabilities}
         if load_catalogue().get(requirement).skip_verdict(self.fleet):
             return "not-applicable"
-        return judge(requirement, self.plan, self, without=missing)[0]
+        try:
+            return judge(requirement, self.plan, self, without=missing)[0]
+        except FileNotFoundError:
+            return "not-recorded"
 
     def failures(self, *selectors):
         outcomes = {each.id: self.outcome(each.id) for each in load_catalogue().select(selectors or AREAS)}
@@ -136,7 +140,10 @@ def test_calico_shared_asn():
 
 
 def test_calico_vxlan_without_bgp():
-    mesh = Setup("aws-calico", bgp=BgpTopology.NONE, services_routed=False)
+    """No recording of Calico has VXLAN, so the network's facts are synthetic."""
+    mesh, vxlan = Setup("aws-calico"), LargeMesh("aws-calico", count=2, limit=6)
+    assert vxlan.plan.encapsulation is Encapsulation.VXLAN
+    vars(mesh).update(vxlan.families(), plan=vary(vxlan.plan, bgp=BgpTopology.NONE, services_routed=False))
     mesh.update_regions(as_number=None, route_reflectors=None, cluster_id=None)
     mesh.routing = Routing((), ())
     mesh.update("configuration", "identities", as_number=64512, advertised_service_cidrs=())

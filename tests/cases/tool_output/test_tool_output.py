@@ -63,12 +63,17 @@ def of_other_nodes(items):
     return tuple(item for item in items if item.node != AGENT.node)
 
 
+def merged(items, new, cluster_field):
+    """Replace the agent's entries for the clusters that a case lists."""
+    return tuple({(item.region, item.node, getattr(item, cluster_field)): item for item in (*items, *new)}.values())
+
+
 def agent(case):
     mesh, output, location = Recording("azure-cilium"), case["answers"], (AGENT.region, AGENT.node)
     observed = mesh.federation
     if "status" in output:
         new = [federation.remote_cluster(*location, entry) for entry in cilium.parse_status(output["status"]).remotes]
-        observed = replace(observed, remotes=(*of_other_nodes(observed.remotes), *new))
+        observed = replace(observed, remotes=merged(observed.remotes, new, "remote"))
     if "health" in output:  # only the nodes that the case lists are replaced
         sample = health.read_sample({"clock": command_result("0"), "health": command_result(output["health"])})
         new = {(AGENT.node, entry.name): entry for entry in sample.results(AGENT)}
@@ -78,7 +83,9 @@ def agent(case):
     if "identities" in output:
         parsed = cilium.parse_identities(output["identities"])
         new = federation.count_identities(mesh.plan, *location, parsed, CLUSTER_ID_SHIFT)
-        observed = replace(observed, identities=(*of_other_nodes(observed.identities), *new))
+        observed = replace(
+            observed, identities=merged(observed.identities, [entry for entry in new if entry.identities], "cluster")
+        )
     if "store" in output:  # further keys in the etcd of westus
         parts = {
             "state": command_result("{}"),
@@ -89,11 +96,11 @@ def agent(case):
         observed = replace(observed, contents=(*observed.contents, *new))
     if "chain" in output:  # what the etcd of westus presents, leaf first
         chain = ["".join(body.split()) for body in output["chain"].split("-----")[2::4]]
-        setting = settings.KvstoreConfig(observed.settings[0], "", output["trusted"])
+        own = next(entry for entry in observed.settings if entry.region == AGENT.region and "westus" in entry.host)
+        setting = settings.KvstoreConfig(own, "", output["trusted"])
         presented = kvstore.verify_kvstore_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
-        observed = replace(
-            observed, certificates=(presented, *(entry for entry in observed.certificates if entry.region != "westus"))
-        )
+        certificates = {(entry.region, entry.seen_from): entry for entry in (*observed.certificates, presented)}
+        observed = replace(observed, certificates=tuple(certificates.values()))
     mesh.federation = observed
     return mesh.judge
 

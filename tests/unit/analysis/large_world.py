@@ -19,7 +19,7 @@ from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model import facts
 from meshproof.model.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.shared_rows import RowCollector, Rows
-from meshproof.model.fleet import ClusterHandle, Fleet, VantageKind
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet, VantageKind
 from meshproof.model.plan import Budgets, Cni
 from meshproof.model.sampling import NodeSample, choose_sample, remote_targets, select_pairs
 from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, select_endpoints
@@ -377,10 +377,12 @@ def write_recording(profile: str, count: int, folder: Path) -> int:
     families, target = mesh.families(), folder / "facts"
     clusters = tuple(ClusterHandle(region.name, "", region.name) for region in mesh.plan.regions)
     target.mkdir(parents=True)
-    (folder / "fleet.json").write_text(to_json(replace(fleet, plan=mesh.plan, clusters=clusters)))
+    without_database = fleet.capabilities - {Capability.DATABASE}
+    fleet = replace(fleet, plan=mesh.plan, clusters=clusters, capabilities=without_database)
+    (folder / "fleet.json").write_text(to_json(fleet))
     for family, observed in families.items():
         write_facts(facts_file(target, family), observed)
-    for family in POLICY_FAMILIES if len(fleet.clusters) == len(clusters) else ():
+    for family in POLICY_FAMILIES:
         shutil.copy(facts_file(RECORDINGS / profile / "facts", family), target)
     return sum(count_probes(families).values())
 

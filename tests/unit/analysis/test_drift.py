@@ -81,7 +81,8 @@ def test_lost_route_is_listed_once_for_all_nodes():
     kept = [r for r in run.facts["forwarding"].routes if str(r.prefix) != "192.168.64.128/26" or r.kind != "unicast"]
     (change,) = compare(run, edited(run, "forwarding", routes=tuple(kept))).changes
     assert change.subject.endswith("and 2 more: route to 192.168.64.128/26")
-    assert (change.before, change.after, change.regression) == ("via 10.1.1.11 dev vxlan.calico", "absent", True)
+    [(gateway, device)] = next(r.gateways for r in run.facts["forwarding"].routes if r not in kept)
+    assert (change.before, change.after, change.regression) == (f"via {gateway} dev {device}", "absent", True)
 
 
 def test_blackhole_for_one_pod_is_drift():

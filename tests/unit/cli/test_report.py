@@ -26,6 +26,7 @@ def original(tmp_path_factory, pytestconfig, fork_client):
     """A replay in which a pod with markup in its name violates NET-ADDR-006."""
     folder = tmp_path_factory.mktemp("original")
     recording = shutil.copytree(pytestconfig.rootpath / "tests/recordings/aws-calico", folder / "recording")
+    (recording / "manifest.json").unlink()
 
     def misaddress(inventory):
         next(pod for pod in inventory["pods"] if not pod["host_network"]).update(name=MARKUP, ip="203.0.113.9")

@@ -33,7 +33,9 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
     """
     run, catalogue, evidence = Run("run-1", folder, datetime.now(UTC)), load_catalogue(), ()
     if not problem:
-        shutil.copytree(RECORDINGS / "aws-calico", folder, dirs_exist_ok=True)
+        shutil.copytree(
+            RECORDINGS / "aws-calico", folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("manifest.json")
+        )
     if outage:
         facts[f"outage-{outage.name}"] = outage
         evidence = tuple(describe_file(run, path) for path in write_report(PLAN, outage, folder / REPORTS))

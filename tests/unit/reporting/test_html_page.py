@@ -11,7 +11,9 @@ from meshproof.reporting.html.page import EVALUATED_BY, render_html
 from meshproof.storage.facts import read_facts
 from tests.browser import chromium
 from tests.unit.analysis.survival.outage_samples import outage
-from tests.unit.reporting.html_samples import RECORDINGS, finished_run, probe_matrix
+from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run, probe_matrix
+
+RTO = f"4.0 s (budget {PLAN.budgets.rto.total_seconds():g} s)"
 
 MARKUP = '"></title></script><img class=injected src="https://example.invalid/a"> `<b class=injected>`'
 IDS = [each.id for each in load_catalogue().requirements]
@@ -53,7 +55,7 @@ def test_first_screen_and_sections(browser, red):
     assert browser.texts("#changes p") == ["1 change since run-0 (routes 1)"]
     assert browser.evaluate("document.querySelector('.overview').getBoundingClientRect().bottom <= innerHeight")
     assert browser.texts("#topology svg .failed") == ["✕ Pods"]
-    assert browser.texts("#outages .ok") == ["4.0 s (budget 30 s)", "0"]
+    assert browser.texts("#outages .ok") == [RTO, "0"]
     assert browser.evaluate("document.querySelector('#outages img').naturalWidth")
 
 
@@ -61,7 +63,7 @@ def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collaps
     tls = read_facts(RECORDINGS / "real-calico/facts/tls.json.gz", Tls)
     browser.open(write_page(finished_run(tmp_path, outage=outage(), tls=tls)))
     rto, rpo, survival, ports, rtt, expiry = browser.texts("#figures b")
-    assert (rto, rpo, survival, ports) == ("4.0 s (budget 30 s)", "0", "not measured", "TCP 8080, 26257")
+    assert (rto, rpo, survival, ports) == (RTO, "0", "1 of 1 database", "TCP 8080, 26257")
     assert (rtt[-3:], expiry) == (" ms", f"{tls.first_expiry:%Y-%m-%d}")
     assert len(browser.texts("#figures .ok")) == 5
     assert browser.evaluate("document.querySelector('#figures').getBoundingClientRect().bottom <= innerHeight")

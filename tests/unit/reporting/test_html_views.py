@@ -55,11 +55,12 @@ def test_sessions_can_break_a_link_but_not_prove_it():
     assert [link.status for link in links] == ["failed", "unknown", "unknown"]
 
 
-@pytest.mark.parametrize(("largest", "status"), [(1450, "ok"), (1300, "failed"), (None, "unknown")])
-def test_one_path_decides_the_mtu_cell(largest, status):
+@pytest.mark.parametrize(("shortfall", "status"), [(0, "ok"), (150, "failed"), (None, "unknown")])
+def test_one_path_decides_the_mtu_cell(shortfall, status):
     path = next(path for path in recorded(Mtu).paths if not path.source.on_host)
+    largest = None if shortfall is None else path.largest - shortfall
     (cell,) = build_matrices(PLAN, None, None, Mtu((path, replace(path, largest=largest))))["mtu"].regions.values()
-    assert (cell.status, cell.text) == (status, str(largest or 1450))
+    assert (cell.status, cell.text) == (status, str(largest or path.largest))
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,7 @@ def test_the_answers_come_first(tmp_path):
         "Pod reachability       yes  fine; Calico stand-in",
         "MTU and encapsulation  yes  fine; Calico and tunnel stand-ins",
         "Cross-cluster DNS      no   a database name does not resolve correctly (NXDOMAIN); fix NET-DNS-006",
-        "Quorum and survival    yes  fine; your tables are not measured without database.canaries",
+        "Quorum and survival    yes  fine; PostgreSQL stand-in; your tables are not measured without database.canaries",
         "Only 26257/8080        yes  fine; Calico stand-in",
         "",
     ]
