@@ -141,7 +141,7 @@ def test_calico_shared_asn():
 
 def test_calico_vxlan_without_bgp():
     """No recording of Calico has VXLAN, so the network's facts are synthetic."""
-    mesh, vxlan = Setup("aws-calico"), LargeMesh("aws-calico", count=2, limit=6)
+    mesh, vxlan = Setup("aws-calico"), LargeMesh("aws-calico", count=3, limit=9)
     assert vxlan.plan.encapsulation is Encapsulation.VXLAN
     vars(mesh).update(vxlan.families(), plan=vary(vxlan.plan, bgp=BgpTopology.NONE, services_routed=False))
     mesh.update_regions(as_number=None, route_reflectors=None, cluster_id=None)

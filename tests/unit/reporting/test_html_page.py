@@ -65,7 +65,7 @@ def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collaps
     rto, rpo, survival, ports, rtt, expiry = browser.texts("#figures b")
     assert (rto, rpo, survival, ports) == (RTO, "0", "1 of 1 database", "TCP 8080, 26257")
     assert (rtt[-3:], expiry) == (" ms", f"{tls.first_expiry:%Y-%m-%d}")
-    assert len(browser.texts("#figures .ok")) == 5
+    assert len(browser.texts("#figures .ok")) == 6
     assert browser.evaluate("document.querySelector('#figures').getBoundingClientRect().bottom <= innerHeight")
     assert (len(browser.texts("#matrices summary .ok")), browser.texts(".matrix")) == (4, [])
 
