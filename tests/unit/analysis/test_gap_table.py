@@ -18,7 +18,7 @@ from tests.paths import ROOT
 
 VERDICTS = ROOT / "tests/recordings/verdicts"
 RECORDINGS = [*sorted(ROOT.glob("tests/recordings/real-*"), reverse=True), ROOT / "meshproof/demo"]
-"""Those with a database. A check is tested on the first one on which it is met."""
+"""A check is tested on the first one on which it is met."""
 CHECKS = {
     f"{check.requirement} {check.function.__name__}": check
     for check in all_checks()
