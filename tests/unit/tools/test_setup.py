@@ -27,7 +27,8 @@ FILES = {
     ".venv/bin/python": FAKE_PYTHON,
     "requirements.txt": "a==1\n",
     "requirements-dev.txt": "b==1\n",
-    "lab/runtime/programs.txt": "lab for-lab for-lab\ntest-lab,test for-test for-test\nbrowser b|for-html for-html\n",
+    "lab/runtime/programs.txt": "lab for-lab for-lab\ntest-lab,test for-test for-test\nbrowser b|for-html for-html\n"
+    "bench for-bench for-bench\n",
     ".ci/as-root.sh": '#!/bin/sh\ntouch privileged\n[ "$1" != --if-possible ] || shift\nexec "$@"\n',
     ".ci/install-packages.sh": "[ ! -e no-root ] && cd bin && for name; do install /dev/null $name; done\n",
     "bin/apt-get": "",
@@ -84,6 +85,7 @@ def test_second_run_installs_nothing(checkout: Path) -> None:
         ("", {"for-lab"}),
         ("--test", {"for-test", "for-html"}),
         ("--all", {"for-lab", "for-test", "for-html"}),
+        ("--bench", {"for-lab", "for-test", "for-html", "for-bench"}),
         ("--dev", set()),
         ("--no-lab", set()),
     ],
