@@ -80,6 +80,7 @@ class BatchSpec(_BatchSpec, total=False):
     source: str | None
     source_port: int
     ttl: int
+    spacing: float
     any_sender: Sequence[int]
     mark: str
     forms: Sequence[tuple[str, bool]]

@@ -28,6 +28,7 @@ class EgressServer(socketserver.ThreadingTCPServer):
     """A TCP server with one thread per connection."""
 
     allow_reuse_address = True
+    request_queue_size = 128
     daemon_threads = True
 
     def handle_error(self, request: object, client_address: object) -> None:

@@ -39,6 +39,7 @@ def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
     - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.
     - `window`: the maximum of probes in flight. `timeout`: per probe. `source`, `source_port`: what to bind.
     - `max_failures`: after that many, the remaining probes are inconclusive.
+    - TCP only: `spacing`, the least time between the starts of two connections, in seconds.
     - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce;
       `any_sender`, the indexes of targets whose reply counts from any address and port, as it disproves a denial.
     - DNS over UDP only: `forms`, [[record type, whether to use EDNS], ...], which the queries take in turn.

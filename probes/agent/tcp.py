@@ -36,6 +36,7 @@ class TcpBatch(Batch):
     def __init__(self, spec: BatchSpec, exchange: Exchange) -> None:
         super().__init__(spec)
         self.exchange = exchange
+        self.spacing, self.next_launch = spec.get("spacing", 0.0), 0.0
         # By file descriptor, oldest first: all have the same timeout, so the first is the first to expire.
         self.in_flight: dict[int, tuple[int, socket.socket, float]] = {}
         self.received: dict[int, bytes] = {}
@@ -51,12 +52,13 @@ class TcpBatch(Batch):
                 self.launch(index)
             else:
                 self.expire(fd)
-        while self.launched < len(self.targets) and len(self.in_flight) < self.window:
+        while self.launched < len(self.targets) and len(self.in_flight) < self.window and now >= self.next_launch:
             if not self.launch(self.launched):
                 break
             self.launched += 1
+            self.next_launch = now + self.spacing
         if not self.in_flight:
-            return now
+            return max(now, self.next_launch)
         return next(iter(self.in_flight.values()))[2] + self.timeout
 
     def launch(self, index: int) -> bool:

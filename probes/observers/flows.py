@@ -58,6 +58,9 @@ RTT_SAMPLES = 5
 HANDSHAKES, HANDSHAKES_AFTER_LOSS = 6, 20
 """They find the loss of every second packet 98 times in 100, and report a loss of 1% once in 10,000."""
 
+SPACING_AFTER_LOSS_S = 0.3
+"""Handshakes in quick succession can overflow a short accept queue, which also drops SYNs."""
+
 
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
     """Pods in the user's own namespaces are needed only as look-alikes."""
@@ -401,7 +404,13 @@ class FlowProber:
             own = {index: trials[index] for index in by_source[source]}
             first = self._connect(cluster, own, count=HANDSHAKES, max_failures=1)
             lossy = {index: own[index] for index in own if ProbeOutcome.DROPPED in first[index]}
-            second = self._connect(cluster, lossy, count=HANDSHAKES_AFTER_LOSS, max_failures=LOST_HANDSHAKES - 1)
+            second = self._connect(
+                cluster,
+                lossy,
+                count=HANDSHAKES_AFTER_LOSS,
+                max_failures=LOST_HANDSHAKES - 1,
+                spacing=SPACING_AFTER_LOSS_S,
+            )
             return {index: first[index] + second.get(index, []) for index in own}
 
         results = dict(self._clusters.each(by_source, lambda source: self._node(source)[0], sample))
@@ -416,14 +425,21 @@ class FlowProber:
                 yield replace(each, handshakes=lost + answered, unanswered=lost)
 
     def _connect(
-        self, cluster: Cluster, trials: dict[int, FlowTrial], *, count: int, max_failures: int
+        self, cluster: Cluster, trials: dict[int, FlowTrial], *, count: int, max_failures: int, spacing: float = 0
     ) -> dict[int, list[str]]:
-        """Repeat trials of one source and return the outcomes. One connection at a time fills no accept queue."""
+        """Repeat trials of one source, one connection to each target at a time, and return the outcomes."""
         if not trials:
             return {}
         targets = ((str(self._endpoints[each.target].participant.ip), each.port, "") for each in trials.values())
         batches = [
-            BatchSpec(kind="connect", targets=[each] * count, timeout=ONE_SYN_S, window=1, max_failures=max_failures)
+            BatchSpec(
+                kind="connect",
+                targets=[each] * count,
+                timeout=ONE_SYN_S,
+                window=1,
+                max_failures=max_failures,
+                spacing=spacing,
+            )
             for each in targets
         ]
         result = run_operation(cluster, self.sender(trials[min(trials)].source), ops.probe(batches=batches))

@@ -14,7 +14,7 @@ requirements:
         For each entry of `flows`, in every source region, connects to the target: from up to two real pods with
         `probes.workload_access`, otherwise from a look-alike pod. A role or Service is represented by three pods per
         region, and one of each further workload. A failure is repeated with twice the timeout, and a slow connection up
-        to four times. An open TCP connection is repeated six times, and 20 more if a SYN gets no answer.
+        to four times. An open TCP connection is repeated six times, and slowly 20 more if a SYN gets no answer.
       met: Every TCP flow connects and every UDP datagram is answered, with a lowest RTT within `latency`.
       violated: >-
         The target has no address, a connection fails or is too slow, or four SYNs to one address get no answer. For

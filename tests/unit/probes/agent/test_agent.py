@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.probes.agent.probing import make_batch
 from meshproof.probes.agent.routes import route_rows
 from meshproof.probes.observers.routing.kernel import parse_route_rows
 from meshproof.probes.runtime.agent_bundle import AGENT, BOOT, RELAY, agent_modules
@@ -428,3 +429,12 @@ def wait_until_refused(port):
             return
         time.sleep(0.02)
     pytest.fail(f"port {port} still answers")
+
+
+@pytest.mark.parametrize(("spacing", "launched"), [(0, [3, 3, 3]), (1, [1, 1, 2])])
+def test_connections_keep_their_spacing(spacing, launched):
+    batch = make_batch({"kind": "connect", "targets": [("127.0.0.1", 9, "")] * 3, "spacing": spacing})
+    batch.launch = lambda _index: True
+    for now, count in zip((10, 10.5, 11), launched, strict=True):
+        batch.pump(now)
+        assert batch.launched == count
