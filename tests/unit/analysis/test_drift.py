@@ -166,3 +166,8 @@ def test_the_address_of_a_database_pod_in_a_policy_is_not_drift():
         )
 
     assert changes(run("192.168.99.1"), run("192.168.99.2")) == []
+
+
+def test_a_requirement_of_only_one_run_is_a_change_of_coverage():
+    before, after = (Snapshot(name, {name: Outcome.MET}, None, {}, {}) for name in "ab")
+    assert changes(before, after) == [("coverage", "met", "absent", True), ("coverage", "absent", "met", False)]

@@ -83,3 +83,7 @@ def test_cloud_facts_are_optional_where_another_check_needs_none():
     cloud = [check for check in all_checks() if "cloud-network" in check.marks.get("needs", ())]
     others = {check.requirement for check in all_checks() if "cloud-network" not in check.marks.get("needs", ())}
     assert [check.name for check in cloud if ("supplementary" in check.marks) != (check.requirement in others)] == []
+
+
+def test_every_check_of_outages_is_disruptive():
+    assert {"disruptive" in check.marks for check in all_checks() if "outages" in check.inputs} == {True}

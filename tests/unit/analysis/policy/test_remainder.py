@@ -1,6 +1,7 @@
 """Tests that the remainder contains exactly the undeclared flows, for every policy engine."""
 
 from dataclasses import replace
+from ipaddress import IPv4Network
 
 import pytest
 from hypothesis import given, settings
@@ -15,6 +16,7 @@ from meshproof.analysis.policy.remainder.allowed import build_chains
 from meshproof.analysis.policy.remainder.search import choose_probe_flow, compute_remainder, labels_to_probe
 from meshproof.analysis.policy.remainder.witness import PeerClasses
 from meshproof.analysis.policy.selectors.satisfiable import selector_keys, solve
+from meshproof.model.plan import ExternalFlow
 from tests.unit.analysis.policy import test_additive_properties as union
 from tests.unit.analysis.policy.calico import test_against_reference as calico
 from tests.unit.analysis.policy.conformance.policy_world import EAST, PLAN, address
@@ -404,3 +406,12 @@ def test_an_icmpv6_type_is_denied_by_its_name(name, number):
     allow, deny = ([{"icmps": [{"fields": [{"family": "IPv6", "type": each}]}]}] for each in (number, name))
     assert remainder_with(CILIUM, policy("cilium", egress=allow)).excess
     assert not remainder_with(CILIUM, policy("cilium", egress=allow, egressDeny=deny)).excess
+
+
+@pytest.mark.parametrize("declared", Direction)
+@pytest.mark.parametrize("allowed", Direction)
+def test_an_external_flow_is_declared_in_one_direction(declared, allowed, monkeypatch):
+    flow = ExternalFlow((IPv4Network("203.0.113.0/24"),), (443,), ingress=declared is INGRESS)
+    monkeypatch.setattr(type(PLAN.policy), "external", property(lambda _: (flow,)))
+    extra = policy("calico", **{allowed.value: [calico_rule(allowed, ("cidr", "203.0.113.0/24"), ("TCP", 443, None))]})
+    assert bool(remainder_with(CALICO, extra).excess) == (allowed is not declared)

@@ -182,3 +182,14 @@ def test_database_ports(pair, change, expected):
 def test_layer_of_a_changed_payload(between_hosts, layer):
     payloads = facts.PayloadComparison(THERE, 100, 1), facts.PayloadComparison(HOSTS, 100, between_hosts)
     assert performance.test_throughput_of_every_node(PLAN, facts.PathPerformance((), payloads=payloads)).layer is layer
+
+
+@pytest.mark.parametrize(
+    ("failures", "expected"), [([10], "remark"), ([10, 0], "remark"), ([1, 1], "remark"), ([10, 10], "violated")]
+)
+def test_failures_of_a_service_must_repeat_and_be_significant(failures, expected):
+    sample = facts.ServiceSample(
+        THERE.source, facts.SampleKind.DATABASE, "db", rounds=tuple((each, 20) for each in failures)
+    )
+    observed = facts.DatabasePorts((facts.PayloadExchange(THERE, "a", 26257, (ANSWERED,)),), samples=(sample,))
+    assert result(gray.test_database_ports_carry_full_size_segments(PLAN, observed)) == expected

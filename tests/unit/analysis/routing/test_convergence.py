@@ -221,3 +221,11 @@ def test_violation_names_the_node_of_a_probe_pod():
 def test_an_invariant_reports_its_first_failure():
     verdict = judge_invariant(*series("west-1", True, True), *series("west-2", True, False, True, False))
     assert "1.0 s" in verdict.observed
+
+
+@pytest.mark.parametrize(
+    ("since", "present", "outcome"),
+    [(114.5, True, "met"), (115, True, "violated"), (114.5, False, "inconclusive"), (115, False, "violated")],
+)
+def test_both_sides_of_the_budget(since, present, outcome):
+    assert judge(*series("west-1", True), *series("west-2", present, since=since)).outcome.value == outcome

@@ -390,3 +390,9 @@ def test_a_final_read_shows_that_reads_have_resumed_but_not_writes():
 def test_unavailable_ranges_add_up_the_latest_count_of_each_node():
     samples = [(9, B, "1", 7), (10, B, "2", 1), (11, B, "3", 2), (12, A, "4", 7), (13, B, "2", None), (20, B, "2", 7)]
     assert unavailable_ranges((RangeSample(*each) for each in samples), [B], 10, 20) == [(10, 1), (11, 3)]
+
+
+@pytest.mark.parametrize(("acknowledged", "failed"), [(BASELINE, []), ([], [45])], ids=["idle", "no baseline"])
+def test_downtime_needs_a_baseline_and_an_attempt(acknowledged, failed):
+    record = replace(EMPTY, operations=writes(acknowledged, failed))
+    assert test_failover.test_failover_after_pod_loss(PLAN, [record]).outcome.value == "inconclusive"
