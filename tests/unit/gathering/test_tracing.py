@@ -14,7 +14,7 @@ import pytest
 from meshproof.cli.commands.run import RECORDING
 from meshproof.gathering import tracing
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import ProbeOutcome, ReachabilityMatrix
+from meshproof.model.facts import Policies, ProbeOutcome, ReachabilityMatrix
 from meshproof.model.facts.trace import TRACES, Trace, Traces
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.runtime.clusters import Clusters
@@ -38,6 +38,7 @@ def trace_with(facts, monkeypatch):
         fleet = read_facts(RECORDING / "fleet.json", Fleet)
         clusters = Clusters(replace(fleet, capabilities=fleet.capabilities - {without}), "run")
         clusters.cluster, clusters.cancel = lambda _region: None, cancel
+        clusters.policies = lambda: read_facts(facts_file(facts, "policies"), Policies)
         ends = read_facts(facts_file(facts, "reachability"), ReachabilityMatrix).endpoints
         pods = tuple(ProbePod(end.region, end.node, "", end.name, end.on_host, end.address) for end in ends)
         monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source: tracer(flow))
@@ -60,6 +61,7 @@ def test_a_failed_trace_costs_no_other(trace_with):
     result = trace_with(tracer)
     assert [each.requirements for each in result.traces] == [("NET-POD-002",)] * (tracing.MAX_TRACES - 1)
     assert [gap.error for gap in result.gaps] == ["exec failed"]
+    assert all(each.policy.startswith("policy allows it") for each in result.traces)
 
 
 def test_a_stuck_trace_is_cancelled(trace_with, monkeypatch):
