@@ -20,12 +20,7 @@ def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
         examined=len(pods),
         what=what,
         measured="no crash during the run",
-        # What was measured during a single crash was measured again, so that crash explains no finding.
-        violations=[
-            Finding(pod, "no crash", _describe(each), cause, effects=None if each.restarts > 1 else ())
-            for pod, each in crashes
-            if each.during_run
-        ],
+        violations=[Finding(pod, "no crash", _describe(each), cause) for pod, each in crashes if each.during_run],
         gaps=gap_findings(facts.gaps),
         warnings=[f"{pod}: {_describe(each)}" for pod, each in crashes if not each.during_run],
     )

@@ -57,6 +57,11 @@ class Event(str, Enum):
         return NODE_MONITOR_GRACE_PERIOD if self is Event.UNREACHABLE else timedelta(0)
 
 
+def is_kube_proxy(pod: KubeObject) -> bool:
+    """Return whether the pod is kube-proxy, whose labels differ between distributions."""
+    return bool(pod["metadata"]["name"].startswith("kube-proxy"))
+
+
 def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Dependency | None:
     """Classify a pod. Return None for those of other teams and of other runs than that with the label `run`."""
     metadata = pod["metadata"]
@@ -69,7 +74,7 @@ def dependency_of(pod: KubeObject, plan: Plan, region: str, run: str) -> Depende
         if metadata["namespace"] == plan.dns.namespace and "dns" in metadata["name"]:
             return Dependency.SERVICES
         if _is_network_component(pod, plan):
-            return Dependency.SERVICES if metadata["name"].startswith("kube-proxy") else Dependency.NETWORK
+            return Dependency.SERVICES if is_kube_proxy(pod) else Dependency.NETWORK
         if _is_database(pod, plan, region):
             return Dependency.DATABASE
     return Dependency.WORKLOADS if _is_declared(pod, plan) else None

@@ -104,7 +104,9 @@ class ChangeTracker:
             node, node_only = lifecycle.node_of(item, is_node=kind == NODES)
             if node in self._reflectors and not _is_own(item):  # a probe pod reflects no routes
                 node_only = False
-            self._changes[index] = replace(self._changes[index], node=node, node_only=node_only)
+            change = self._changes[index]
+            services_only = kind == PODS and lifecycle.is_kube_proxy(item)
+            self._changes[index] = replace(change, node=node, node_only=node_only, services_only=services_only)
 
     def _follow_blocks(self, pod: KubeObject, now: datetime) -> None:
         """Whoever owns the pod, a new block changes the routes of every node, which are not all read at once."""

@@ -42,6 +42,7 @@ class ClusterChange:
         crash_loop: a pod was Ready between two crashes. That explains no failure, but may hide one from a repetition.
         node: the node of the object, if it has one.
         node_only: no path between other nodes depends on the object.
+        services_only: it is a pod of kube-proxy, on which no packet to a pod's address depends.
         tentative: it is withdrawn if it ends within `RESUME_TIME`.
     """
 
@@ -55,6 +56,7 @@ class ClusterChange:
     node: str = ""
     node_only: bool = False
     tentative: bool = False
+    services_only: bool = False
 
     def is_at(self, location: Location) -> bool:
         """Return whether the object may be at one of the places. Without places, it may."""
@@ -64,6 +66,9 @@ class ClusterChange:
 
     def is_on_path(self, location: Location) -> bool:
         """Return whether packets between the ends of a path may depend on the object."""
+        to_pods = location.has_both_ends and all(each.node or each.pod for each in location.targets)
+        if self.services_only and to_pods and location.traffic:  # a probe of a NodePort names no traffic
+            return False
         affected = self if self.node_only else replace(self, node="")
         return not location.has_both_ends or affected.is_at(location)
 
@@ -151,4 +156,5 @@ def recurrence_key(finding: Finding) -> Hashable:
     """Return what stays the same if a violation recurs. Figures vary, and so does the address of a node's probe pod."""
     location = locate(finding.subject)
     names_node = any(each.node for each in (*location.places, *location.targets))
-    return location if names_node and location.has_both_ends else finding.subject, finding.advisory
+    path = replace(location, traffic=()), frozenset(each.port for each in location.traffic)
+    return path if names_node and location.has_both_ends else finding.subject, finding.advisory

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 from http import HTTPStatus
+from weakref import WeakKeyDictionary
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, suppress_status
@@ -14,6 +15,8 @@ CALICO_NODE_SELECTOR = "k8s-app=calico-node"
 CONTAINER = "calico-node"
 
 AGENT_SELECTOR = "k8s-app=cilium"
+
+_known_groups: WeakKeyDictionary[Cluster, str] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True)
@@ -32,7 +35,12 @@ def served_groups(cluster: Cluster) -> set[str]:
 
 def calico_group(cluster: Cluster) -> str:
     """Return `projectcalico.org` if the cluster serves it, otherwise the CRD group."""
-    return SERVED_GROUP if SERVED_GROUP in served_groups(cluster) else STORED_GROUP
+    if cluster not in _known_groups:
+        served = served_groups(cluster)
+        if served.isdisjoint(CALICO_GROUPS):  # an API server that is starting lists them late
+            return STORED_GROUP
+        _known_groups[cluster] = SERVED_GROUP if SERVED_GROUP in served else STORED_GROUP
+    return _known_groups[cluster]
 
 
 def calico_objects(cluster: Cluster, group: str, plural: str) -> list[KubeObject]:

@@ -402,8 +402,9 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
     violations: list[Finding] = []
     for port in sorted({each.port for each in database_ports.exchanges}):
-        violations += _port_violations(plan, port, [each for each in database_ports.exchanges if each.port == port])
-        violations += _failed_dials(port, database_ports.exchanges)
+        exchanges = [each for each in database_ports.exchanges if each.port == port]
+        found = (*_port_violations(plan, port, exchanges), *_failed_dials(port, database_ports.exchanges))
+        violations += (replace(each, subject=each.subject + Subject("", Traffic("TCP", port))) for each in found)
     violations += _small_veths(database_ports.exchanges)
     violations += _delays(plan, database_ports.exchanges)
     failing, warnings = check_samples(plan, database_ports.samples)

@@ -4,7 +4,7 @@ One violation follows from another only if all of these hold:
 
 1. The catalogue links the two requirements. `causes` holds only for effects in a higher layer, and a check can
    assign its violation to another layer. `explains` holds whatever the layers are.
-2. The path and the traffic of a finding of each overlap. What has ended before a measurement has no `effects`.
+2. The path and the traffic of a finding of each overlap.
 3. No control contradicts the link (`Catalogue.with_controls`), and traces do not place the two at different hops.
 
 A finding can narrow these links: see `Finding.setting`, `effects` and `symptom_of`. The findings of one requirement are
@@ -20,6 +20,7 @@ from itertools import chain, product
 
 from meshproof.analysis.diagnosis.overlap import Extent, Topology
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.analysis.trace import LossKind
 from meshproof.model.catalogue import Level, Requirement
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
@@ -105,8 +106,17 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
             continue
         covered |= effects[item] | _views_of_fault(item, unexplained)
         explained = _ids([other for other in violated if other in effects[item]])
-        roots.append(RootCause(tuple(Layer)[item.layer_index], item.requirement.id, explained, item.findings))
+        roots.append(
+            RootCause(
+                _traced_layer(item) or tuple(Layer)[item.layer_index], item.requirement.id, explained, item.findings
+            )
+        )
     return tuple(roots)
+
+
+def _traced_layer(item: Violation) -> Layer | None:
+    """A failed probe has the layer of its requirement, unless traces show a wrong route."""
+    return Layer.FIB if {each.loss.kind for each in item.losses} == {LossKind.MISROUTED} else None
 
 
 def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:

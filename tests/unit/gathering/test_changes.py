@@ -16,7 +16,7 @@ from meshproof.kube.view import NODES, PODS
 from meshproof.model.changes import ClusterChange, Dependency, Observation
 from meshproof.model.facts import Crashes, PodPurpose
 from meshproof.model.plan import CLIENT
-from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef, locate
+from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef, Subject, Traffic, locate
 from meshproof.model.verdict import Finding, conclude
 from meshproof.probes.observers.crashes import follow_pods
 from meshproof.storage.changes import ChangeLog
@@ -326,6 +326,21 @@ def test_change_excuses_only_the_paths_that_depend_on_it(log, tracker, deleted, 
     log.set_changes(tuple(tracker.changes))
     observation = Observation(START, at(5), Dependency.DATABASE, direct)
     assert Repeater(log).is_in_doubt(violated(subject), observation) is excused
+
+
+@pytest.mark.parametrize(
+    ("name", "subject", "excused"),
+    [
+        ("kube-proxy-1", PATH + Subject("", Traffic("TCP", 26257)), False),
+        ("kube-proxy-1", PathRef(RegionRef(REGION), "DNS of " + RegionRef(REGION)) + Subject("", Traffic("UDP")), True),
+        ("kube-proxy-1", NodeRef(REGION, "node-2"), True),
+        ("calico-node-1", PATH + Subject("", Traffic("TCP", 26257)), True),
+    ],
+)
+def test_kube_proxy_excuses_no_connection_to_a_pod(log, tracker, name, subject, excused):
+    tracker.update(PODS, pod(name) | {"spec": {"hostNetwork": True, "nodeName": "node-2"}}, None, START)
+    log.set_changes(tuple(tracker.changes))
+    assert Repeater(log).is_in_doubt(violated(subject), Observation(START, at(5), Dependency.WORKLOADS)) is excused
 
 
 def test_new_pod_is_placed_once_it_is_scheduled(tracker):

@@ -5,11 +5,14 @@ from dataclasses import replace
 import pytest
 
 from meshproof.analysis.diagnosis.overlap import Topology
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.analysis.diagnosis.root_cause import LocatedFinding, Violation, find_root_causes
+from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.analysis.trace import Hop, Loss, LossKind
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Inventory, ProbeOutcome
 from meshproof.model.facts.trace import Trace
+from meshproof.model.layer import Layer
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, Place, PodRef, RegionRef, Subject, Traffic, locate
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
@@ -146,3 +149,10 @@ def test_losses_at_different_hops_are_different_causes(first, requirement, secon
     violations, traces = zip(failed_flow(PODS, first), failed_flow(requirement, second), strict=True)
     assert len(causes(violations, traces=traces)) == count
     assert len(causes(violations, traces=traces[:1])) == 1
+
+
+@pytest.mark.parametrize(("kind", "layer"), [(LossKind.MISROUTED, Layer.FIB), (LossKind.DROPPED, Layer.POLICY)])
+def test_a_traced_misroute_decides_the_layer(kind, layer):
+    loss = TracedLoss(FLOW, Loss(kind, (Hop.SOURCE_NODE,), reply=False), (PODS,))
+    (cause,) = find_root_causes([Violation(load_catalogue().get(PODS), losses=frozenset({loss}))])
+    assert cause.layer is layer
