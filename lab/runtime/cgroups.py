@@ -70,8 +70,9 @@ def parents(membership: str, root: Path = ROOT) -> list[Path]:
     else:
         directories, missing = [], set(_V1_CONTROLLERS)
         for _, controllers, current in (line.split(":", 2) for line in membership.splitlines()):
-            mount = root / controllers.removeprefix("name=")
-            if controllers and mount.is_dir():
+            # A hybrid host also has v2 without controllers. Cilium attaches its socket programs to a node's root there.
+            mount = root / (controllers.removeprefix("name=") or "unified")
+            if mount.is_dir():
                 # A container without a cgroup namespace has only its own subtree mounted.
                 directories.append(mount / current[1:] if (mount / current[1:]).is_dir() else mount)
                 missing -= set(controllers.split(","))

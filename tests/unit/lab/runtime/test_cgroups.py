@@ -32,6 +32,9 @@ def test_v1_uses_caller_cgroup(tmp_path):
 
     assert cgroups.parents(membership, tmp_path) == mounted
 
+    (tmp_path / "unified").mkdir()
+    assert cgroups.parents(membership, tmp_path) == [*mounted, tmp_path / "unified"]
+
 
 def test_v2_requires_controllers(root):
     assert cgroups.parents("0::/user.slice", root) == [root]
