@@ -1,7 +1,7 @@
 """Decide whether the path and the traffic of one finding pass through those of another."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import product
 
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
@@ -71,6 +71,22 @@ class Extent:
             return not (self.ends and other.ends) or any(a.overlaps(b) for a, b in product(self.ends, other.ends))
         pairs = [(a, b) for a, b in product(self.ends, other.ends) if a.region == b.region]
         return len(pairs) == 2 and (all(a.overlaps(b) for a, b in pairs) or any(a.shares_node(b) for a, b in pairs))
+
+
+def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
+    """Join the extents that differ only in their nodes, so that their number does not grow with the clusters.
+
+    They overlap the same extents as before, because one common node is enough for `Extent.shares_path`.
+    """
+
+    def shape(extent: Extent) -> tuple[object, ...]:
+        return *((end.region, bool(end.nodes)) for end in extent.ends), extent.traffic, extent.is_link
+
+    def join(*ends: End) -> End:
+        return End(ends[0].region, frozenset().union(*(end.nodes for end in ends)))
+
+    groups = grouped((shape(each), each) for each in extents).values()
+    return frozenset(replace(same[0], ends=tuple(map(join, *(each.ends for each in same)))) for same in groups)
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, product
 
-from meshproof.analysis.diagnosis.overlap import Extent, Topology
+from meshproof.analysis.diagnosis.overlap import Extent, Topology, merge_extents
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.analysis.trace import LossKind
 from meshproof.model.catalogue import Level, Requirement
@@ -141,7 +141,7 @@ def locate_violation(
 ) -> Violation:
     """Build an undivided Violation from the locations of its findings."""
     extents = (x for each in locations or [Location()] for x in topology.extents(each, data_path=requirement.per_path))
-    return Violation(requirement, layer, frozenset(extents))
+    return Violation(requirement, layer, merge_extents(extents))
 
 
 def _parts(
@@ -169,7 +169,7 @@ def _join(parts: Sequence[Violation]) -> Violation:
     return replace(
         parts[0],
         layer=lowest_layer([each.finding for each in findings]),
-        extents=frozenset().union(*(part.extents for part in parts)),
+        extents=merge_extents(each for part in parts for each in part.extents),
         losses=frozenset().union(*losses) if all(losses) else frozenset(),
         findings=findings,
     )

@@ -1,10 +1,11 @@
 """A violation explains only what is on its paths, and what no control and no trace contradicts."""
 
 from dataclasses import replace
+from itertools import combinations, product
 
 import pytest
 
-from meshproof.analysis.diagnosis.overlap import Topology
+from meshproof.analysis.diagnosis.overlap import End, Extent, Topology, merge_extents
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, Violation, find_root_causes
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.analysis.trace import Hop, Loss, LossKind
@@ -156,3 +157,13 @@ def test_a_traced_misroute_decides_the_layer(kind, layer):
     loss = TracedLoss(FLOW, Loss(kind, (Hop.SOURCE_NODE,), reply=False), (PODS,))
     (cause,) = find_root_causes([Violation(load_catalogue().get(PODS), losses=frozenset({loss}))])
     assert cause.layer is layer
+
+
+def test_merged_extents_are_few_and_overlap_the_same():
+    ends = [End(region, frozenset(nodes)) for region in "ab" for nodes in ("", "1", "2")]
+    extents = [Extent(each) for count in range(3) for each in product(ends, repeat=count)]
+    for pair in combinations(extents, 2):
+        merged = merge_extents(pair)
+        for other in extents:
+            assert any(map(other.shares_path, merged)) == any(map(other.shares_path, pair))
+    assert len(merge_extents(Extent((End("a", frozenset({str(node)})), End("b"))) for node in range(500))) == 1
