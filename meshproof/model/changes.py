@@ -146,15 +146,18 @@ def with_violations(verdict: Verdict, violations: Iterable[Finding], gaps: Itera
 
 
 def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
-    """Add to a violated verdict those earlier violations that it does not repeat."""
-    known = {recurrence_key(each) for each in later.violations}
-    missing = [each for each in earlier.violations if recurrence_key(each) not in known]
+    """Add to a violated verdict those earlier violations that it does not repeat.
+
+    The same place is not enough: a waiver may cover only the later subject.
+    """
+    known = {(each.subject, each.advisory) for each in later.violations}
+    missing = [each for each in earlier.violations if (each.subject, each.advisory) not in known]
     return with_violations(later, (*later.violations, *missing), later.gaps) if missing else later
 
 
 def recurrence_key(finding: Finding) -> Hashable:
-    """Return what stays the same if a violation recurs. Figures vary, and so does the address of a node's probe pod."""
-    location = locate(finding.subject)
+    """Return what stays the same if a violation recurs. Figures, protocols and the addresses of probe pods vary."""
+    location = replace(locate(finding.subject), traffic=())
     names_node = any(each.node for each in (*location.places, *location.targets))
     path = replace(location, traffic=()), frozenset(each.port for each in location.traffic)
     return path if names_node and location.has_both_ends else finding.subject, finding.advisory

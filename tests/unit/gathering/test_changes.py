@@ -13,7 +13,7 @@ from meshproof.gathering.monitor import ChangeTracker
 from meshproof.gathering.repetition import MAX_REPETITIONS, QUIET_PERIOD, Failure, Repeater, combine
 from meshproof.kube.labels import OWNED, ROLE, RUN
 from meshproof.kube.view import NODES, PODS
-from meshproof.model.changes import ClusterChange, Dependency, Observation
+from meshproof.model.changes import ClusterChange, Dependency, Observation, merge_violations
 from meshproof.model.facts import Crashes, PodPurpose
 from meshproof.model.plan import CLIENT
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef, Subject, Traffic, locate
@@ -360,8 +360,15 @@ def test_violation_that_recurs_at_one_place_stands(log, on, repeated):
     run.changes = [replace(each, node=on) for each in run.changes]
     for number, expected in enumerate(repeated):
         run.now = at(100 * number)
-        assert run.repeats(violated(PATH, observed=f"{number} lost")) is expected
+        subject = PATH + Subject("", Traffic(("TCP", "UDP", "ICMP")[number]))
+        assert run.repeats(violated(subject, observed=f"{number} lost")) is expected
     assert log.final_violation("test_it")
+
+
+def test_another_subject_on_its_path_does_not_replace_a_final_violation():
+    waived, final = Subject("waived", PATH), Subject("final", PATH)
+    merged = merge_violations(violated(waived).violation, violated(final, waived).violation)
+    assert sorted(each.subject for each in merged.violations) == [final, waived]
 
 
 @pytest.mark.parametrize("interval", [600, 120, 30])
