@@ -140,9 +140,8 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
             trials[index] = replace(trial, detail=f"{trial.detail} (retried)".lstrip())
     failed = {_gap_subject(endpoints[trial.source]) for trial in trials if trial.outcome is ProbeOutcome.INCONCLUSIVE}
     gaps = dict.fromkeys((*(gap for gap in first.gaps if gap.subject in failed), *second.gaps))
-    return TrialBatch(
-        tuple(trials), (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy, tuple(gaps)
-    )
+    unhealthy = (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy
+    return TrialBatch(tuple(trials), unhealthy, tuple(gaps), second.listener_errors)
 
 
 def _gap_subject(source: FlowEndpoint) -> str:

@@ -81,3 +81,9 @@ def test_repetition_keeps_a_conclusive_trial_with_its_new_indexes(monkeypatch, r
     monkeypatch.setattr(enforcement, "probe_flows", lambda _clusters, _ends, sent: TrialBatch((second,) * len(sent)))
     repeated = enforcement._measure_flows(clusters, ends[::-1], [FlowSpec(1, 0, "tcp", 80)])
     assert repeated.trials == (replace(first, source=1, target=0) if kept else second,)
+
+
+def test_retry_reports_a_listener_that_is_still_unread(monkeypatch):
+    unread = TrialBatch((replace(DENIED, received=None),), listener_errors={1: "gone"})
+    monkeypatch.setattr(flows, "_try_once", lambda *_, **__: unread)
+    assert probe_flows(None, ENDPOINTS, [FORBIDDEN]).listener_errors == {1: "gone"}
