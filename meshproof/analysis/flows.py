@@ -38,7 +38,10 @@ class FlowLayer(Enum):
 
 @dataclass(frozen=True)
 class FlowVerdict:
-    """The result of a flow from one region: met, violated or inconclusive, by its worst connection, `probe`."""
+    """The result of a flow from one region: met, violated or inconclusive, by its worst connection, `probe`.
+
+    `alike` has all connections with that outcome.
+    """
 
     flow: DeclaredFlow
     region: str
@@ -46,6 +49,7 @@ class FlowVerdict:
     evidence: str
     layer: FlowLayer | None = None
     probe: ObservedFlow | None = None
+    alike: tuple[ObservedFlow, ...] = ()
 
     @property
     def observed(self) -> str:
@@ -98,7 +102,8 @@ class FlowEvaluator:
             share = f" ({alike} of {len(connections)} connections)" if alike and len(connections) > 1 else ""
             unprobed = [text for name, home, text in self._flows.unprobed if (name, home) == (flow.name, region)]
             limits = ", ".join(unprobed + ["IPv6"] * self._plan.dual_stack)
-            yield replace(worst, evidence=worst.evidence + share + (limits and f"; not probed: {limits}"))
+            probes = tuple(each.probe for each in results if each.probe and each.outcome is worst.outcome)
+            yield replace(worst, evidence=worst.evidence + share + (limits and f"; not probed: {limits}"), alike=probes)
 
     def _rtt(self, attempt: FlowAttempt) -> float:
         return 0 if attempt.trial is None else self._flows.trials[attempt.trial].rtt or 0
@@ -138,7 +143,7 @@ class FlowEvaluator:
     def _open(self, flow: DeclaredFlow, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
         trial = probe.trial
         if attempt.unanswered >= LOST_HANDSHAKES:
-            text = f"open, but {attempt.unanswered} of {attempt.handshakes} further SYNs got no answer"
+            text = f"open, but {attempt.unanswered} of {attempt.handshakes} further SYNs were dropped or rejected"
             return Outcome.VIOLATED, text, FlowLayer.LOSS
         if trial.outcome is ProbeOutcome.OPEN:
             text = f"open, RTT {(trial.rtt or 0) * 1000:.2f} ms"

@@ -403,7 +403,7 @@ class FlowProber:
         def sample(cluster: Cluster, source: int) -> dict[int, list[str]]:
             own = {index: trials[index] for index in by_source[source]}
             first = self._connect(cluster, own, count=HANDSHAKES, max_failures=1)
-            lossy = {index: own[index] for index in own if ProbeOutcome.DROPPED in first[index]}
+            lossy = {index: own[index] for index in own if _count_failures(first[index])}
             second = self._connect(
                 cluster,
                 lossy,
@@ -421,7 +421,7 @@ class FlowProber:
                 self._gap(flow, self._node(each.source)[0], result)
                 yield each
             else:
-                lost, answered = map(result[each.trial].count, (ProbeOutcome.DROPPED, ProbeOutcome.OPEN))
+                lost, answered = _count_failures(result[each.trial]), result[each.trial].count(ProbeOutcome.OPEN)
                 yield replace(each, handshakes=lost + answered, unanswered=lost)
 
     def _connect(
@@ -574,3 +574,7 @@ def _container_port(pod: KubeObject, port: int | str) -> int:
     sidecars = [each for each in pod["spec"].get("initContainers") or () if each.get("restartPolicy") == "Always"]
     named = (each for container in pod["spec"]["containers"] + sidecars for each in container.get("ports") or ())
     return port if isinstance(port, int) else next((p["containerPort"] for p in named if p.get("name") == port), 0)
+
+
+def _count_failures(outcomes: Sequence[str]) -> int:
+    return sum(each not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE) for each in outcomes)

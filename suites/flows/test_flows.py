@@ -49,9 +49,12 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
 
 
 def _subject(verdict: FlowVerdict) -> Subject:
-    """Name the flow. The path and the port of its probe tell which other violations can be the cause."""
+    """Name the flow. The nodes and the port of its probes tell which other violations can be the cause."""
     text, probe = f"{verdict.flow.name} from {verdict.region}", verdict.probe
     if probe is None or not probe.target.node:
         return Subject(text, RegionRef(verdict.region))
-    path = PathRef(*(NodeRef(end.region, end.node) for end in (probe.source, probe.target)))
+    sources = {NodeRef(each.source.region, each.source.node) for each in verdict.alike}
+    region = probe.target.region
+    targets = {NodeRef(region, x.target.node) for x in verdict.alike if x.target.node and x.target.region == region}
+    path = PathRef(Subject("", *sorted(sources)), Subject("", *sorted(targets)))
     return Subject(text, path, Traffic(probe.trial.protocol, probe.trial.port))

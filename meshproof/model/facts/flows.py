@@ -35,7 +35,7 @@ class FlowAttempt:
         resolver: likewise, a query from the source to cluster DNS, if the target is a DNS name.
         path: likewise, a connection between the probe pods on the nodes of the two ends.
         frontend: the target is the ClusterIP of a Service whose backends have attempts of their own.
-        handshakes: further connections of an open TCP flow, with one SYN each. `unanswered` of them timed out.
+        handshakes: further connections of an open TCP flow, with one SYN each. `unanswered` of them got no SYN-ACK.
     """
 
     flow: str

@@ -150,7 +150,8 @@ class Network(Clusters):
 
     def connect(self, batch):
         while batch.pending:
-            batch.finish(batch.outcome.index(None), "dropped" if next(self.handshakes, ".") == "x" else "open")
+            outcome = {".": "open", "x": "dropped", "r": "refused", "p": "prohibited"}[next(self.handshakes, ".")]
+            batch.finish(batch.outcome.index(None), outcome)
         return batch.result()
 
     def operate(self, _cluster, _pod, operation):
@@ -473,7 +474,13 @@ def test_the_verdict_has_the_slowest_connection_and_the_budget(network):
 
 @pytest.mark.parametrize(
     ("handshakes", "text"),
-    [("x", "open, RTT"), ("xxx", "open, RTT"), (".....x.x.xx", "packet loss: open, but 4 of 11 further SYNs")],
+    [
+        ("x", "open, RTT"),
+        ("xxx", "open, RTT"),
+        (".....x.x.xx", "packet loss: open, but 4 of 11 further SYNs"),
+        ("r", "open, RTT"),
+        (".r.p.r.x", "packet loss: open, but 4 of 8"),
+    ],
 )
 def test_only_repeated_loss_violates_an_open_flow(network, handshakes, text):
     network.handshakes = iter(handshakes)
@@ -485,3 +492,12 @@ def test_trace_corrects_the_layer(network, route, layer):
     network.answer = failing(DROPPED, web_to_api)
     trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", OPEN),), (TracedRoute("r", "a", False, route),))
     assert network.verdict("api").with_trace(trace).observed.startswith(f"{layer}: ")
+
+
+def test_a_finding_has_the_nodes_of_all_failed_connections(network):
+    network.answer = failing(DROPPED, web_to_api)
+    verdict = network.verdict("api")
+    assert verdict.probe in verdict.alike
+    other = replace(verdict.probe, source=replace(verdict.probe.source, node="other"))
+    subject = checks._subject(replace(verdict, alike=(verdict.probe, other)))
+    assert {each.node for each in subject.location.places} == {verdict.probe.source.node, "other"}
