@@ -190,6 +190,11 @@ class LabRegion:
         return self.plan.name
 
     @property
+    def reflectors(self) -> tuple[LabNode, ...]:
+        """The nodes that are BGP route reflectors."""
+        return tuple(node for node in self.nodes if node.is_reflector)
+
+    @property
     def router(self) -> str:
         """Name of the network namespace of the VPC's or VNet's router."""
         return f"vpc-{self.name}"
@@ -270,6 +275,11 @@ class LabTopology:
         return self.cni is not Cni.NATIVE and not self.real_cni
 
     @property
+    def has_addon_design(self) -> bool:
+        """Whether the mesh has the policy and the redundancy of the add-ons, and not those of the published guides."""
+        return self.real_cni or self.policy_peers is PolicyPeers.NETWORK_SETS
+
+    @property
     def real_database(self) -> bool:
         """Whether the add-on stage installs CockroachDB."""
         return self.database and self.engine == COCKROACHDB
@@ -335,6 +345,7 @@ class LabTopology:
         operator = OPERATOR if self.profile == KUBEADM_OPERATOR else None
         # The add-on gives each pod a node of its own.
         replicas = min(DATABASE_REPLICAS[self.engine], len(self.regions[0].nodes))
+        lacks_redundancy = self.simulated_cni and not self.has_addon_design
         return Plan(
             name=self.name,
             profile=self.profile,
@@ -363,7 +374,7 @@ class LabTopology:
                 # One of two regions is not a quorum.
                 must_survive=(WORKLOADS_DATABASE,) if len(self.regions) > 2 else (),
             ),
-            policy=policy_in(*(region.name for region in self.regions)) if self.real_cni else POLICY,
+            policy=policy_in(*(region.name for region in self.regions)) if self.has_addon_design else POLICY,
             flows=(
                 DeclaredFlow("database-to-dns", DATABASE, "service/kube-system/kube-dns", 53, "udp"),
                 DeclaredFlow("client-to-website", CLIENT, _EXTERNAL_NAME, EGRESS.port),
@@ -379,7 +390,7 @@ class LabTopology:
                     same_region=True,
                 ),
             ),
-            waivers=(_NO_REDUNDANCY,) * self.simulated_cni + (_ROOT_KEY,) * bool(operator),
+            waivers=(_NO_REDUNDANCY,) * lacks_redundancy + (_ROOT_KEY,) * bool(operator),
             egress=EGRESS,
             underlay=UnderlayPlan(
                 cloud=self.cloud, path_mtu=self.node_mtu, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)
@@ -436,7 +447,7 @@ def aws_calico(
         ValueError: a number is out of range.
     """
     _check_size(regions, nodes, pods)
-    return LabTopology(
+    topology = LabTopology(
         profile=AWS_CALICO,
         cloud=AWS,
         cni=Cni.CALICO_BGP,
@@ -445,8 +456,17 @@ def aws_calico(
         pods_per_node=pods,
         database=database,
         engine=engine,
-        policy_peers=policy_peers,
     )
+    return _with_network_sets(topology) if policy_peers is PolicyPeers.NETWORK_SETS else topology
+
+
+def _with_network_sets(topology: LabTopology) -> LabTopology:
+    """Return the design of the Calico add-on, in which the first two nodes of a cluster are route reflectors."""
+    regions = (
+        replace(region, nodes=tuple(replace(node, is_reflector=node.number <= 2) for node in region.nodes))
+        for region in topology.regions
+    )
+    return replace(topology, regions=tuple(regions), policy_peers=PolicyPeers.NETWORK_SETS)
 
 
 def azure_cilium(name: str, **options: Any) -> LabTopology:
@@ -490,8 +510,7 @@ def kubeadm_operator(name: str, **options: Any) -> LabTopology:
 
 def with_real_cni(topology: LabTopology) -> LabTopology:
     """Return the topology for the CNI of the add-on stage. Open-source Calico has no federation."""
-    peers = PolicyPeers.NETWORK_SETS if topology.cni is Cni.CALICO_BGP else topology.policy_peers
-    return replace(topology, real_cni=True, policy_peers=peers)
+    return replace(_with_network_sets(topology) if topology.cni is Cni.CALICO_BGP else topology, real_cni=True)
 
 
 TOPOLOGIES: Mapping[str, Callable[..., LabTopology]] = {

@@ -20,4 +20,4 @@ class PolicyPeers(str, Enum):
     """By pod labels, with federated endpoint identity (Calico Enterprise, Calico Cloud)."""
 
     NETWORK_SETS = "network-sets"
-    """By one labelled network set per pod CIDR (open-source Calico), which also matches unauthorized remote pods."""
+    """By network sets of pod addresses (open-source Calico), with the add-on's policy and two route reflectors."""

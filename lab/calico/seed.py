@@ -100,7 +100,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
         _cluster_information(topology, region),
         _bgp_configuration(region),
         _reflector_peering(),
-        *(_remote_peering(remote) for remote in remotes),
+        *(_remote_peering(remote, node) for remote in remotes for node in remote.reflectors),
         _felix_configuration(remotes),
         _pool("default-ipv4-ippool", plan.pod_cidr, blockSize=plan.block_size, natOutgoing=True),
         *(pool for remote in remotes for pool in _remote_pools(remote)),
@@ -182,15 +182,15 @@ def _bgp_password() -> dict[str, Any]:
     return {"secretKeyRef": {"name": BGP_SECRET, "key": BGP_PASSWORD_KEY}}
 
 
-def _remote_peering(remote: LabRegion) -> KubeObject:
+def _remote_peering(remote: LabRegion, reflector: LabNode) -> KubeObject:
     spec = {
         "asNumber": remote.plan.as_number,
         "keepOriginalNextHop": True,
         "nodeSelector": f"{REFLECTOR_LABEL} == 'true'",
         "password": _bgp_password(),
-        "peerIP": str(remote.nodes[0].address),
+        "peerIP": str(reflector.address),
     }
-    return cluster_object("BGPPeer", f"remote-rr-{remote.name}", spec)
+    return cluster_object("BGPPeer", f"remote-rr-{remote.name if reflector.number == 1 else reflector.name}", spec)
 
 
 def _felix_configuration(remotes: list[LabRegion]) -> KubeObject:

@@ -18,6 +18,7 @@ from typing import Any
 from meshproof.lab.calico import seed as calico
 from meshproof.lab.calico.cni import CalicoPodNetwork
 from meshproof.lab.calico.mesh import CalicoMesh
+from meshproof.lab.calico.policy.addon import sync_network_sets
 from meshproof.lab.cilium import seed as cilium
 from meshproof.lab.cilium.cni import CiliumPodNetwork
 from meshproof.lab.cilium.mesh import CiliumMesh
@@ -31,6 +32,7 @@ from meshproof.lab.runtime.identities import ADMIN, ApiIdentity
 from meshproof.lab.runtime.paths import host_tree
 from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.plan import Cni
+from meshproof.provision.lab_options import PolicyPeers
 
 log = logging.getLogger(__name__)
 
@@ -91,6 +93,10 @@ async def run(topology: LabTopology, connect: Callable[[LabRegion, ApiIdentity],
             tasks.create_task(_on_reboot(region, mesh.node_booted))
             for node in region.nodes:
                 tasks.create_task(CniServer(node, client, network).run())
+            if topology.policy_peers is PolicyPeers.NETWORK_SETS:
+                for remote in topology.neighbours(region.name):
+                    source = clients[remote.name, ADMIN]
+                    tasks.create_task(sync_network_sets(topology.plan, remote.plan, source=source, target=client))
 
 
 async def _on_reboot(region: LabRegion, notify: Callable[[str], Awaitable[None]]) -> None:

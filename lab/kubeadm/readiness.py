@@ -199,8 +199,9 @@ def check_calico_node(topology: LabTopology, node: LabNode) -> None:
 
 def check_sessions(topology: LabTopology, node: LabNode) -> None:
     """Verify that the node's client-to-reflector and reflector-to-reflector BGP sessions are Established."""
-    clients = len(topology.region(node.region).nodes) - 1
-    expected = clients + len(topology.regions) - 1 if node.is_reflector else 1
+    region = topology.region(node.region)
+    remote_reflectors = sum(len(other.reflectors) for other in topology.neighbours(region.name))
+    expected = len(region.nodes) - 1 + remote_reflectors if node.is_reflector else len(region.reflectors)
     try:
         reply = bird.query(host_tree(node.name) / bird.BIRD_SOCKET.lstrip("/"), "show protocols", _BIRD_TIMEOUT)
     except bird.BirdError as error:

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.lab.calico.policy import addon
 from meshproof.lab.calico.policy.objects import DEFAULT_TIER, builtin_tiers
 from meshproof.lab.calico.resources import cluster_object
 from meshproof.lab.kube.objects import KubeObject
@@ -32,10 +33,10 @@ _ANNOTATIONS: Schema = {"type": "object", "additionalProperties": _STRING}
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the default tier, the region's policy and, if the lab uses them, network sets for the remote pod CIDRs."""
-    use_sets = topology.policy_peers is PolicyPeers.NETWORK_SETS
-    sets = [_network_set(topology, other) for other in topology.regions if use_sets and other is not region]
-    return [_default_tier(), isolation_policy(topology, region), *sets]
+    """Return the default tier and the region's policy. With network sets, the policy is that of the add-on."""
+    if topology.policy_peers is PolicyPeers.NETWORK_SETS:
+        return [_default_tier(), *addon.objects(topology.plan, region.plan)]
+    return [_default_tier(), isolation_policy(topology, region)]
 
 
 def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
@@ -88,13 +89,6 @@ def _allow_dns(region: LabRegion) -> list[dict[str, Any]]:
         "ports": [53],
     }
     return [_allow("UDP", {}, local_dns), _allow("TCP", {}, local_dns)]
-
-
-def _network_set(topology: LabTopology, other: LabRegion) -> KubeObject:
-    """Build a GlobalNetworkSet that gives a remote pod CIDR the labels of that region's database pods."""
-    labels = (topology.plan.policy or PolicyPlan()).labels(DATABASE, other.name)
-    network_set = cluster_object("GlobalNetworkSet", f"pods-of-{other.name}", {"nets": [str(other.plan.pod_cidr)]})
-    return network_set | {"metadata": network_set["metadata"] | {"labels": labels}}
 
 
 def _role_selector(plan: PolicyPlan, name: str) -> str:

@@ -5,10 +5,11 @@ import pytest
 from meshproof.lab.calico.policy.objects import read_network_set, read_policy
 from meshproof.lab.calico.policy.seed import isolation_policy, objects
 from meshproof.lab.topology import aws_calico, azure_cilium
+from meshproof.provision.addons.calico import REFLECTORS
 from meshproof.provision.lab_options import PolicyPeers
 
 LAB = aws_calico("lab")
-EAST, OHIO, _ = LAB.regions
+EAST, OHIO, WEST = LAB.regions
 
 
 def test_policy_selects_database_pods_of_its_region():
@@ -18,13 +19,14 @@ def test_policy_selects_database_pods_of_its_region():
     assert not policy.selects({"app": "cockroachdb"})
 
 
-def test_network_sets_cover_remote_pod_cidrs():
-    lab = aws_calico("lab", policy_peers=PolicyPeers.NETWORK_SETS)
-    sets = [read_network_set(obj) for obj in objects(lab, lab.regions[0]) if obj["kind"] == "GlobalNetworkSet"]
-    assert [(network_set.labels["geography"], network_set.nets) for network_set in sets] == [
-        (region.name, (region.plan.pod_cidr,)) for region in lab.regions[1:]
-    ]
-    assert all(network_set.labels["app"] == "cockroachdb" for network_set in sets)
+def test_network_sets_come_with_the_design_of_the_addon():
+    lab = aws_calico("lab", nodes=3, policy_peers=PolicyPeers.NETWORK_SETS)
+    _tier, *sets, policy = objects(lab, lab.regions[0])
+    labels = [read_network_set(each).labels for each in sets]
+    assert [each["geography"] for each in labels if each["app"] == "cockroachdb"] == [OHIO.name, WEST.name]
+    for namespace, selected in {EAST.name: True, "meshproof": False}.items():
+        assert read_policy(policy).selects({"app": "cockroachdb", "projectcalico.org/namespace": namespace}) is selected
+    assert ({len(region.reflectors) for region in lab.regions}, lab.plan.waivers) == ({REFLECTORS}, ())
 
 
 def test_network_sets_require_calico():
