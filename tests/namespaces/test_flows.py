@@ -1,6 +1,7 @@
 """The agent's flows through a VXLAN device of the kernel."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -52,8 +53,11 @@ measure(flows=10, segments=7, timeout=30)
 @pytest.mark.parametrize("dropping", ["b", "a"], ids=["forward", "return"])
 def test_flows_stay_on_a_dead_path(contained, dropping):
     result = json.loads(contained(SETUP + DEAD_PATH % dropping))
-    assert len(result["stuck"]) > max(1, result["delayed"]) or not result["held"], result
     assert result["delivered"] + len(result["stuck"]) == 80
+    if not Path("/proc/sys/net/core/txrehash").exists():
+        pytest.skip("needs SO_TXREHASH, from Linux 5.18")
+    assert result["held"]
+    assert len(result["stuck"]) > max(1, result["delayed"]), result
 
 
 def test_retransmissions_for_queued_acknowledgements_are_not_losses(contained):

@@ -1,6 +1,8 @@
 """The agent's probes and listeners, on loopback and in network namespaces."""
 
 import ast
+import errno
+import os
 import secrets
 import socket
 import struct
@@ -94,9 +96,11 @@ def test_max_failures_aborts_batch(pod):
     assert [row["outcome"] for row in result] == ["dropped"] * 2 + ["inconclusive"] * 3
 
 
-def test_icmp_reports_ttl_or_socket_error(pod):
+def test_icmp_reports_ttl(pod):
     (row,) = pod.probe("icmp", ["127.0.0.1", 0, ""], tries=2)
-    assert (row["outcome"], row["ttl"]) == ("open", 64) or "icmp socket" in row["detail"]
+    if row.get("detail") == f"icmp socket: {os.strerror(errno.EPERM)}":
+        pytest.skip("needs CAP_NET_RAW, or a group in net.ipv4.ping_group_range")
+    assert (row["outcome"], row["ttl"]) == ("open", 64)
 
 
 def test_control_probe_passes(pod, listeners):
