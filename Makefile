@@ -61,7 +61,7 @@ test: ## Run the tests that need neither Kubernetes nor root
 
 test-lab: ## Run the other tests, as root: labs, a sample of the faults, and the README's commands
 	@.ci/setup.sh --all
-	@$(AS_ROOT) $(PYTEST) $(TESTS) -m needs_root $(ARGS)
+	@$(AS_ROOT) $(PYTEST) $(TESTS) -m needs_root --durations 12 $(ARGS)
 
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
 	@.ci/setup.sh --all

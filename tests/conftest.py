@@ -35,6 +35,7 @@ def pytest_configure(config):
 def pytest_itemcollected(item):
     if item.nodeid.startswith("tests/lab/"):
         item.add_marker("needs_root")  # the fixture `home` explains why a lab cannot start
+        item.add_marker(pytest.mark.timeout(900))  # up to two whole runs and an outage
     elif item.get_closest_marker("needs_root") and os.geteuid() != 0:
         item.add_marker(pytest.mark.skip(reason="needs root"))
 

@@ -16,6 +16,7 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import PolicyPeers
 from tests.programs import LAB_PATH
 
 RUNNING_LABS = "MESHPROOF_TEST_LAB"
@@ -33,6 +34,7 @@ class LabSpec:
     database: bool = False
     until: str = "workloads"
     nodes: int = 2
+    policy_peers: PolicyPeers = PolicyPeers.FEDERATION
 
     @contextmanager
     def start(self):
@@ -47,12 +49,16 @@ class LabSpec:
 
         for lab in map(state.find_lab, filter(None, os.environ.get(RUNNING_LABS, "").split(","))):
             topology, until = LabAccess(lab).topology, KubeadmSettings.read(lab.folder).until
-            nodes = len(topology.regions[0].nodes)
-            if self == LabSpec(topology.profile, len(topology.regions), topology.database, until, nodes):
+            regions, nodes = len(topology.regions), len(topology.regions[0].nodes)
+            if self == LabSpec(topology.profile, regions, topology.database, until, nodes, topology.policy_peers):
                 yield lab
                 return
         topology = TOPOLOGIES[self.profile](
-            f"shared-{os.getpid()}", regions=self.regions, nodes=self.nodes, database=self.database
+            f"shared-{os.getpid()}",
+            regions=self.regions,
+            nodes=self.nodes,
+            database=self.database,
+            policy_peers=self.policy_peers,
         )
         with mock.patch.dict(os.environ, PATH=os.environ[LAB_PATH]):
             lab = launch(topology, state.claim(topology.name), progress=NoProgress(), until=InstallStage(self.until))

@@ -2,25 +2,30 @@
 
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from ipaddress import ip_address
 from itertools import permutations
 from subprocess import PIPE
 
 import pytest
+import yaml
 from kubernetes import client
 
+from meshproof.cli.main import main
+from meshproof.kube.cluster import Cluster
 from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults import CATALOGUES
 from meshproof.lab.faults.control import LabControl
 from meshproof.lab.faults.model import PlantedFault
 from meshproof.lab.tools.prove import TrialLab
+from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.outages.journal import journal_of
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.provider import provider_for
 from tests.guards import local_guard
+from tests.lab.access import NAMESPACE
 from tests.lab.outages import leftovers
 from tests.lab.polling import eventually
 from tests.paths import ROOT
@@ -55,6 +60,40 @@ def provider(lab):
 @pytest.fixture(scope="module")
 def fleet(lab, provider):
     return provider.up(load_environment(lab.folder.environment), folder=lab.folder.path, progress=NoProgress())
+
+
+@pytest.fixture(scope="module")
+def admins(lab):
+    with ExitStack() as stack:
+        handles = (ClusterHandle(region, str(lab.folder.admin_kubeconfig), region) for region in lab.state.api)
+        yield {handle.region: stack.enter_context(closing(Cluster(handle))) for handle in handles}
+
+
+@pytest.fixture(scope="module")
+def install(lab, admins, tmp_path_factory):
+    """Apply the manifest beside the lab's own. Return the environment file, which names the new kubeconfig."""
+    folder, admin = tmp_path_factory.mktemp("access"), f"--kubeconfig={lab.folder.admin_kubeconfig}"
+
+    def run(tier, *options, client=None, probes=None, **sections):
+        document = yaml.safe_load(lab.folder.environment.read_text()) | sections
+        del document["provider"]
+        document |= {"tier": tier, "kubeconfig": "verifier", "probes": {"namespace": NAMESPACE, **(probes or {})}}
+        document["policy"]["roles"]["client"] |= client or {}
+        (file := folder / "env.yaml").write_text(yaml.safe_dump(document))
+        account = [each for each in options if each == "--disruption"]
+        assert main(["rbac", str(file), "--apply", admin, *(each for each in options if each not in account)]) == 0
+        assert not account or main(["rbac", str(file), "--apply", admin, *account]) == 0
+        (output := folder / "verifier").unlink(missing_ok=True)
+        assert main(["kubeconfig", str(file), admin, *account, f"--output={output}", "--duration=20m"]) == 0
+        return file
+
+    run("read-only")
+    yield run
+    for account in (["--disruption"], []):
+        assert main(["rbac", str(folder / "env.yaml"), "--revoke", admin, *account]) == 0
+    for cluster in admins.values():
+        cluster.delete(f"/api/v1/namespaces/{NAMESPACE}")
+    assert eventually(lambda: not any(cluster.has_namespace(NAMESPACE) for cluster in admins.values()))
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """Every usual way to install gives the same, working package.
 
-The dependencies are those of this environment. tests/lab/calico/test_wheel.py verifies that the declared ones suffice.
+The dependencies are those of this environment. tests/lab/two_regions/test_wheel.py verifies that the
+declared ones suffice.
 """
 
 import json

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import psutil
 import pytest
-import yaml
 from kubernetes import client, config
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
@@ -20,7 +19,6 @@ from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.database.certificates import DCS_NAME, database_access
 from meshproof.lab.database.standin import CONFIGURATION
 from meshproof.provision.errors import ProvisionError
-from tests.paths import ROOT
 
 MEMBER = "cockroachdb-0"
 TIMEOUT = timedelta(seconds=120)
@@ -179,20 +177,6 @@ def test_acknowledged_write_reaches_synchronous_standby(members):
     (flushed,) = members.query(primary, "INSERT INTO replicated VALUES (1) RETURNING pg_current_wal_insert_lsn()")[:1]
     received = f"SELECT pg_last_wal_receive_lsn() >= '{flushed}'"
     assert members.query(standby.removeprefix(f"{MEMBER}."), received) == ["t"]
-
-
-def test_workloads_and_certificates_are_verified_without_login(members, tmp_path):
-    members.wait_healthy()
-    document = yaml.safe_load(members.lab.folder.environment.read_text())
-    del document["provider"]
-    (tmp_path / "prod.yaml").write_text(yaml.safe_dump(document))
-    command = [sys.executable, "-m", "pytest", "suites/formation", "suites/tls", "-q", "-p", "no:cacheprovider"]
-    command += [f"--env={tmp_path}/prod.yaml", f"--reports={tmp_path}"]
-    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert run.returncode == 11, run.stdout + run.stderr
-    report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
-    assert [report["counts"][verdict] for verdict in ("met", "violated", "inconclusive")] == [14, 0, 0], run.stdout
-    assert "needs database.access" in run.stdout
 
 
 def test_standby_rejects_writes(members):

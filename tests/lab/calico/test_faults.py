@@ -7,34 +7,30 @@ import pytest
 
 from tests.paths import ROOT
 
-pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.changes_lab
 
 
-def test_trial_kills_fault(trials, faults):
-    [trial] = trials.run_batch([faults["overlapping-pools"]])
+def test_trials_kill_faults(trials, faults):
+    """The first needs the full port scan. Each would mask, or be masked by, a fault of the next test."""
+    batch = trials.run_batch([faults["policy-port-open-in-data-plane"], faults["egress-not-masqueraded"]])
 
-    assert trial.passed, trial.error or trial.verdicts
+    assert [trial.passed for trial in batch] == [True, True], batch
 
 
 def test_faults_are_detected(assert_detected):
     assert_detected(
         "ssh-open-to-the-world",
         "local-service-cidr-in-fib",
-        "egress-not-masqueraded",
         "federation-account-may-write",
         "policy-selector-matches-nothing",
         "duplicate-pod-record",
         "tls-ca-key-in-secret",
         "database-pdb-too-permissive",
+        "overlapping-pools",
+        # Last, because these components no longer see the changes of other faults.
+        "dns-pod-stale",
+        "kube-proxy-stopped",
     )
-
-
-def test_components_that_stopped_following_the_api_are_named(assert_detected):
-    assert_detected("dns-pod-stale", "kube-proxy-stopped")
-
-
-def test_full_scan_finds_one_open_port(assert_detected):
-    assert_detected("policy-port-open-in-data-plane")
 
 
 def test_failed_requests_flip_no_verdict(lab, tmp_path):

@@ -18,7 +18,7 @@ from meshproof.provision.outages import lease
 from tests.lab.outages import LOST
 from tests.paths import ROOT
 
-pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.changes_lab
 
 
 @pytest.fixture

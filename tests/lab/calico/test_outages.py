@@ -115,7 +115,6 @@ def test_attached_modes_require_disruption_opt_in(lab, control, tmp_path):
     assert control.get(LOST, path)["spec"]["replicas"] == replicas
 
 
-@pytest.mark.timeout(300)
 def test_power_takes_down_two_regions_and_restores_each(outages, at, control):
     def restarts():
         status = control.get(LOST, f"/api/v1/namespaces/{LOST}/pods/cockroachdb-0")["status"]

@@ -14,7 +14,7 @@ from meshproof.polling import poll
 from tests.lab.outages import LOST, OTHER
 from tests.paths import ROOT
 
-pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.changes_lab
 
 
 @contextmanager

@@ -265,7 +265,6 @@ def test_routing_outage_restarts_clustermesh_apiserver(east, outages):
 
 
 @pytest.mark.changes_lab
-@pytest.mark.timeout(300)
 def test_region_rejoins_after_power_loss(at, control, outages, west):
     outages.begin(OutageRequest(OutageMode.POWER, (WEST,)))
     outages.heal()

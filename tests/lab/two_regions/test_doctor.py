@@ -1,6 +1,5 @@
-"""`meshproof doctor` changes nothing, and predicts what a run tests."""
+"""`meshproof doctor` changes nothing, and names what a run lacks."""
 
-import json
 from contextlib import contextmanager
 
 import pytest
@@ -38,22 +37,6 @@ def revoked(lab, name):
         yield
     finally:
         control.replace(EAST, path, role)
-
-
-def test_prediction_agrees_with_a_run(lab, attached, meshproof, tmp_path, capsys):
-    file = attached(labels={"team": "network"}, pull_secret="registry")
-    main(["doctor", file, "--json"])
-    meshproof("run", file, "-n", "0", "--port-scan", "none", "--reports", str(tmp_path))
-    predicted = {row["id"]: row for row in json.loads(capsys.readouterr().out)["requirements"]}
-    assert "--allow-disruption" in predicted["NET-POL-022"]["reason"]
-    expected, actual = {}, {}
-    for row in json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]:
-        if (prediction := predicted[row["id"]])["prediction"] != "conditional":
-            skipped = row["verdict"].startswith("not-")
-            expected[row["id"]] = prediction["prediction"], prediction["reason"].partition(": ")[0]
-            actual[row["id"]] = (row["verdict"], row["reason"].partition(": ")[0]) if skipped else ("tested", "")
-    assert expected == actual
-    assert len(predicted) - len(expected) <= 4
 
 
 @pytest.mark.parametrize(("host_network", "exit_code"), [(True, 0), (False, 11)])

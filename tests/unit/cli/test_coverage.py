@@ -1,4 +1,4 @@
-"""The predicted coverage of the sample files. tests/lab/two_regions/test_doctor.py compares one with a run."""
+"""The predicted coverage of the sample files. tests/lab/two_regions/test_whole_runs.py compares one with a run."""
 
 from dataclasses import replace
 

@@ -7,23 +7,21 @@ from contextlib import closing
 from datetime import timedelta
 
 import pytest
-import yaml
 
 from meshproof.kube.labels import OWNED
 from meshproof.polling import poll
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.provision.lab_options import AWS_CALICO
 from tests.lab.calico.test_watch import wait_for, watching
+from tests.lab.waivers import waive_region_survival
 from tests.paths import ROOT
-from tests.shared_lab import LabSpec
 
 EAST = "us-east-1"
 
 
 @pytest.fixture(scope="module")
-def lab(shared_lab):
-    yield shared_lab.get(LabSpec(AWS_CALICO, regions=2, nodes=3, database=True))
+def lab(lab, shared_lab):
+    yield lab
     shared_lab.stop()  # the drain is not undone
 
 
@@ -46,15 +44,11 @@ def test_kubernetes_deletes_the_pods_of_a_dead_runner(fleet, kubectl):
     assert poll(remaining, until=lambda names: not names, within=timedelta(minutes=1)) == ""
 
 
-@pytest.mark.timeout(600)  # a whole run, with repetitions
 def test_a_worker_is_drained_during_a_run_and_a_watch(lab, kubectl, tmp_path):
     worker = f"{EAST}-node-3"
     on_worker = f"--field-selector=spec.nodeName={worker}"
     kubectl("delete", "pods", "-n", "default", on_worker)  # the lab's sample pods have no controller
-    document = yaml.safe_load(lab.folder.environment.read_text())
-    waiver = {"requirement": "DB-FORM-014", "reason": "Two regions cannot survive the loss of one.", "object": "*"}
-    document["waivers"].append(document["waivers"][0] | waiver)
-    (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
+    file = waive_region_survival(lab, tmp_path)
     argv = [sys.executable, "-m", "meshproof", "run", file, "-m", "not disruptive", "-n0"]
     argv += ["--gate=all", "--port-scan=sample", f"--reports={tmp_path / 'run'}"]
     returned = set()
@@ -76,4 +70,7 @@ def test_a_worker_is_drained_during_a_run_and_a_watch(lab, kubectl, tmp_path):
 
     assert "evicting pod meshproof/probe-" in drained
     assert (run.returncode, watch.returncode, returned) == (0, 0, set())
-    assert json.loads((tmp_path / "run/latest/compliance.json").read_text())["run"]["left_behind"] == []
+    report = json.loads((tmp_path / "run/latest/compliance.json").read_text())
+    assert report["run"]["left_behind"] == []
+    verdicts = {row["id"]: row["verdict"] for row in report["requirements"]}
+    assert {verdicts[each] for each in ("NET-ROUTE-004", "NET-POL-005", "NET-POL-011")} == {"met"}
