@@ -157,7 +157,7 @@ def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
 
 def recurrence_key(finding: Finding) -> Hashable:
     """Return what stays the same if a violation recurs. Figures, protocols and the addresses of probe pods vary."""
-    location = replace(locate(finding.subject), traffic=())
+    location = locate(finding.subject)
     names_node = any(each.node for each in (*location.places, *location.targets))
     path = replace(location, traffic=()), frozenset(each.port for each in location.traffic)
     return path if names_node and location.has_both_ends else finding.subject, finding.advisory
