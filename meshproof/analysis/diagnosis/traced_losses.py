@@ -1,12 +1,15 @@
 """Decide which findings a trace is evidence for, and whether two traced losses can be one fault."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from meshproof.analysis.diagnosis.overlap import End, Extent
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, place_of
 from meshproof.model.facts.trace import Trace, TracedFlow
 from meshproof.model.subjects import Traffic
+
+_SERVER_PORT = {("destination port", False), ("source port", True)}
+"""(field, whether the packet is the reply)."""
 
 
 @dataclass(frozen=True)
@@ -46,5 +49,14 @@ class TracedLoss:
 
 
 def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
-    """Return the losses of the traces that show one."""
-    return [TracedLoss(each.flow, loss, each.requirements) for each in traces if (loss := analyse_trace(each).loss)]
+    """Return the losses of the traces that show one.
+
+    A packet whose server port was changed counts as lost there: any later hop may be the one that discards it.
+    """
+    losses = []
+    for trace in traces:
+        result = analyse_trace(trace)
+        if loss := result.loss:
+            rewrites = (each.hops for each in result.changes if (each.field, each.reply) in _SERVER_PORT)
+            losses.append(TracedLoss(trace.flow, replace(loss, hops=next(rewrites, loss.hops)), trace.requirements))
+    return losses

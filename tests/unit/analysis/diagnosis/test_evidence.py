@@ -167,3 +167,12 @@ def test_merged_extents_are_few_and_overlap_the_same():
         for other in extents:
             assert any(map(other.shares_path, merged)) == any(map(other.shares_path, pair))
     assert len(merge_extents(Extent((End("a", frozenset({str(node)})), End("b"))) for node in range(500))) == 1
+
+
+def test_a_rewritten_port_is_one_cause_wherever_the_packet_ends():
+    (violation, early), (_, late) = failed_flow(PODS, "a1 b1 0"), failed_flow(PODS, "a1 b1 012")
+    assert len(causes([violation], traces=[early, late])) == 2
+    ports = zip(late.attempts[0].packets, (FLOW.port, 9, 9), strict=True)
+    packets = tuple(replace(packet, fields=(("destination port", str(port)),)) for packet, port in ports)
+    rewritten = replace(late, attempts=(replace(late.attempts[0], packets=packets),) * 2)
+    assert len(causes([violation], traces=[early, rewritten])) == 1
