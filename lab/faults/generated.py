@@ -145,6 +145,8 @@ class _Choice:
         sender, receiver = (self.target, self.source) if self.reply else (self.source, self.target)
         if self.action != "misroute" or self.hop is Hop.NETWORK:
             hook = "forward" if not self._in_pod else "output" if self._node == sender else "input"
+            if (hook, self.action) == ("input", "rewrite"):
+                hook = "prerouting"  # by the input hook, early demux has found a reply's socket
             yield NftFilter(self._location, chain(hook, self._nft_rule(sender, receiver)))
             return
         table, gateway = 1000 + self.seed, self.lab.region(self._node.region).gateway
