@@ -4,6 +4,7 @@
 # Linux looks the socket up before routing (net.ipv4.ip_early_demux), and TCP does not compare the ports again. The
 # same rule breaks the connection at the prerouting hook, or without early demux. A fault injector can thus plant nothing.
 #
+# Needs root.
 # Seen: input: connects, input without early demux: fails, prerouting: fails
 set -euo pipefail
 if [[ ${1:-} != inside ]]; then
@@ -14,7 +15,7 @@ if [[ ${1:-} != inside ]]; then
     for package in *.deb; do dpkg -x "$package" .; done
     cd - >/dev/null
     LD_LIBRARY_PATH=$(echo "$work"/usr/lib/*-linux-gnu) PATH=$work/usr/sbin:$PATH:/usr/sbin \
-        unshare --map-root-user --net --pid --mount-proc --kill-child bash "$0" inside
+        unshare --net --pid --mount-proc --kill-child bash "$0" inside
     exit
 fi
 unshare --net python3 -c 'import socket, time; listener = socket.create_server(("", 8080)); time.sleep(60)' &
