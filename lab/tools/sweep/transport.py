@@ -29,7 +29,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.rate_limit import TokenBucket
 from meshproof.lab.tools.sweep.failures import INJECTED, REPEAT, Failure, failures_of
-from meshproof.probes.runtime import vantage_point
+from meshproof.probes.runtime import cni_api, vantage_point
 from meshproof.probes.runtime.agent_bundle import BOOT, agent_program
 
 Position: TypeAlias = tuple[str, ...]
@@ -104,7 +104,7 @@ class SweepTransport:
                 (ThreadPoolExecutor, "submit", self._submit),
             ):
                 patch.setattr(owner, name, _around(getattr(owner, name), wrapper))
-            _bypass_view(patch)
+            _bypass_caches(patch)
             patch.setattr(secrets, "token_bytes", lambda size: hashlib.shake_128(b"%a" % (_position(),)).digest(size))
             if self.send != "all":
                 _skip_sleep(patch)
@@ -205,8 +205,9 @@ def _position() -> Position:
     return (*parent, site, str(visits[site]))
 
 
-def _bypass_view(patch: pytest.MonkeyPatch) -> None:
-    """Make every list a request that can fail, as it is after a watch has broken."""
+def _bypass_caches(patch: pytest.MonkeyPatch) -> None:
+    """Make every list a request that can fail, as it is after a watch has broken or for the first observer of a run."""
+    patch.setattr(cni_api, "_known_groups", {})
     patch.setattr(Cluster, "items", lambda cluster, path, **query: cluster.list_pages(path, **query).items)
 
 
