@@ -115,7 +115,7 @@ def qualify_name(node: NodeKey) -> NodeRef:
 
 def format_megabytes(number: int) -> str:
     """Format a byte count: "4.19 MB"."""
-    return f"{number / 1e6:{'.3g' if number < 999e6 else '.0f'}} MB"
+    return f"{round(number / 1e6, 4):{'.3g' if number < 999e6 else '.0f'}} MB"
 
 
 def escape_controls(text: str) -> str:

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
+from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import (
@@ -297,7 +298,7 @@ def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
             read_family(run, "forwarding", Forwarding((), ())),
             read_family(run, "federation", Federation()),
         )
-        found += find_contradictions(fleet.plan, observed)
+        found += find_contradictions(fleet.plan, observed, traced_losses(read_family(run, TRACES, Traces()).traces))
     if _gathered(run, "policies", "enforcement"):
         policies = read_family(run, "policies", Policies((), ()))
         # NET-POL-022 reports invalid policy objects.

@@ -312,6 +312,7 @@ class _SessionFault:
     expected: str
     observed: str
     cause: str | None
+    misconfigured: bool = False
 
 
 class _SessionIndex:
@@ -347,7 +348,10 @@ class _SessionIndex:
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
             observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
             cause = f"the peer ASN is {session.peer_as}, but {planned.peer_as} is planned"
-            return _SessionFault(node, peer, expected, observed, cause)
+            peerings = (each for each in self._peerings if each.as_number == session.peer_as)
+            if names := [each.name for each in peerings if peer_covers(each, node, peer)]:
+                cause += f": see spec.asNumber of the BGPPeer {format_list(names)} in {node.region}"
+            return _SessionFault(node, peer, expected, observed, cause, misconfigured=True)
         if session.restarts >= FLAPPING_RESTARTS:
             observed = f"flapping: it had just restarted, and did so {pluralize(session.restarts, 'more time')}"
             cause = (
@@ -360,7 +364,7 @@ class _SessionIndex:
 
 
 def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
-    """Merge identical deviations with the same peer into one finding each, largest group first."""
+    """Merge identical deviations with the same peer. The end that is misconfigured comes first, then larger groups."""
     groups = grouped((replace(fault, node=fault.peer), fault.node) for fault in faults)
     return [
         Finding(
@@ -372,7 +376,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             fault.observed,
             fault.cause,
         )
-        for fault, nodes in sorted(groups.items(), key=lambda group: -len(group[1]))
+        for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]
 
 

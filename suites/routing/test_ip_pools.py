@@ -8,6 +8,7 @@ from ipaddress import IPv4Network, collapse_addresses
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.analysis.routing.expected import effective_mode, planned_nodes
+from meshproof.analysis.routing.settings import pool_without_tunnel
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -72,9 +73,7 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
             matching = [pool for pool in local if pool.cidr == cidr or (pool in disabled and pool.cidr.overlaps(cidr))]
             found.violations += _missing_pool(subject, cidr, matching)
             for pool in matching:
-                encapsulation = _encapsulation(plan, other, addressing)
-                for layer, expected, observed, cause in _pool_deviations(plan, pool, encapsulation):
-                    found.violations.append(Finding(subject + f" ({pool.name})", expected, observed, cause, layer))
+                found.violations += _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=other)
         found.add(_check_extra_pools(plan, region, disabled, list(remote_cidrs)))
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
@@ -324,28 +323,26 @@ def _packet_filter_deviations(
 
 
 def _pool_deviations(
-    plan: Plan, pool: AddressPool, encapsulation: tuple[str, str]
-) -> list[tuple[Layer, str, str, str]]:
-    """Return (layer, expected, observed, cause) for each incorrect setting of a remote CIDR's pool."""
-    deviations = []
+    subject: str, plan: Plan, addressing: Addressing, pool: AddressPool, *, owner: RegionPlan
+) -> Iterator[Finding]:
+    """Yield a finding for each incorrect setting of a remote CIDR's pool."""
     if not pool.disabled:
         cause = "the cluster can allocate addresses that belong to another cluster"
-        deviations.append((Layer.ADDRESSING, "disabled: true", "enabled", cause))
+        yield Finding(subject, "disabled: true", "enabled", cause, Layer.ADDRESSING)
     if pool.nat_outgoing:
         cause = "traffic from the CIDR can be masqueraded to a node IP"
-        deviations.append((Layer.NAT, "natOutgoing: false", "natOutgoing: true", cause))
-    kind, mode = encapsulation
+        yield Finding(subject, "natOutgoing: false", "natOutgoing: true", cause, Layer.NAT)
+    kind, mode = _encapsulation(plan, owner, addressing)
     as_remote = replace(pool, encapsulation_mode=mode)
     if pool.encapsulation != kind or effective_mode(plan, pool) != effective_mode(plan, as_remote):
-        deviations.append(
-            (
-                Layer.ENCAPSULATION,
-                f"{kind} {mode}, as in the remote cluster",
-                f"{pool.encapsulation} {pool.encapsulation_mode}",
-                "the remote cluster or the underlay drops packets with this encapsulation",
-            )
+        yield Finding(
+            subject,
+            f"{kind} {mode}, as in the remote cluster",
+            f"{pool.encapsulation} {pool.encapsulation_mode}",
+            "the remote cluster or the underlay drops packets with this encapsulation",
+            Layer.ENCAPSULATION,
+            setting=pool_without_tunnel(addressing, pool.region, pool.cidr),
         )
-    return deviations
 
 
 def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tuple[str, str]:

@@ -17,7 +17,7 @@ from meshproof.analysis.routing.expected import (
     remote_blocks,
     remote_filter,
 )
-from meshproof.analysis.routing.settings import RouteSettings, unadvertised_services
+from meshproof.analysis.routing.settings import RouteSettings, pool_without_tunnel, unadvertised_services
 from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers, overlaps
 from meshproof.model.facts import (
@@ -769,11 +769,13 @@ class _BlockRoutes:
     def check_devices(self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute) -> bool:
         """Record the output devices that are not the tunnel, and return whether all nodes bypass it."""
         outside = fib.devices_outside_tunnel(nodes, route, block.region)
+        setting = pool_without_tunnel(fib.settings.addressing, nodes[0][0], block.cidr) if outside else None
         for node, device, kind in outside:
             if kind is None:
                 self.unknown.append((node, (block, _Problem(f"device {device} is not in the device list"))))
             else:
-                self.bypassing.append((node, (block, _Problem(f"output device {device} ({kind or 'not a tunnel'})"))))
+                problem = _Problem(f"output device {device} ({kind or 'not a tunnel'})", setting=setting)
+                self.bypassing.append((node, (block, problem)))
         return sum(kind is not None for _, _, kind in outside) >= len(nodes)
 
     def check_next_hops(

@@ -199,7 +199,8 @@ requirements:
         reflectors or full-mesh nodes and, with `cni.federation`, to 6443 of the control plane nodes (Calico), or to the
         NodePorts and load balancers of `clustermesh-apiserver` (Cilium). TCP MD5 (RFC 2385) drops probes between BGP
         peers, and without a password none is sent, because it would reset their session. The probes of the other nodes
-        decide instead or, if none of them reaches port 179 anywhere, an established session.
+        decide instead or, if none of them reaches port 179 anywhere, an established session. A port that answers no
+        node of a region is also filtered if its node counts no unsigned SYN (`TCPMD5NotFound`) when they try again.
         With cloud facts, the security groups are also evaluated for these ports. Above `probes.full_mesh_limit` node
         pairs, the probes are sampled.
       met: >-

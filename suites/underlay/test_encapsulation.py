@@ -132,7 +132,7 @@ def _lost_in_transit(
             describe_node_path(sources, targets, inventory),
             f"{ENCAPSULATION_NAMES[plan.encapsulation]} packets to pass",
             "tunnel packets lost in transit",
-            "a security group or firewall blocks the tunnel protocol",
+            "a security group, or a firewall on the sender or on the path, blocks the tunnel protocol",
         )
 
 

@@ -275,9 +275,10 @@ def _bgp_outcomes(
 ) -> Callable[[UnderlayPortProbe], ProbeOutcome]:
     """Return a function that corrects the outcome of a probe between BGP peers for TCP MD5 (RFC 2385).
 
-    The kernel drops the probe's unsigned SYN if it comes from a peer's address. Probes from non-peers decide then.
-    Session state is the last resort, because an established connection can outlive a rule. The same applies to a
-    withheld probe. A firewall may admit only peers, so non-peers decide only if one of them reaches some BGP port.
+    The kernel drops the probe's unsigned SYN if it comes from a peer's address. Unless the SYN is known not to have
+    arrived, probes from non-peers decide then. Session state is the last resort, because an established connection can
+    outlive a rule. The same applies to a withheld probe. A firewall may admit only peers, so non-peers decide only if
+    one of them reaches some BGP port.
     """
     md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
     established = {(each.region, each.node, each.peer_address) for each in routing.sessions if each.established}
@@ -292,7 +293,7 @@ def _bgp_outcomes(
         if outcome is ProbeOutcome.DROPPED and configuration.gaps:
             return ProbeOutcome.INCONCLUSIVE  # the session may use TCP MD5
         is_unsigned = outcome is ProbeOutcome.DROPPED and md5_regions & {source.region, target.region}
-        if not (is_unsigned or probe.withheld):
+        if probe.undelivered or not (is_unsigned or probe.withheld):
             return outcome
         if admits_non_peers and (others := non_peer_outcomes[source.region, target.address]):
             if UNFILTERED & set(others):

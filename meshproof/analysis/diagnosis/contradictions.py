@@ -7,10 +7,12 @@ stale forwarding state and fails at the next change. Both are derived from facts
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from meshproof.analysis.cni_state import describe_health_age
 from meshproof.analysis.diagnosis.partition import cross_region_probes
+from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.analysis.routing.expected import prefix_table, remote_blocks, remote_filter
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
@@ -97,8 +99,14 @@ class _ProbeResults:
         return [protocol for protocol, passed in self.by_protocol.items() if not any(passed)]
 
 
-def find_contradictions(plan: Plan, observed: MeshFacts) -> tuple[Contradiction, ...]:
-    """Return the directions between regions in which control plane and data path disagree, in plan order."""
+def find_contradictions(
+    plan: Plan, observed: MeshFacts, losses: Iterable[TracedLoss] = ()
+) -> tuple[Contradiction, ...]:
+    """Return the directions between regions in which control plane and data path disagree, in plan order.
+
+    A loss between two regions is no contradiction once a trace has shown its hop.
+    """
+    traced = [{each.flow.source.region, each.flow.target.region} for each in losses]
     data = _results_by_direction(observed.reachability)
     remote_routes = _RemoteRoutes(plan, observed)
     contradictions = []
@@ -108,7 +116,7 @@ def find_contradictions(plan: Plan, observed: MeshFacts) -> tuple[Contradiction,
             continue
         control = _control_state(local, remote_region, observed, remote_routes)
         subject = f"{local.name} -> {remote_region.name}"
-        loss = _describe_loss(local, remote_region, results)
+        loss = "" if {local.name, remote_region.name} in traced else _describe_loss(local, remote_region, results)
         reverse = _control_state(remote_region, local, observed, remote_routes)  # every probe needs a reply
         if loss and control.healthy and not control.down and not reverse.down:
             contradictions.append(

@@ -40,6 +40,23 @@ def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | N
     return None
 
 
+def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network) -> Setting | None:
+    """Return the mode of a region's IPPool for a remote prefix, if it is Never and the owner's pool has a tunnel."""
+    pools = [pool for pool in addressing.pools if prefix.subnet_of(pool.cidr)]
+    owner = next((pool for pool in pools if pool.allocates_to_pods and pool.encapsulation != "none"), None)
+    for pool in pools:
+        if owner and pool.region == region and pool.disabled and pool.encapsulation == "none":
+            return calico_setting(
+                region,
+                "IPPool",
+                pool.name,
+                path=f"spec.{owner.encapsulation}Mode",
+                effect=f"is Never, so packets to {pool.cidr} are not encapsulated",
+                remedy=f"Give the IPPool {pool.name} the `{owner.encapsulation}Mode` of {owner.name} in {owner.region}.",
+            )
+    return None
+
+
 def unadvertised_services(region: RegionPlan) -> Setting:
     """Return `serviceClusterIPs` of a cluster that does not advertise its service CIDR."""
     return calico_setting(

@@ -47,7 +47,8 @@ class UnderlayPortProbe:
     """A TCP connect probe from a node to the private address of another node or a load balancer.
 
     REFUSED means that the port is unfiltered but has no listener. DROPPED means that it is filtered. A `withheld` probe
-    is INCONCLUSIVE: it was not sent, because it could have reset a BGP session.
+    is INCONCLUSIVE: it was not sent, because it could have reset a BGP session. An `undelivered` one is DROPPED, and
+    the target did not count it as a SYN without a TCP MD5 signature.
     """
 
     source: ProbeEndpoint
@@ -57,6 +58,7 @@ class UnderlayPortProbe:
     outcome: ProbeOutcome
     detail: str = ""
     withheld: bool = False
+    undelivered: bool = False
 
 
 @dataclass(frozen=True)

@@ -44,6 +44,7 @@ from meshproof.probes.observers.calico.configuration import observe_configuratio
 from meshproof.probes.observers.inventory import observe_inventory
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
+from meshproof.probes.observers.underlay.tcp_md5 import mark_undelivered
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import AgentRun, column, run_probe
 from meshproof.probes.runtime.clocks import estimate_clock_offset
@@ -111,10 +112,11 @@ def observe_underlay(clusters: Clusters, probe_set: ProbeSet) -> Underlay:
         results = inside.result()
         external, vantages, outside_gaps = outside.result()
         persistent, ssh_probes = files.result()
+    sent = [probe for result in results for probe in result.port_probes]
     node_gaps = (*probe_set.gaps, *(gap for result in results for gap in result.gaps))
     return Underlay(
         traces=tuple(trace for result in results for trace in result.traces),
-        port_probes=(*(probe for result in results for probe in result.port_probes), *withheld),
+        port_probes=(*mark_undelivered(clusters, probe_set.on_hosts(), sent), *withheld),
         outside=(*external, *ssh_probes, *runner_api_probes(clusters, inventory)),
         vantages=vantages,
         settings=tuple(

@@ -409,6 +409,12 @@ def test_md5_timeout_from_all_nodes_is_violation():
     assert unmet(case) == {11: "violated"}
 
 
+def test_an_established_session_does_not_excuse_an_undelivered_syn():
+    case = drop_bgp_probes(with_tcp_md5(healthy_case()), lambda probe: True)
+    case = case.edit("port_probes", lambda probe: replace(probe, undelivered=True), where(role=PortRole.BGP))
+    assert unmet(case) == {11: "violated"}
+
+
 def test_md5_falls_back_to_session_state():
     case = with_tcp_md5(healthy_case())
     case = case.world_edit("inventory", "nodes", remove_item, lambda node: not node.name.endswith("-1"))
