@@ -36,6 +36,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
+from meshproof.model.layer import Layer
 from meshproof.model.subjects import Location
 from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
@@ -114,7 +115,11 @@ class Report:
         if setting := _setting(findings or check.violations):
             return show_setting_command(setting, self.fleet)
         location = findings[0].location if findings else next(iter(check.locations), Location())
-        return confirm_command(row.requirement.confirm, location, self.fleet, self._inventory)
+        ends = [location]
+        if row.requirement.layer is Layer.POLICY and location.targets:  # ingress rules are in the target's cluster
+            ends.insert(0, Location(location.targets, location.places))
+        commands = (confirm_command(row.requirement.confirm, end, self.fleet, self._inventory) for end in ends)
+        return "\n".join(dict.fromkeys(line for command in commands for line in command.splitlines()))
 
     @cached_property
     def probe_bytes(self) -> int:

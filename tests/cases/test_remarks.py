@@ -67,7 +67,8 @@ def test_pods_that_are_apart_by_chance(mesh, spreads):
 @pytest.mark.parametrize("evicting", [1, 2])
 def test_budgets_of_several_clusters_add_up(mesh, evicting):
     limits = (
-        replace(each, max_unavailable="1" if n < evicting else "0") for n, each in enumerate(mesh.workloads.budgets)
+        replace(each, max_unavailable="1" if n < evicting else "0", reported=None)
+        for n, each in enumerate(mesh.workloads.budgets)
     )
     verdict = test_pods.test_disruption_budget_limits_evictions(
         mesh.plan, replace(mesh.workloads, budgets=tuple(limits))

@@ -52,7 +52,7 @@ def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network
                 pool.name,
                 path=f"spec.{owner.encapsulation}Mode",
                 effect=f"is Never, so packets to {pool.cidr} are not encapsulated",
-                remedy=f"Give the IPPool {pool.name} the `{owner.encapsulation}Mode` of {owner.name} in {owner.region}.",
+                remedy=f"Give the IPPool {pool.name} the encapsulation of {owner.name} in {owner.region}.",
             )
     return None
 

@@ -192,7 +192,7 @@ def rbac(
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
             applied = objects(handle.region, agents, database_names(fleet, cluster))
             deleted = manifest.apply(cluster, account.namespace, applied)
-        click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *deleted]))
+        click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *dict.fromkeys(deleted)]))
     _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy, consent=override_deny)
 
 

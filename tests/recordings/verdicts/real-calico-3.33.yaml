@@ -83,7 +83,7 @@ NET-POD-002: met
 NET-POD-004: met
 NET-POD-006: met
 NET-POD-008: met
-NET-POD-009: met
+NET-POD-009: not-tested
 NET-POD-010: not-tested
 NET-POD-011: not-tested
 NET-POD-012: met
