@@ -1,9 +1,10 @@
 """The result of verifying a requirement, and the rules that derive it from violations and missing facts."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Protocol
+from typing import Literal, Protocol
 
 from meshproof.model.layer import Layer
 
@@ -108,6 +109,10 @@ class MissingFact(Protocol):
         """Return it as a finding."""
 
 
+VERDICT_USED = ContextVar("verdict_used", default=False)
+"""Set when a verdict is made or tested for truth. Even a violated one passes `assert`, which must not meet a check."""
+
+
 @dataclass(frozen=True)
 class Verdict:
     """A check's result for one requirement.
@@ -141,6 +146,13 @@ class Verdict:
     opt_in: bool = False
     needs_all_outages: bool = False
     prerequisites: int = 1
+
+    def __post_init__(self) -> None:
+        VERDICT_USED.set(True)
+
+    def __bool__(self) -> Literal[True]:
+        VERDICT_USED.set(True)
+        return True
 
     @property
     def violations(self) -> tuple[Finding, ...]:
