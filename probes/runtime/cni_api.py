@@ -1,11 +1,13 @@
 """Find Calico's API group, resources and calico-node pods in a cluster, and the namespace of Cilium."""
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from http import HTTPStatus
 from weakref import WeakKeyDictionary
 
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.database import command_of
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE
 
@@ -87,3 +89,11 @@ def namespace_of_agents(pods: Iterable[KubeObject]) -> str:
     """Return the namespace of the agents among labelled pods. Any tenant can copy the label, but not hostNetwork."""
     namespaces = {str(pod["metadata"]["namespace"]) for pod in pods if pod["spec"].get("hostNetwork")}
     return CILIUM_NAMESPACE if CILIUM_NAMESPACE in namespaces else min(namespaces, default=CILIUM_NAMESPACE)
+
+
+def container_setting(container: KubeObject, key: str, prefix: str) -> str:
+    """Return the value of the flag `--KEY`, or else the literal value of the variable with this prefix, or ""."""
+    if flag := re.search(rf"--{key}(?:[= ]([^-\s]\S*)|(?!\S))", " ".join(command_of(container))):
+        return flag[1] or "true"
+    variables = {each["name"].upper(): each.get("value") for each in container.get("env") or ()}
+    return variables.get(prefix + key.upper().replace("-", "_")) or ""

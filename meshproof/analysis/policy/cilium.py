@@ -62,7 +62,7 @@ from meshproof.analysis.policy.selectors.label_selector import (
     parse_label_selector,
 )
 from meshproof.analysis.policy.sets import parse_cidr
-from meshproof.analysis.policy.settings import why_unenforced
+from meshproof.analysis.policy.settings import NON_DEFAULT_DENY, why_unenforced
 
 _CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY)
 
@@ -202,9 +202,10 @@ class _SpecParser:
         settings = snapshot.options_of(policy.cluster).settings
         without_sctp = settings and settings.get("enable-sctp") != "true"  # the datapath then drops all SCTP
         self._any_protocol = (Protocol.TCP, Protocol.UDP) if without_sctp else PORT_PROTOCOLS
+        self._always_isolates = settings.get(NON_DEFAULT_DENY) == "false"
 
     def parse(self, spec: Mapping[str, Any], prefix: str) -> ParsedSpec:
-        default_deny = spec.get("enableDefaultDeny") or {}
+        default_deny = {} if self._always_isolates else spec.get("enableDefaultDeny") or {}
         sections = [
             (direction, deny, spec.get(direction.value + ("Deny" if deny else "")) or ())
             for direction in Direction

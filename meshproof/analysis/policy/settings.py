@@ -35,10 +35,13 @@ CILIUM_SWITCHES = {
 }
 """The setting that turns each kind on. Only the last is off by default."""
 
+NON_DEFAULT_DENY = "enable-non-default-deny-policies"
+"""If false, Cilium 1.19.4 ignores `enableDefaultDeny`. Earlier releases may also isolate a direction without rules."""
+
 CILIUM_SETTINGS = (
     *("enable-policy", "policy-audit-mode", "policy-default-local-cluster", "policy-cidr-match-mode"),
     *("allow-localhost", "enable-host-firewall", "enable-sctp", "enable-l7-proxy", "enable-source-ip-verification"),
-    *("labels", "label-prefix-file", *CILIUM_SWITCHES.values()),
+    *("labels", "label-prefix-file", NON_DEFAULT_DENY, *CILIUM_SWITCHES.values()),
 )
 FELIX_SETTINGS = (
     *("defaultEndpointToHostAction", "workloadSourceSpoofing", "bpfEnforceRPF", "chainInsertMode"),
@@ -58,7 +61,12 @@ _BYPASSES = {
 """The effect on ingress policy, by key and normalized value."""
 
 _BOOLEANS = {"1": "true", "t": "true", "0": "false", "f": "false"}
-_DEFAULTS = {"enable-policy": "default", "policy-audit-mode": "false", "enable-source-ip-verification": "true"}
+_DEFAULTS = {
+    "enable-policy": "default",
+    "policy-audit-mode": "false",
+    "enable-source-ip-verification": "true",
+    NON_DEFAULT_DENY: "true",
+}
 _CIDR_MATCH_MODES = {"nodes", "pods"}
 
 CALICO_TIERS = {
@@ -131,6 +139,7 @@ def describe_unknown_settings(snapshot: PolicySnapshot, pod: Endpoint) -> Iterat
         "policy-cidr-match-mode": set(options.cidr_match_mode.split(",")) - {"", *_CIDR_MATCH_MODES},
         "labels": settings.get("labels") and not options.label_filter,
         "label-prefix-file": settings.get("label-prefix-file"),
+        NON_DEFAULT_DENY: settings.get(NON_DEFAULT_DENY) == "false" and _version(settings) < (1, 19),
     }
     yield from (
         f"the setting {key}={settings[key]} is not modelled" for key, is_unknown in unknown.items() if is_unknown

@@ -7,8 +7,10 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.model.facts import Gap
-from meshproof.probes.observers.cilium.api import config_map
+from meshproof.probes.observers.cilium.api import cilium_pods, config_map
+from meshproof.probes.observers.cilium.settings import SELECTOR
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.cni_api import container_setting
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_GLOBAL_NAMESPACE
 
 GLOBAL_BY_DEFAULT = "clustermesh-default-global-namespace"
@@ -22,10 +24,16 @@ def is_global(cluster: Cluster, namespace: str) -> bool:
     if metadata is None:  # Cilium 1.19 withdraws its identities at once, but keeps them locally for 15 minutes or more
         return False
     annotations = metadata.get("annotations") or {}
-    value = annotations.get(CILIUM_GLOBAL_NAMESPACE) or config_map(cluster, CILIUM_CONFIG).get(
-        GLOBAL_BY_DEFAULT, "true"
-    )
-    return value.lower() == "true"
+    value: str | None = annotations.get(CILIUM_GLOBAL_NAMESPACE)
+    return value.lower() == "true" if value else _is_global_by_default(cluster)
+
+
+def _is_global_by_default(cluster: Cluster) -> bool:
+    """This is a flag of clustermesh-apiserver. Some charts fill it from cilium-config, but that of 1.19.4 does not."""
+    containers = (container for pod in cilium_pods(cluster, SELECTOR) for container in pod["spec"]["containers"])
+    values = (container_setting(container, GLOBAL_BY_DEFAULT, "CILIUM_") for container in containers)
+    literal = next((value for value in values if value and not value.startswith("$(")), None)
+    return (literal or config_map(cluster, CILIUM_CONFIG).get(GLOBAL_BY_DEFAULT, "true")).lower() in ("true", "t", "1")
 
 
 @dataclass

@@ -5,7 +5,6 @@ not a gap.
 """
 
 import json
-import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
@@ -48,7 +47,7 @@ from meshproof.probes.observers.policy.pods import TEST_POD_ROLE
 from meshproof.probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from meshproof.probes.observers.policy.removal import is_temporary
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import VERSIONS, calico_group, calico_objects, served_groups
+from meshproof.probes.runtime.cni_api import VERSIONS, calico_group, calico_objects, container_setting, served_groups
 from meshproof.probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -283,11 +282,8 @@ def _cilium_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator
 def _overrides(containers: list[KubeObject], prefix: str, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
     """Yield the settings in the agents' environment variables and arguments, which take precedence."""
     for container in containers:
-        variables = {each["name"].upper(): each.get("value") for each in container.get("env") or ()}
-        arguments = " ".join((*(container.get("command") or ()), *(container.get("args") or ())))
         for key in keys:
-            flag = re.search(rf"--{key}(?:[= ]([^-\s]\S*)|(?!\S))", arguments)
-            if value := (flag[1] or "true") if flag else variables.get(prefix + key.upper().replace("-", "_")):
+            if value := container_setting(container, key, prefix):
                 yield f"{key}@the agents' DaemonSet", value
 
 

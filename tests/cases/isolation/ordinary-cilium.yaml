@@ -164,3 +164,17 @@ variants:
   no-dns-cache-on-the-node:
     objects: {CiliumNetworkPolicy <ns>/x: *dns-on-host}
     right: {egress: violated}
+  no-default-deny:
+    objects: &permissive
+      CiliumNetworkPolicy <ns>/database: {spec: {enableDefaultDeny: {ingress: false}, egress: []}}
+    right: {ingress: violated}
+  default-deny-forced:
+    objects: &forced
+      <<: *permissive
+      ConfigMap kube-system/cilium-config: {data: {enable-non-default-deny-policies: 'false'}}
+    right: {ingress: met, egress: violated}
+  default-deny-forced-in-an-earlier-release:
+    cilium: 1.18.2
+    objects: *forced
+    right: {ingress: inconclusive}
+    names: enable-non-default-deny-policies

@@ -19,12 +19,18 @@ from tests.cases.tool_output.test_tool_output import Recording
 
 IDENTITIES = json.loads((Path(__file__).parent / "identity-list.json").read_text())
 OPT_IN = {"ConfigMap kube-system/cilium-config": {"data": {"clustermesh-default-global-namespace": "false"}}}
+FLAG, VARIABLE = "--clustermesh-default-global-namespace", "CILIUM_CLUSTERMESH_DEFAULT_GLOBAL_NAMESPACE"
 OTHERS = ["kube-system", "default"]
 
 
 def annotated(value, *namespaces):
     body = {"metadata": {"annotations": {"clustermesh.cilium.io/global": value}}}
     return {f"Namespace {name}": body for name in namespaces}
+
+
+def apiserver(**container):
+    pod = {"spec": {"containers": [{}, container]}, "status": {"phase": "Running"}}
+    return {"Pod kube-system/apiserver": {"metadata": {"labels": {"k8s-app": "clustermesh-apiserver"}}, **pod}}
 
 
 class ForbiddenApi(RecordedApi):
@@ -66,6 +72,10 @@ def judge(objects, not_exported, api=RecordedApi):
     ("objects", "not_exported", "outcome", "cause"),
     [
         pytest.param(OPT_IN | annotated("true", "<ns>", "meshproof"), OTHERS, "met", "", id="opt in"),
+        pytest.param(apiserver(args=[f"{FLAG}=false"]), OTHERS, "met", "", id="flag"),
+        pytest.param(apiserver(env=[{"name": VARIABLE, "value": "false"}]), OTHERS, "met", "", id="variable"),
+        pytest.param(OPT_IN | apiserver(args=[FLAG]), OTHERS, "violated", "missed an update", id="flag wins"),
+        pytest.param(apiserver(args=[f"{FLAG}=$(X)"]), OTHERS, "violated", "missed an update", id="reference"),
         pytest.param(annotated("false", *OTHERS), OTHERS, "met", "", id="opt out"),
         pytest.param({"Namespace default": None}, ["default"], "met", "", id="deleted"),
         pytest.param(annotated("true", "default"), ["default"], "violated", "missed an update", id="not deleted"),
