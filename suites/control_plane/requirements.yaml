@@ -261,14 +261,15 @@ requirements:
     overruled_by: [NET-POD-002, NET-POD-006]
     risk: >-
       The CNI's own health status cannot show a failure. With Cilium, look for a cluster-wide policy that selects the
-      endpoints `reserved:health`, as a default deny with only `NotIn` does.
+      endpoints `reserved:health`.
     confirm: cni-health
     cni: [calico, cilium]
     method:
       observation: >-
         Reads `cilium-health status` from every Cilium agent, or the BGP sessions from BIRD on every Calico node. An
         agent probes each node only once in several minutes. If a probe is pending, or failed before the observation
-        began, the next one is awaited for up to 5 min.
+        began, the next one is awaited for up to 5 min. Health endpoints that a cluster-wide default deny closes are
+        left out, and a remark names the policy.
       met: >-
         Every agent reached all other nodes and their health endpoints by ICMP and HTTP; the verdict states the age of
         the oldest probe. With Calico, every session is Established, and a BGPPeer or the node-to-node mesh accounts for

@@ -456,6 +456,11 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             *probes.gaps,
         ],
         remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-health status --verbose",
+        warnings=[
+            f"{cluster}: only the nodes' own addresses count, because CiliumClusterwideNetworkPolicy {policy} denies "
+            "the probes of health endpoints; allow the entity remote-node to reach reserved:health"
+            for cluster, policy in sorted(federation.health_denials)
+        ],
     )
 
 

@@ -134,6 +134,7 @@ class ProbedNode:
     Attributes:
         reachable: None while probes are pending.
         probed: the time of the newest failed probe or, if none failed, of the oldest probe; None if unknown.
+        host: if a probe of its health endpoint failed, the result for the node's own addresses.
     """
 
     cluster: str
@@ -141,6 +142,7 @@ class ProbedNode:
     reachable: bool | None
     problem: str
     probed: datetime | None = None
+    host: "ProbedNode | None" = None
 
 
 @dataclass(frozen=True)
@@ -418,7 +420,9 @@ def _probed_node(node: Mapping[str, Any], timestamp: str | None) -> ProbedNode:
     done = {target: result for target, result in probes if result is not None}
     if failed := {target: result for target, result in done.items() if result.get("status")}:
         problem = "; ".join(f"{target}: {result['status']}" for target, result in failed.items())
-        return ProbedNode(cluster, name, False, problem, max(times(failed.values()), default=None))
+        only_host = {"name": node["name"], "host": node.get("host")}
+        host = _probed_node(only_host, timestamp) if failed.keys() - dict(_probes(only_host)).keys() else None
+        return ProbedNode(cluster, name, False, problem, max(times(failed.values()), default=None), host)
     if not probes or any(result is None for _, result in probes):
         return ProbedNode(cluster, name, None, "not probed yet")
     return ProbedNode(cluster, name, True, "", min(times(done.values()), default=None))

@@ -362,6 +362,30 @@ def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
     )
 
 
+def policies_denying_health(policies: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the names of a cluster's CiliumClusterwideNetworkPolicies that close its health endpoints to other nodes.
+
+    Only a default deny counts, and only if no rule may allow a node. Raises ValueError for an invalid selector.
+    """
+    selecting = [
+        (policy["metadata"]["name"], spec)
+        for policy in policies
+        for spec in (policy.get("spec") or {}, *(policy.get("specs") or ()))
+        if spec.get("ingress") and spec.get("endpointSelector") is not None
+        if matches(parse_cilium_selector(spec["endpointSelector"]), {f"{RESERVED}health": ""})
+    ]
+    if any(_may_allow_nodes(rule) for _, spec in selecting for rule in spec["ingress"]):
+        return []
+    return sorted({name for name, spec in selecting if (spec.get("enableDefaultDeny") or {}).get("ingress", True)})
+
+
+def _may_allow_nodes(rule: Mapping[str, Any]) -> bool:
+    """Cilium rejects a rule with several kinds of peers."""
+    if rule and "fromEndpoints" in rule:
+        return RESERVED in str(rule["fromEndpoints"])
+    return bool(rule)
+
+
 def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple[PortMatch, ...] | None:
     ports: list[PortMatch] = []
     for item in rule.get("toPorts") or ():

@@ -262,6 +262,7 @@ class Federation(FactFamily):
 
     Attributes:
         health_age: the age in seconds of the oldest successful probe in `health`; None if unknown.
+        health_denials: (cluster, policy) that denies the probes of health endpoints, which `health` then omits.
     """
 
     EXTRA_PARTS = ("reconnects",)
@@ -279,3 +280,4 @@ class Federation(FactFamily):
     balance: tuple[LoadBalancingTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()
     health_age: float | None = None
+    health_denials: tuple[tuple[str, str], ...] = ()

@@ -46,6 +46,7 @@ from meshproof.probes.observers.cilium.api import (
 )
 from meshproof.probes.observers.cilium.health import (
     HEALTH_COMMANDS,
+    HealthPolicies,
     HealthSample,
     await_current,
     read_sample,
@@ -98,6 +99,7 @@ IsNeeded: TypeAlias = Callable[[str, str], bool]
 class _AgentFacts:
     """The facts and gaps collected from agents so far."""
 
+    health_policies: HealthPolicies
     remotes: list[RemoteCluster] = field(default_factory=list)
     settings: dict[KvstoreConfig, None] = field(default_factory=dict)
     files: dict[str, dict[str, str]] = field(default_factory=dict)
@@ -137,7 +139,7 @@ def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
 
 
 def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:
-    plan, facts = clusters.fleet.plan, _AgentFacts()
+    plan, facts = clusters.fleet.plan, _AgentFacts(HealthPolicies(clusters))
     agents, agent_gaps = all_agents(clusters, "Cluster Mesh state")
     facts.gaps += agent_gaps
     responsive: list[AgentPod] = []
@@ -154,7 +156,7 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
     sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
     exports = NamespaceExports(clusters)
     with ThreadPoolExecutor(max_workers=4) as executor:
-        health_future = executor.submit(await_current, clusters, facts.outdated_health)
+        health_future = executor.submit(await_current, clusters, facts.outdated_health, facts.health_policies)
         reconnect_future = executor.submit(_reconnect, clusters, agent_by_region.values(), facts.remotes)
         identity_future = executor.submit(
             missing_identities, plan, facts.listings, lambda: _list_identities(clusters, responsive), exports.is_needed
@@ -192,6 +194,9 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
         balance=tuple(balance),
         gaps=(*facts.gaps, *exports.gaps, *reconnect_gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
         health_age=facts.health_age,
+        health_denials=tuple(
+            (cluster, name) for cluster, names in facts.health_policies.denying.items() for name in names
+        ),
     )
 
 
@@ -239,7 +244,7 @@ def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: M
     facts.listings[region, node] = identities
     facts.identities += count_identities(plan, region, node, identities, facts.bits)
     try:
-        sample = read_sample(outputs)
+        sample = facts.health_policies.without_denied(read_sample(outputs))
     except ProbeError as error:
         facts.gaps.append(Gap.of_node(region, node, "node health", error, ("health",)))
     else:

@@ -5,16 +5,19 @@ mesh. A success is recorded with its age. A failure counts only if it was probed
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 from tenacity import wait_exponential
 
 from meshproof.analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
+from meshproof.analysis.policy.cilium import policies_denying_health
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import NodeHealth
+from meshproof.model.plan import mesh_name
 from meshproof.polling import poll
-from meshproof.probes.observers.cilium.api import CliOutput, query_agents
+from meshproof.probes.observers.cilium.api import CliOutput, cilium_objects, query_agents
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
 
@@ -61,6 +64,32 @@ class HealthSample:
         return "the last probe failed, but is older than this observation" if node.probed < self.since else ""
 
 
+@dataclass
+class HealthPolicies:
+    """Reads a cluster's policies once, after a probe of one of its health endpoints has failed.
+
+    Attributes:
+        denying: by Cluster Mesh name, the policies that deny such probes.
+    """
+
+    clusters: Clusters
+    denying: dict[str, list[str]] = field(default_factory=dict)
+
+    def without_denied(self, sample: HealthSample) -> HealthSample:
+        """Return the sample without the probes that policy denies, which say nothing about the network."""
+        nodes = (node.host if node.host and self._denies(node.cluster) else node for node in sample.report.nodes)
+        return replace(sample, report=replace(sample.report, nodes=tuple(nodes)))
+
+    def _denies(self, name: str) -> bool:
+        for region in self.clusters.fleet.plan.regions:
+            if mesh_name(region) == name and name not in self.denying:
+                self.denying[name] = []
+                with ignore_errors("reading the policies of health endpoints", ProbeError, ValueError):
+                    policies = cilium_objects(self.clusters.cluster(region.name), "ciliumclusterwidenetworkpolicies")
+                    self.denying[name] = policies_denying_health(policies)
+        return bool(self.denying.get(name))
+
+
 def read_sample(outputs: Mapping[str, CliOutput]) -> HealthSample:
     """Parse the results of HEALTH_COMMANDS. Raises ExecFailed."""
     now = outputs["clock"].read(_parse_clock)
@@ -76,7 +105,7 @@ def _parse_clock(output: str) -> datetime:
 
 
 def await_current(
-    clusters: Clusters, waiting: list[tuple[AgentPod, HealthSample]]
+    clusters: Clusters, waiting: list[tuple[AgentPod, HealthSample]], policies: HealthPolicies
 ) -> list[tuple[AgentPod, HealthSample]]:
     """Query agents until their results are current, for at most one probe interval; return the last samples."""
     samples = {(agent.region, agent.node): (agent, sample) for agent, sample in waiting}
@@ -86,7 +115,7 @@ def await_current(
         for agent, sample in query_agents(clusters, agents, HEALTH_COMMANDS, read_sample):
             if not isinstance(sample, ProbeError):
                 key = agent.region, agent.node
-                samples[key] = agent, replace(sample, since=samples[key][1].since)
+                samples[key] = agent, replace(policies.without_denied(sample), since=samples[key][1].since)
         return all(sample.current for _, sample in samples.values())
 
     if waiting:

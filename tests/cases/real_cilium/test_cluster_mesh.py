@@ -1,5 +1,6 @@
 """Output of Cilium 1.19.4, from the agent on crdb-eastus-node2 and from KVStoreMesh, parsed and judged."""
 
+import json
 import re
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -20,6 +21,7 @@ from meshproof.probes.observers.cilium.forwarding import read_tunnels
 from meshproof.probes.observers.cilium.kvstore import classify_access
 from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.provision.addons.cilium import wait_for_mesh
+from meshproof.suites.control_plane.test_health import test_agents_reach_all_nodes as check_health
 from tests.cases.tool_output.test_tool_output import Recording
 
 AGENT = AgentPod("eastus", "crdb-eastus-node2", {})
@@ -117,6 +119,49 @@ def test_health_probe_counts_with_its_age(mesh, name, time, outcome, reason):
     assert reason in observed
 
 
+def health_policies(mesh, *specs):
+    cluster = SimpleNamespace(items=lambda _: [{"metadata": {"name": "deny"}, "specs": specs}])
+    return health.HealthPolicies(SimpleNamespace(fleet=mesh, cluster=lambda _: cluster))
+
+
+def deny(operator="NotIn", **fields):
+    term = {"key": "io.kubernetes.pod.namespace", "operator": operator, "values": ["kube-system"]}
+    return {"endpointSelector": {"matchExpressions": [term]}, "ingress": [{}], **fields}
+
+
+@pytest.mark.parametrize(
+    ("specs", "denied"),
+    [
+        ([deny()], True),
+        ([deny(endpointSelector={}, ingress=[{"fromEndpoints": [{}]}])], True),
+        ([deny("In")], False),
+        ([deny("Unknown")], False),
+        ([deny(ingress=[], egress=[{}])], False),
+        ([deny(enableDefaultDeny={"ingress": False})], False),
+        ([deny(endpointSelector=None, nodeSelector={})], False),
+        ([deny(), deny(ingress=[{"fromEntities": ["remote-node"]}])], False),
+        ([deny(ingress=[{"fromEndpoints": [{"matchLabels": {"reserved:remote-node": ""}}]}])], False),
+    ],
+)
+def test_health_probe_that_policy_denies_is_neither_awaited_nor_violated(mesh, specs, denied):
+    taken = health_policies(mesh, *specs).without_denied(sample("vxlan-dropped-health.json", "10:07:30"))
+    assert taken.current is denied
+    assert health_verdict(mesh, taken)[0] == ("met" if denied else "inconclusive")
+
+
+def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh):
+    failed = {"primary-address": {"ip": "10.2.1.10", "icmp": {"status": "timed out"}, "http": {}}}
+    report = json.dumps({"nodes": [{"name": f"{WEST}/node", "host": failed, "health-endpoint": failed}]})
+    policies = health_policies(mesh, deny())
+    taken = policies.without_denied(health.read_sample({"clock": succeeded("1"), "health": succeeded(report)}))
+    assert [(row.reachable, row.detail) for row in taken.results(AGENT)] == [
+        (False, "ICMP to node 10.2.1.10: timed out")
+    ]
+    assert policies.denying == {WEST: ["deny"]}
+    facts = replace(mesh.federation, health_denials=((WEST, "deny"),))
+    assert "Policy deny" in check_health(mesh.plan, mesh.inventory, facts).warnings[0]
+
+
 def test_waits_for_the_next_health_probe(mesh, monkeypatch):
     old = sample("vxlan-dropped-health.json", "10:07:30")
     nodes = tuple(replace(node, probed=old.read + timedelta(seconds=95)) for node in old.report.nodes)
@@ -124,7 +169,7 @@ def test_waits_for_the_next_health_probe(mesh, monkeypatch):
     samples = iter((old, new))
     monkeypatch.setattr(health, "query_agents", lambda *_: [(AGENT, next(samples))])
     monkeypatch.setattr(health, "POLL_BACKOFF", wait_none())
-    ((_, last),) = health.await_current(None, [(AGENT, old)])
+    ((_, last),) = health.await_current(None, [(AGENT, old)], health_policies(mesh))
     assert health_verdict(mesh, last)[0] == "violated"
 
 
