@@ -8,8 +8,10 @@ import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
+import click
 import pytest
 
+from meshproof.cli.main import cli
 from meshproof.lab.topology import aws_calico
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Inventory, Node
@@ -47,12 +49,24 @@ def test_link_targets_exist(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_documented_options_exist(page: Path, pytestconfig: pytest.Config) -> None:
-    """Every `--option` given to pytest in a command line is one that pytest knows here."""
-    commands = re.findall(r"pytest suites/[^\n`]*", page.read_text())
-    named = {option for command in commands for option in re.findall(r"(?<=\s)--[a-z-]+", command.partition("$(")[0])}
+    """Every command line names a command, and only options that it or, for a run, pytest knows."""
     known = {name for option in pytestconfig._parser._anonymous.options for name in option.names()}
     known |= {name for group in pytestconfig._parser._groups for option in group.options for name in option.names()}
-    assert named <= known
+    for line in re.findall(r"pytest suites/[^\n`$]*", page.read_text()):
+        assert options_in(line) <= known, line
+    blocks = "".join(re.findall(r"```(?:sh|console)\n(.*?)```", page.read_text(), re.S))
+    lines = re.findall(r"`meshproof ([a-z][^\n`]*)`", page.read_text())
+    for line in lines + re.findall(r"(?<![\w/-])(?<!-n )meshproof ([a-z][^\n#|`]*)", blocks):
+        command, words = cli, line.split()
+        while isinstance(command, click.Group) and words:
+            _, command, words = command.resolve_command(click.Context(command), words)
+        own = {name for option in command.params for name in (*option.opts, *option.secondary_opts)}
+        passed_on = known if command.context_settings.get("ignore_unknown_options") else set()
+        assert options_in(line) <= own | passed_on | {"--help"}, line
+
+
+def options_in(line: str) -> set[str]:
+    return set(re.findall(r"(?<=\s)--[a-z][a-z\d-]*", line.partition(" -- ")[0]))
 
 
 def test_contributing_example(tmp_path: Path) -> None:
