@@ -17,7 +17,8 @@ ETCD_ROLE = "node-role.kubernetes.io/etcd"
 _CAUSES = (
     (
         "client certificate",
-        "the client certificate is missing, has expired or is from a CA that the datastore distrusts",
+        "the client certificate is missing, has expired or is from a CA that the datastore distrusts; "
+        "Cilium's chart keeps it in the Secret clustermesh-apiserver-remote-cert",
     ),
     ("x509", "the server certificate is from an untrusted CA or lacks the SAN"),
     ("certificate", "the server or client certificate was rejected: see MESH-CP-006"),

@@ -36,14 +36,13 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
-from meshproof.model.layer import Layer
 from meshproof.model.subjects import Location
 from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.changes import describe_changes
-from meshproof.reporting.confirm import confirm_command, show_setting_command
+from meshproof.reporting.confirm import confirm_command, ends_to_inspect, show_setting_command
 from meshproof.reporting.gate import Gate, describe_risk, is_advisory
 from meshproof.reporting.loader import read_optional
 from meshproof.reporting.model import (
@@ -115,9 +114,7 @@ class Report:
         if setting := _setting(findings or check.violations):
             return show_setting_command(setting, self.fleet)
         location = findings[0].location if findings else next(iter(check.locations), Location())
-        ends = [location]
-        if row.requirement.layer is Layer.POLICY and location.targets:  # ingress rules are in the target's cluster
-            ends.insert(0, Location(location.targets, location.places))
+        ends = ends_to_inspect(row.requirement.layer, location)
         commands = (confirm_command(row.requirement.confirm, end, self.fleet, self._inventory) for end in ends)
         return "\n".join(dict.fromkeys(line for command in commands for line in command.splitlines()))
 

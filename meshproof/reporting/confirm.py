@@ -7,6 +7,7 @@ from contextlib import suppress
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.model.facts import Inventory, Node
 from meshproof.model.fleet import Fleet
+from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni, Plan
 from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Setting
@@ -31,6 +32,17 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
         values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, place.region, node, peer)}
         lines.append(_fill(templates, values))
     return "\n".join(filter(None, lines))
+
+
+def ends_to_inspect(layer: Layer, location: Location) -> list[Location]:
+    """Return the locations for `confirm_command`. The source of a path holds its routes and sessions.
+
+    The target comes first for its ingress rules, and for its MTU if the finding singles out no node of the source.
+    """
+    only_target = any(each.node for each in location.targets) and not any(each.node for each in location.places)
+    if location.targets and (layer is Layer.POLICY or (layer is Layer.MTU and only_target)):
+        return [Location(location.targets, location.places), location]
+    return [location]
 
 
 def show_setting_command(setting: Setting, fleet: Fleet) -> str:

@@ -13,6 +13,7 @@ from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.scope import cni_plugin_of
+from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
 from meshproof.model.facts import (
     BgpSession,
     Component,
@@ -207,6 +208,7 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
             outliers[_describe_datapath(item)].append((item.region, item.node))
     observed = {(item.region, item.node) for item in datapaths}
     versions, remarks, unknown = _compare_versions(plan, components)
+    port = unplanned_tunnel_port(plan, (item for item in datapaths if item.encapsulation == plan.encapsulation.value))
     return conclude(
         expected=f"all nodes use the same datapath{f' ({prevailing})' if prevailing else ''} and compatible versions",
         examined=len(datapaths),
@@ -219,6 +221,7 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
                     f"{prevailing}, as on {settings[prevailing]} of {len(datapaths)} nodes",
                     setting,
                     "nodes with different tunnel settings cannot decapsulate each other's packets",
+                    setting=port if port and port.region in dict(nodes) else None,
                 )
                 for setting, nodes in sorted(outliers.items())
             ),

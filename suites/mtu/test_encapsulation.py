@@ -12,6 +12,7 @@ from meshproof.analysis.underlay.nodes import (
     ENCAPSULATION_NAMES,
     confirmed_public_addresses,
 )
+from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,
@@ -32,7 +33,7 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested
+from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_tested
 from meshproof.storage.evidence import Evidence
 from meshproof.suites import skips
 
@@ -87,7 +88,8 @@ def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationF
     encapsulation = plan.encapsulation
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
     devices = grouped(((device.region, device.node), device) for device in facts.tunnels)
-    deviations: defaultdict[tuple[str, bool], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
+    other_port = unplanned_tunnel_port(plan, (each for each in facts.tunnels if each.kind == encapsulation.value))
+    deviations: defaultdict[tuple[str, bool, Setting | None], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
     df_set: set[tuple[NodeKey, NodeKey]] = set()
     found = Findings()
     for capture in facts.captures:
@@ -100,15 +102,18 @@ def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationF
                 continue
             if packet.dont_fragment and packet.inner_destination is not None and encapsulation in FRAGMENTABLE:
                 df_set.add((source, target))
+            misses_port = packet.inner_destination and packet.port not in {each.port for each in devices[target]}
+            setting = other_port if misses_port else None
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
-                deviations[deviation, packet.inner_destination is None].add((source, target))
-    for (deviation, plain), pairs in deviations.items():
+                deviations[deviation, packet.inner_destination is None, setting].add((source, target))
+    for (deviation, plain, setting), pairs in deviations.items():
         found.violations.append(
             Finding(
                 describe_node_path({a for a, _ in pairs}, {b for _, b in pairs}, inventory),
                 f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
                 deviation,
                 "a route on the sending node bypasses the tunnel" if plain else None,
+                setting=setting,
             )
         )
     if df_set:

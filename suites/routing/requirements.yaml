@@ -152,7 +152,9 @@ requirements:
       check the connection between the clusters.
     cni_remedy:
       calico: Check the BGPPeers of both, and TCP 179 between the route reflectors.
-      cilium: Run `cilium-dbg troubleshoot clustermesh` in the agent.
+      cilium: >-
+        Run `cilium-dbg troubleshoot clustermesh` in the agent. With KVStoreMesh, an agent connects only to its own
+        cluster: run `clustermesh-apiserver kvstoremesh-dbg troubleshoot` in the container `kvstoremesh`.
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]

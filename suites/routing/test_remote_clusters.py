@@ -204,7 +204,6 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
             *_kvstoremesh_gaps(plan, federation, unobserved_caches),
             *slow_reconnect_gaps(plan, federation),
         ],
-        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg troubleshoot clustermesh",
     )
 
 
@@ -320,7 +319,7 @@ def _wrong_port(inventory: Inventory, subject: str, setting: RemoteClusterConfig
                 subject,
                 f"port {format_list(ports) or 'of a NodePort or LoadBalancer Service'}",
                 f"port {setting.port}",
-                "the Service was recreated with another NodePort",
+                "that cluster's Service clustermesh-apiserver now has another NodePort",
             )
     elif services:
         yield Finding(ClusterRef(remote), f"a Service {CLUSTERMESH_APISERVER}", f"{CLUSTERMESH_APISERVER} not found")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from itertools import chain
 
-from meshproof.analysis.underlay.nodes import INTERNAL_PORT_ROLES, PORTS, PortPlan
+from meshproof.analysis.underlay.nodes import ENCAPSULATION_NAMES, INTERNAL_PORT_ROLES, PORTS, PortPlan
 from meshproof.analysis.underlay.security_groups.flow_sets import (
     ANY_DETAIL,
     ANYWHERE,
@@ -201,22 +201,19 @@ def group_attachments(
 
 def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require the planned tunnel protocol from all node CIDRs."""
-    match plan.encapsulation:
-        case Encapsulation.NONE:
-            return []
-        case Encapsulation.IPIP:
-            purpose, protocol, port = "IP-in-IP", IPIP, ANY_DETAIL
-        case Encapsulation.VXLAN:
-            number = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
-            purpose, protocol, port = "VXLAN", UDP, (number, number)
-        case Encapsulation.GENEVE:
-            purpose, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
-    if plan.cni_settings.tunnel_port:
-        port = (plan.cni_settings.tunnel_port, plan.cni_settings.tunnel_port)
-    nodes = plan.node_cidrs
-    return [
-        RequiredIngress(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions
-    ]
+    if plan.encapsulation is Encapsulation.NONE:
+        return []
+    port = planned_tunnel_port(plan)
+    traffic = flows(plan.node_cidrs, UDP, (port, port)) if port else flows(plan.node_cidrs, IPIP, ANY_DETAIL)
+    purpose = f"the tunnel ({ENCAPSULATION_NAMES[plan.encapsulation]})"
+    return [RequiredIngress(region.name, purpose, traffic) for region in plan.regions]
+
+
+def planned_tunnel_port(plan: Plan) -> int | None:
+    """Return the UDP port of VXLAN or Geneve; None for another encapsulation."""
+    vxlan = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
+    defaults = {Encapsulation.VXLAN: vxlan, Encapsulation.GENEVE: GENEVE_PORT}
+    return plan.cni_settings.tunnel_port or defaults.get(plan.encapsulation)
 
 
 def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
