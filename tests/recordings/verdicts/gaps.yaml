@@ -16,9 +16,9 @@ DB-FORM-018 test_sql_endpoints_are_reachable: {examined: 3, database: '* gateway
 DB-FORM-020 test_disruption_budget_limits_evictions: {examined: 3, workloads: '* budgets pods'}
 DB-FORM-022 test_clock_offsets_are_below_limit: {examined: 3, database: '* maximum_offset nodes'}
 DB-FORM-024 test_only_members_have_database_labels: {examined: 3, workloads: '* non_members pods'}
-DB-SURV-012 test_survival_goals: {examined: 1, database: '* goals placement'}
+DB-SURV-012 test_survival_goals: {examined: 1, database: '* goals'}
 MESH-CP-001 test_components_are_healthy: {examined: 15, components: all, inventory: none}
-MESH-CP-001 test_no_cni_container_crashes: {examined: 9, crashes: all}
+MESH-CP-001 test_no_cni_container_crashes: {examined: 12, crashes: all}
 MESH-CP-002 test_all_clusters_are_connected: {examined: 6, federation: '* reconnects remotes'}
 MESH-CP-003 test_datastores_hold_local_state: {examined: 3, federation: '* contents'}
 MESH-CP-004 test_remote_access_is_read_only: {examined: 6, federation: '* trials'}
@@ -36,8 +36,8 @@ MESH-CP-019 test_etcd_tolerates_member_loss: {}
 NET-ADDR-001 test_vpc_cidrs_do_not_overlap: {examined: 3, networks: '* networks'}
 NET-ADDR-002 test_subnets_are_in_vpc_cidr: {examined: 3, networks: '* networks'}
 NET-ADDR-005 test_all_cidrs_are_disjoint: {examined: 9, addressing: all, configuration: all}
-NET-ADDR-006 test_pod_ips_are_in_pod_cidr: {examined: 42, addressing: all, inventory: all}
-NET-ADDR-007 test_cluster_ips_are_in_service_cidr: {examined: 21, inventory: all}
+NET-ADDR-006 test_pod_ips_are_in_pod_cidr: {examined: 36, addressing: all, inventory: all}
+NET-ADDR-007 test_cluster_ips_are_in_service_cidr: {examined: 18, inventory: all}
 NET-ADDR-008 test_node_ips_are_in_node_subnet: {examined: 6, inventory: all}
 NET-ADDR-010 test_blocks_have_one_owner: {examined: 6, addressing: all}
 NET-ADDR-012 test_node_names_are_unique: {examined: 6, inventory: all}
@@ -51,26 +51,26 @@ NET-DNS-007 test_short_names_resolve_inside_database_pods: {examined: 9, dns: '*
 NET-DNS-009 test_not_ready_pods_are_published: {examined: 3, dns: '* services'}
 NET-DNS-010 test_nonexistent_names_return_nxdomain: {examined: 6, dns: '* responses samples'}
 NET-DNS-011 test_caches_expire_within_budget: {examined: 6, dns: '* configurations'}
-NET-DNS-012 test_local_and_external_names_resolve: {examined: 6, dns: '* propagation responses samples'}
+NET-DNS-012 test_local_and_external_names_resolve: {examined: 3, dns: '* propagation responses samples'}
 NET-DNS-013 test_remote_zones_resolve_over_tcp: {examined: 42, dns: '* responses'}
 NET-DNS-014 test_servers_and_upstreams_are_redundant: {examined: 6, dns: '* configurations frontends servers'}
 NET-DNS-016 test_forwarding_config_is_persistent: {examined: 6, dns: '* configurations'}
-NET-DNS-017 test_dns_is_not_exposed_to_internet: {examined: 24, dns: '* frontends outside', underlay: none}
+NET-DNS-017 test_dns_is_not_exposed_to_internet: {examined: 12, dns: '* frontends outside', underlay: none}
 NET-FLOW-001 test_open_flows_connect: {examined: 9, flows: '* attempts', policies: none}
 NET-FLOW-002 test_closed_flows_are_blocked: {examined: 4, flows: '* attempts', policies: none}
 NET-MTU-001 test_pod_mtu_allows_for_overhead: {examined: 24, mtu: '* paths'}
 NET-MTU-002 test_path_mtu_equals_pod_mtu: {examined: 24, mtu: all}
 NET-MTU-002 test_security_groups_allow_pmtu_discovery: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-MTU-003 test_bulk_transfers_do_not_stall: {examined: 6, mtu: '* transfers'}
-NET-MTU-004 test_packets_between_clusters_are_encapsulated: {examined: 96, addressing: '* pools', encapsulation: '* captures tunnels', inventory: all}
+NET-MTU-004 test_packets_between_clusters_are_encapsulated: {examined: 48, addressing: '* pools', encapsulation: '* captures tunnels', inventory: all}
 NET-MTU-006 test_encapsulation_is_consistent: {examined: 9, addressing: all, components: all, inventory: none}
 NET-MTU-008 test_pod_mtu_is_consistent: {examined: 6, inventory: none, mtu: '* paths'}
 NET-MTU-009 test_external_tunnel_packets_reach_no_pod: {examined: 6, encapsulation: '* crafted external_hosts', networks: none, underlay: none}
 NET-MTU-010 test_large_rows_cross_between_regions: {examined: 3, database: '* large_rows'}
 NET-MTU-012 test_no_cleartext_between_clusters: {}
-NET-POD-002 test_pods_reach_each_other_across_clusters: {examined: 288, inventory: all, reachability: all}
-NET-POD-004 test_no_snat_across_clusters: {examined: 192, inventory: none, reachability: all}
-NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 72, reachability: all}
+NET-POD-002 test_pods_reach_each_other_across_clusters: {examined: 72, inventory: all, reachability: all}
+NET-POD-004 test_no_snat_across_clusters: {examined: 48, inventory: none, reachability: all}
+NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 18, reachability: all}
 NET-POD-008 test_cluster_ips_respond: {examined: 18, paths: '* propagation services'}
 NET-POD-009 test_pods_reach_the_internet: {examined: 6, addressing: none, inventory: all, paths: '* egress services'}
 NET-POD-012 test_latency_overhead_within_budget: {examined: 6, performance: '* pairs'}
@@ -92,12 +92,12 @@ NET-POL-007 test_undeclared_ports_are_denied: {examined: 162, enforcement: '* pa
 NET-POL-009 test_database_pods_reach_dns: {examined: 6, enforcement: '* participants trials', policies: none}
 NET-POL-011 test_undeclared_ingress_is_denied: {examined: 558, enforcement: '* changes ingress-scans ipv6 node-ports participants sctp spoofing spoofing-disabled sweeps trials witnesses', policies: '* accounts endpoints namespaces objects services settings'}
 NET-POL-012 test_declared_clients_reach_sql: {examined: 36, enforcement: '* participants trials', policies: none}
-NET-POL-013 test_undeclared_egress_is_denied: {examined: 561, enforcement: '* participants trials', policies: '* accounts endpoints namespaces objects services settings'}
+NET-POL-013 test_undeclared_egress_is_denied: {examined: 558, enforcement: '* participants trials', policies: '* accounts endpoints namespaces objects services settings'}
 NET-POL-014 test_every_cluster_has_its_policy: {examined: 3, policies: '* namespaces objects'}
 NET-POL-015 test_policy_applies_to_changed_pods: {examined: 30, enforcement: '* changes participants trials', policies: '* endpoints namespaces objects'}
 NET-POL-016 test_remote_endpoints_are_known: {examined: 12, policies: '* endpoints remotes'}
 NET-POL-019 test_selectors_name_their_cluster_and_namespace: {examined: 33, policies: '* namespaces objects'}
-NET-POL-022 test_policies_pass_dry_run: {examined: 3, policies: '* admissions objects'}
+NET-POL-022 test_policies_pass_dry_run: {examined: 24, policies: '* admissions objects'}
 NET-ROUTE-001 test_cluster_identifiers_are_unique: {examined: 3, configuration: all}
 NET-ROUTE-002 test_full_mesh_is_disabled: {examined: 3, configuration: all, routing: all}
 NET-ROUTE-003 test_clusters_have_reflectors: {examined: 6, configuration: all, inventory: all}
@@ -113,7 +113,7 @@ NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: {examined: 24, addres
 NET-ROUTE-008 test_vpc_routes_pod_cidrs_to_nodes: {}
 NET-ROUTE-011 test_nodes_have_routes_to_remote_services: {examined: 6, addressing: none, configuration: all, forwarding: none, inventory: all, routing: none}
 NET-ROUTE-013 test_remote_cidrs_have_disabled_pools: {examined: 12, addressing: all}
-NET-ROUTE-014 test_natively_routed_traffic_is_not_masqueraded: {examined: 192, inventory: none, reachability: all}
+NET-ROUTE-014 test_natively_routed_traffic_is_not_masqueraded: {examined: 48, inventory: none, reachability: all}
 NET-ROUTE-014 test_only_local_pools_masquerade: {examined: 3, addressing: all}
 NET-ROUTE-014 test_traffic_between_clusters_is_not_masqueraded: {examined: 12, components: all, reachability: all}
 NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: {examined: 24, federation: none, inventory: all}
@@ -131,10 +131,10 @@ NET-UNDR-007 test_paths_between_regions_are_private: {examined: 24, underlay: '*
 NET-UNDR-010 test_security_groups_allow_tunnel: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-UNDR-010 test_underlay_carries_tunnel_packets: {examined: 30, encapsulation: '* crafted', inventory: none}
 NET-UNDR-011 test_required_ports_are_unfiltered: {examined: 39, configuration: none, inventory: all, routing: none, underlay: none}
-NET-UNDR-011 test_security_groups_allow_required_ports: {examined: 12, inventory: all, networks: '* instances security_groups', routing: none}
+NET-UNDR-011 test_security_groups_allow_required_ports: {examined: 15, inventory: all, networks: '* instances security_groups', routing: none}
 NET-UNDR-012 test_administrator_reaches_ssh_and_api: {examined: 9, underlay: none}
-NET-UNDR-013 test_security_groups_are_as_planned: {examined: 18, inventory: none, networks: '* instances security_groups'}
-NET-UNDR-014 test_internal_ports_are_closed_to_internet: {examined: 54, networks: none, underlay: all}
+NET-UNDR-013 test_security_groups_are_as_planned: {}
+NET-UNDR-014 test_internal_ports_are_closed_to_internet: {examined: 48, networks: none, underlay: all}
 NET-UNDR-014 test_security_groups_deny_internet: {examined: 3, inventory: all, networks: '* instances security_groups'}
 NET-UNDR-014 test_tunnels_are_closed_to_internet: {examined: 6, encapsulation: '* external_hosts tunnels', underlay: none}
 NET-UNDR-015 test_administration_is_limited_to_known_addresses: {examined: 6, inventory: none, networks: '* instances security_groups'}

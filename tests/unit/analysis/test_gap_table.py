@@ -17,7 +17,11 @@ from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
 
 VERDICTS = ROOT / "tests/recordings/verdicts"
-RECORDINGS = [*sorted(ROOT.glob("tests/recordings/real-*"), reverse=True), ROOT / "meshproof/demo"]
+RECORDINGS = [
+    *sorted(ROOT.glob("tests/recordings/real-*"), reverse=True),
+    ROOT / "meshproof/demo",
+    ROOT / "tests/recordings/azure-cilium",
+]
 """A check is tested on the first one on which it is met."""
 CHECKS = {
     f"{check.requirement} {check.function.__name__}": check
