@@ -133,7 +133,7 @@ NET-UNDR-010 test_underlay_carries_tunnel_packets: {examined: 30, encapsulation:
 NET-UNDR-011 test_required_ports_are_unfiltered: {examined: 39, configuration: none, inventory: all, routing: none, underlay: none}
 NET-UNDR-011 test_security_groups_allow_required_ports: {examined: 15, inventory: all, networks: '* instances security_groups', routing: none}
 NET-UNDR-012 test_administrator_reaches_ssh_and_api: {examined: 9, underlay: none}
-NET-UNDR-013 test_security_groups_are_as_planned: {}
+NET-UNDR-013 test_security_groups_are_as_planned: {examined: 18, inventory: none, networks: '* instances security_groups'}
 NET-UNDR-014 test_internal_ports_are_closed_to_internet: {examined: 48, networks: none, underlay: all}
 NET-UNDR-014 test_security_groups_deny_internet: {examined: 3, inventory: all, networks: '* instances security_groups'}
 NET-UNDR-014 test_tunnels_are_closed_to_internet: {examined: 6, encapsulation: '* external_hosts tunnels', underlay: none}
