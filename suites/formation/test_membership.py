@@ -168,7 +168,7 @@ def expected_links(database: Database) -> list[tuple[str, str]]:
     pairs = [(link.source, link.target) for link in database.links if {link.source, link.target} <= names]
     primaries = [node.name for node in database.nodes if node.role is NodeRole.PRIMARY]
     for primary in primaries:
-        for standby in names.difference(primaries):
+        for standby in sorted(names.difference(primaries)):
             if (primary, standby) not in pairs and (standby, primary) not in pairs:
                 pairs.append((primary, standby))
     return pairs

@@ -594,7 +594,8 @@ class _Fib:
                 if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
                     continue  # a pod keeps its address when the block loses its affinity
                 block = RemoteBlock(region, route.prefix, ("no node",), frozenset())
-                yield from product(nodes, [(block, _Problem(f"next hop {format_list(map(self.describe_host, hops))}"))])
+                names = format_list(map(self.describe_host, hops)) or "unknown"
+                yield from product(nodes, [(block, _Problem(f"next hop {names}"))])
 
     @property
     def gaps(self) -> list[Finding]:

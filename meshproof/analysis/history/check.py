@@ -5,7 +5,6 @@ are exempt from recency checks.
 """
 
 from collections.abc import Callable, Sequence
-from operator import attrgetter
 from typing import TypeAlias
 
 from meshproof.analysis.history.anomaly import Anomaly
@@ -26,7 +25,7 @@ _CHECKERS: dict[OperationType, Checker] = {
 
 
 def check_history(operations: Sequence[Operation], finals: Sequence[Operation]) -> tuple[Anomaly, ...]:
-    """Return all anomalies and undecided checks, sorted by time.
+    """Return all anomalies and undecided checks, sorted by time. Those without a time come first.
 
     Args:
         operations: the history of all clients, in any order. It must include every write to its keys.
@@ -43,7 +42,7 @@ def check_history(operations: Sequence[Operation], finals: Sequence[Operation]) 
         for checker, key in dict.fromkeys([*operations_by_key, *finals_by_key])
         for anomaly in checker(key, operations_by_key.get((checker, key), ()), finals_by_key.get((checker, key), ()))
     ]
-    return tuple(sorted(anomalies, key=attrgetter("times")))
+    return tuple(sorted(anomalies, key=lambda anomaly: anomaly.times or ()))
 
 
 def _by_key(operations: Sequence[Operation]) -> dict[tuple[Checker, str], list[Operation]]:
