@@ -14,7 +14,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests.fork_server import fork_server
 
-pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab"]
+pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab", "tests.snapshot_plugin"]
 collect_ignore = ["clouds"]  # make test-clouds
 
 settings.register_profile(

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import yaml
 
 from meshproof.fixtures.checks import all_checks
 from meshproof.fixtures.requirements import pytest_ignore_collect
@@ -15,6 +17,7 @@ from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.suites import SUITES, suite_modules
+from tests.paths import ROOT
 
 
 def checks():
@@ -87,3 +90,19 @@ def test_cloud_facts_are_optional_where_another_check_needs_none():
 
 def test_every_check_of_outages_is_disruptive():
     assert {"disruptive" in check.marks for check in all_checks() if "outages" in check.inputs} == {True}
+
+
+def test_checks_have_their_stored_options():
+    """An option decides where a check runs and whether its absence fails the gate, which no verdict shows."""
+    path = ROOT / "tests/snapshots/options.yaml"
+    options = {
+        f"{check.requirement} {check.function.__name__}": [
+            *(name for name in ("supplementary", "exclusive", "disruptive") if name in check.marks),
+            *(f"{name} {each}" for name in ("needs", "may_need") for each in check.marks.get(name, ())),
+        ]
+        for check in all_checks()
+    }
+    options = {name: ", ".join(each) for name, each in options.items() if each}
+    if os.environ.get("UPDATE_VERDICTS"):
+        path.write_text(yaml.safe_dump(options, width=1000))
+    assert options == yaml.safe_load(path.read_text()), "If this change is intended, run `make verdicts`."

@@ -1,5 +1,6 @@
 """Points that a datapath hides. tests/namespaces/test_trace.py has the faults that the kernel can show."""
 
+from dataclasses import astuple, replace
 from ipaddress import IPv4Address
 
 import pytest
@@ -53,3 +54,53 @@ def test_summary_names_only_suspect_rules(route, rules, named):
     routes = (TracedRoute("r", "a", False, route, tuple(rules)),)
     trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), routes)
     assert next(format_trace(trace)).split("; ip rule ")[1:] == named
+
+
+def with_packet(base, number, **changes):
+    return replace(base, packets=tuple(replace(x, **changes) if n == number else x for n, x in enumerate(base.packets)))
+
+
+COMPLETE = attempt("01234567", ProbeOutcome.OPEN)
+ELSEWHERE = {"tunnel_endpoint": IPv4Address("10.9.9.9")}
+
+
+@pytest.mark.parametrize(
+    ("failed", "kind", "hop", "reply"),
+    [
+        (attempt(""), "dropped", "source-pod", False),
+        (attempt("01"), "dropped", "network", False),
+        (attempt("0123"), "dropped", "target-pod", None),
+        (attempt("01234"), "dropped", "target-node", True),
+        (attempt("01234567"), "dropped", "source-pod", True),
+        (attempt("", ProbeOutcome.REFUSED), "rejected", "source-pod", False),
+        (attempt("0167", ProbeOutcome.REFUSED), "rejected", "network", False),
+        (attempt("0124567", ProbeOutcome.REFUSED), "rejected", "target-pod", False),
+        (with_packet(attempt("012"), 1, **ELSEWHERE), "misrouted", "source-node", False),
+        (with_packet(attempt("0123"), 1, **ELSEWHERE), "dropped", "target-pod", None),
+        (with_packet(attempt("012345"), 5, **ELSEWHERE), "misrouted", "target-node", True),
+        (with_packet(attempt("0125"), 3, reply=False), "misrouted", "target-node", False),
+    ],
+)
+def test_loss(failed, kind, hop, reply):
+    result = analyse_trace(Trace(FLOW, (failed,) * 2, (COMPLETE,)))
+    assert (astuple(result.loss), result.lost) == ((kind, (hop,), reply), 2)
+    assert result.hops == ("source-pod", "source-node", "network", "target-node", "target-pod")
+
+
+@pytest.mark.parametrize(
+    ("captured", "tunnelled", "kind"), [("01", True, "misrouted"), ("012", True, "dropped"), ("01", False, "dropped")]
+)
+def test_plain_packet_without_a_control(captured, tunnelled, kind):
+    assert analyse_trace(Trace(FLOW, (attempt(captured),) * 2, tunnelled=tunnelled)).loss.kind == kind
+
+
+@pytest.mark.parametrize(
+    ("first", "hop"),
+    list(enumerate(["source-pod", "source-node", "network", "target-node", "target-pod", "target-node"])),
+)
+def test_rewritten_port(first, hop):
+    rewritten, names = COMPLETE, ["destination port"] * 4 + ["source port"] * 4
+    for number, name in enumerate(names):
+        rewritten = with_packet(rewritten, number, fields=((name, "80" if number < first else "81"),))
+    result = analyse_trace(Trace(FLOW, (rewritten,)))
+    assert (list(map(astuple, result.changes)), result.lost) == ([(names[first], "80", "81", (hop,), first >= 4)], 0)

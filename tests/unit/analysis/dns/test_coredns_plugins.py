@@ -3,7 +3,7 @@
 import pytest
 
 from meshproof.analysis.dns.coredns import load_corefile
-from meshproof.analysis.dns.coredns_plugins import parse_version
+from meshproof.analysis.dns.coredns_plugins import _OPTIONS, LATEST, parse_version
 from meshproof.model.verdict import Outcome
 from meshproof.suites.dns.test_config import test_servers_accept_corefile
 from tests.topologies import aws_calico
@@ -43,3 +43,13 @@ def test_every_running_release_must_accept_the_corefile(tag, outcome):
     server = perfect_dns(lab).servers[0]
     dns = rewrite(perfect_dns(lab), server.region, lambda text: f"{text}\nexample {{\ncache {{\nkeepttl\n}}\n}}\n")
     assert test_servers_accept_corefile(lab.plan, change(dns, "servers", server.__eq__, version=tag)).outcome is outcome
+
+
+@pytest.mark.parametrize("plugin", ["kubernetes", "forward . 192.0.2.1", "cache", "errors"])
+def test_option_is_accepted_from_the_release_that_added_it(plugin):
+    """The snapshot has the releases."""
+    for name, option in _OPTIONS[plugin.split()[0]].items():
+        files = [("Corefile", f". {{;{plugin} {{;{name} {{$VALUE}};}};}}".replace(";", "\n"))]
+        assert bool(load_corefile(files, [(1, 6, 0)]).errors) is bool(option.added)
+        assert bool(load_corefile(files, [option.removed or option.added or LATEST]).errors) is bool(option.removed)
+        assert option.added <= LATEST

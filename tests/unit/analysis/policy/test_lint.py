@@ -506,3 +506,80 @@ def test_inventory_addresses() -> None:
 def test_malformed_inventory(text: str) -> None:
     with pytest.raises(InventoryError):
         read_inventory(text)
+
+
+@pytest.mark.parametrize(
+    ("field", "got", "remedy"),
+    [
+        ("order: '5'", "a number, got the string '5'", "remove the quotes"),
+        ("order: x", "a number, got the string 'x'", ""),
+        ("order: true", "a number, got true", ""),
+        ("preDNAT: '1'", "a boolean, got the string '1'", ""),
+        ("tier: 2026-01-01", "a string, got the date 2026-01-01", "quote the value"),
+        ("tier: [a]", "a string, got a list", ""),
+        ("types: [null]", "a string, got null", ""),
+        ("types: Ingress", "a list, got the string 'Ingress'", "write [Ingress]"),
+        ("ingress: {action: Deny}", "a list, got an object", "start the item with `- `"),
+        ("ingress: [1]", "an object, got the number 1", ""),
+    ],
+)
+def test_field_of_the_wrong_type(field: str, got: str, remedy: str) -> None:
+    (finding,) = lint_texts(f"{CALICO}      {field}").findings
+    assert (finding.message.partition("must be ")[2], finding.remedy) == (got, remedy)
+
+
+@pytest.mark.parametrize(
+    ("head", "rule", "blocked"),
+    [
+        (KUBERNETES, "ports: [{protocol: UDP, port: 53}]", False),
+        (KUBERNETES, "ports: [{protocol: UDP, port: 54}, {port: 53}]", True),
+        (KUBERNETES, "ports: [{protocol: UDP, port: dns}]", False),
+        (KUBERNETES, "to: [{ipBlock: {cidr: 10.0.0.0/8}}]", False),
+        (KUBERNETES, "to: [{namespaceSelector: {}}]", False),
+        (KUBERNETES, "to: [{podSelector: {}}]", True),
+        (CALICO, "action: Allow, protocol: TCP", True),
+        (CALICO, "action: Allow, protocol: UDP, destination: {ports: [54]}", True),
+        (CALICO, "action: Allow, protocol: UDP, destination: {ports: [dns]}", False),
+        (CALICO, "action: Allow, protocol: UDP, destination: {ports: [53], selector: has(a)}", False),
+        (CALICO, "action: Allow, destination: {selector: has(a)}", True),
+        (CALICO, "action: Allow, destination: {selector: has(k8s-app)}", False),
+    ],
+    ids=lambda value: "" if value in (KUBERNETES, CALICO) else None,
+)
+def test_egress_rule_that_may_cover_dns(head: str, rule: str, blocked: bool) -> None:
+    assert finding_lines(f"{head}      egress: [{{{rule}}}]") == [("dns-blocked", 7)] * blocked
+
+
+def test_fields_of_a_listed_pod() -> None:
+    pod = """
+        kind: Pod
+        metadata: {name: a}
+        spec: {nodeName: n1, serviceAccountName: s, containers: [{ports: [{name: p, containerPort: 1}, {}]}]}
+        status: {podIP: 'fd00::1', podIPs: [{ip: 10.0.0.1}]}
+    """
+    inventory = read_inventory(dedent(pod) + "---\n{kind: ServiceAccount, metadata: {name: s, labels: {a: b}}}\n--- {}")
+    (found,) = inventory.endpoints
+    assert (found.namespace, found.node, found.service_account) == ("default", "n1", "s")
+    assert (str(found.address), str(found.ipv6_address), found.ports) == ("10.0.0.1", "fd00::1", (("p", "TCP", 1),))
+    assert (inventory.service_accounts, inventory.namespaces) == ({("", "", "s"): {"a": "b"}}, {})
+    for old, new in (("10.0.0.1", "x"), ("{ip:", "{other:"), ("Port: 1", "Port: []"), ("{}]", "1]")):
+        with pytest.raises(InventoryError, match="malformed"):
+            read_inventory(pod.replace(old, new))
+
+
+@pytest.mark.parametrize(
+    ("allow", "deny", "covered"),
+    [
+        ("fromEntities: [world], toPorts: [{ports: [{port: '1'}]}]", "toPorts: [{ports: [{port: '1'}]}]", True),
+        ("fromEntities: [world]", "toPorts: [{ports: [{port: '1'}]}]", False),
+        ("toPorts: [{ports: [{port: a}]}]", "toPorts: [{ports: [{port: b}]}]", False),
+        ("toPorts: [{ports: [{port: '1'}]}]", "fromEntities: [all]", True),
+        ("toPorts: [{ports: [{port: '1'}]}]", "fromEntities: [world]", False),
+        ("fromNodes: [{}]", "fromEntities: [world]", False),
+        ("fromCIDR: [10.0.0.0/8]", "fromCIDR: [10.0.0.0/8]", True),
+        ("fromCIDR: [10.0.0.0/8]", "fromCIDR: [10.0.0.0/9]", False),
+    ],
+)
+def test_deny_rule_that_covers_an_allow_rule_in_specs(allow: str, deny: str, covered: bool) -> None:
+    second = f"{{endpointSelector: {{}}, ingress: [{{{allow}}}], ingressDeny: [{{{deny}}}]}}"
+    assert (("covered-by-deny", 8) in finding_lines(f"{CILIUM}      egress: [{{}}]\n    specs: [{second}]")) is covered

@@ -114,3 +114,12 @@ def test_unread_pods_leave_the_scope_unknown(shared):
     unread = replace(shared.facts, gaps=(Gap(shared.region, "pods", "timed out", ("endpoints",)),))
     verdict = rules.test_selectors_are_satisfiable(shared.plan, restrict_policies(unread, shared.fleet))
     assert verdict.outcome is Outcome.INCONCLUSIVE
+
+
+@calico_only
+def test_a_pod_on_the_host_network_does_not_represent_its_team(shared, monkeypatch):
+    pod = next(each for each in shared.facts.endpoints if (each.region, each.namespace) == (shared.region, "team-1"))
+    on_host = replace(pod, name="on-host", host_network=True)
+    monkeypatch.setattr(shared, "facts", replace(shared.facts, endpoints=(on_host, *shared.facts.endpoints)))
+    spec = {"selector": "all()", "ingress": [{"action": "Allow", "source": {"selector": "owner == 'team-1'"}}]}
+    assert pod in shared.adding("", spec, "GlobalNetworkPolicy", CALICO).endpoints

@@ -2,12 +2,20 @@
 
 import re
 from dataclasses import replace
+from itertools import permutations, product
 from math import inf
 
 import pytest
 
 from meshproof.analysis.reachability.integrity import Rewrite, rewrites, window_limit
-from meshproof.analysis.reachability.performance import delayed_pairs, plan_pairs, rtt_limits, throughput_limits
+from meshproof.analysis.reachability.localization import localize
+from meshproof.analysis.reachability.performance import (
+    affordable_pairs,
+    delayed_pairs,
+    plan_pairs,
+    rtt_limits,
+    throughput_limits,
+)
 from meshproof.model import facts
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Budgets
@@ -193,3 +201,37 @@ def test_failures_of_a_service_must_repeat_and_be_significant(failures, expected
     )
     observed = facts.DatabasePorts((facts.PayloadExchange(THERE, "a", 26257, (ANSWERED,)),), samples=(sample,))
     assert result(gray.test_database_ports_carry_full_size_segments(PLAN, observed)) == expected
+
+
+@pytest.mark.parametrize(
+    ("failing", "directed", "places"),
+    [
+        ("a1b1", True, ["a/1 -> b/1"]),
+        ("a1b1|b1a1", True, ["a/1 <-> b/1"]),
+        ("a1..", True, ["a/1 -> any node"]),
+        ("..a1", True, ["any node -> a/1"]),
+        ("a1..|..a1", False, ["a/1"]),
+        ("a1b.", True, ["a/1 -> b"]),
+        ("b.a1", True, ["b -> a/1"]),
+        ("a1b.|b.a1", False, ["a/1 <-> b"]),
+        ("a.b.", True, ["a -> b"]),
+        ("a.b.|b.a.", False, ["a <-> b"]),
+        ("a.a.", False, ["within a"]),
+        ("a.[bc].", True, ["a -> other regions"]),
+        ("a.[bc].|[bc].a.", False, ["a <-> other regions"]),
+        ("a1b.|c1b1", True, ["a/1 -> b", "c/1 -> b/1"]),
+    ],
+)
+def test_smallest_place_that_explains_the_failures(failing, directed, places):
+    pairs = permutations(product("abc", "123"), 2)
+    cells = {facts.NodePair(a, b): (bool(re.fullmatch(failing, "".join(a + b))), 1) for a, b in pairs}
+    assert [each.name for each in localize(cells, directed=directed)] == places
+
+
+@pytest.mark.parametrize(
+    ("sizes", "peers", "pairs"),
+    [((5, 5), 4, 60), ((5, 5), 2, 40), ((5, 5), 1, 10), ((1, 64), 1, 128), ((1, 65), 1, 258)],
+)
+def test_number_of_measured_pairs(sizes, peers, pairs):
+    nodes = [(region, str(number)) for region, size in zip("ab", sizes, strict=True) for number in range(size)]
+    assert len(plan_pairs(nodes, peers)) == len(affordable_pairs(nodes, pairs)) == pairs

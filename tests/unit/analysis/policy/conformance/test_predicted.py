@@ -6,6 +6,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
+from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.model import Direction
 from meshproof.analysis.policy.read import snapshot_of
 from meshproof.lab.cilium.policy.seed import isolation_policy
 from meshproof.model.facts import Admission, Gap, PolicyObject
@@ -26,14 +28,17 @@ from meshproof.suites.policy.test_rules import (
 from tests.topologies import azure_cilium
 from tests.unit.analysis.policy.conformance.policy_world import (
     EAST,
+    PARTICIPANTS,
     PLAN,
     WEST,
     address,
     change,
     enforcement,
+    no_role,
     policies,
     policy_object,
     policy_spec,
+    role,
     without,
 )
 
@@ -385,3 +390,10 @@ def test_unmatched_selector_with_unread_pods_is_inconclusive():
 def test_only_a_cluster_without_any_policy_is_said_to_lack_a_copy(local):
     objects = (*local, *(item for item in policies().objects if not in_east(item)))
     assert bool(test_every_cluster_has_its_policy(PLAN, replace(policies(), objects=objects)).cause) == (not local)
+
+
+@pytest.mark.parametrize(("direction", "allowed"), [(Direction.EGRESS, True), (Direction.INGRESS, False)])
+def test_all_ports_are_judged_in_one_direction(direction, allowed):
+    predictor = PolicyPredictor(PLAN, policies(), PARTICIPANTS)
+    assert predictor.allows_all_ports(no_role(EAST), role(EAST), direction) is allowed
+    assert predictor.allows_all_ports(role(EAST), no_role(EAST), direction) is not allowed
