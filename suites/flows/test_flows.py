@@ -1,10 +1,14 @@
 """Verify the connections that the environment file declares under `flows`."""
 
+from functools import partial
+
 from meshproof import NodeRef, PathRef, Subject, requirement
 from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
 from meshproof.model.facts import Policies
 from meshproof.model.facts.flows import Flows
-from meshproof.model.plan import Plan
+from meshproof.model.fleet import Fleet
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import DATABASE, Plan
 from meshproof.model.subjects import RegionRef, Traffic
 from meshproof.model.verdict import Finding, Outcome, Verdict, conclude
 from meshproof.suites import skips
@@ -17,12 +21,21 @@ _NO_CLOSED_FLOW = skips.not_applicable_if(
 )
 
 
-@requirement("NET-FLOW-001", skip_if=[_NO_OPEN_FLOW])
+def _unlike_sender(state: str, fleet: Fleet, policies: Policies) -> Verdict | None:
+    """Predict that a look-alike may not represent the database. It does for a flow that policy decides alike."""
+    roles = {flow.name: fleet.plan.source_role(flow) for flow in fleet.plan.flows if flow.expect == state}
+    names = [name for name, role in roles.items() if role and role.name == DATABASE]
+    if names and (skip := skips.no_database_sender(fleet, policies)):
+        return Verdict(Outcome.INCONCLUSIVE, "", f"{format_list(names)} may be inconclusive: {skip.observed}")
+    return None
+
+
+@requirement("NET-FLOW-001", skip_if=[_NO_OPEN_FLOW], predicted_skip=partial(_unlike_sender, "open"))
 def test_open_flows_connect(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
     return _evaluate(plan, flows, policies, "open")
 
 
-@requirement("NET-FLOW-002", skip_if=[_NO_CLOSED_FLOW])
+@requirement("NET-FLOW-002", skip_if=[_NO_CLOSED_FLOW], predicted_skip=partial(_unlike_sender, "closed"))
 def test_closed_flows_are_blocked(plan: Plan, flows: Flows, policies: Policies) -> Verdict:
     return _evaluate(plan, flows, policies, "closed")
 

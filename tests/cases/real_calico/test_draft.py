@@ -8,12 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from meshproof.cli.commands.doctor import _check_traffic, predict_answers
+from meshproof.cli.commands.doctor import _check_traffic, _prediction, predict_answers
 from meshproof.cli.coverage import predict_coverage
 from meshproof.gathering import replay
 from meshproof.model.facts import PeerKind
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import CLIENT
+from meshproof.model.flows import DeclaredFlow
+from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.reporting.model import Answer
 from meshproof.storage.facts import write_facts
@@ -91,6 +92,24 @@ def test_without_workload_access_doctor_and_the_checks_agree():
     ports = predict_answers(predicted, fleet.plan)[-1]
     assert ports.answer is Answer.PARTLY
     assert "probes.workload_access: send" in ports.step
+
+
+@pytest.mark.parametrize(
+    ("source", "state", "missing", "expected"),
+    [
+        (DATABASE, "closed", {Capability.WORKLOAD_PROBES}, ["tested", "conditional"]),
+        (DATABASE, "open", {Capability.WORKLOAD_PROBES}, ["conditional", "tested"]),
+        (DATABASE, "closed", set(), ["tested", "tested"]),
+        (CLIENT, "closed", {Capability.WORKLOAD_PROBES}, ["tested", "tested"]),
+    ],
+)
+def test_doctor_promises_no_flow_from_an_unlike_sender(source, state, missing, expected):
+    declared = (("a", source, state), ("b", EAST, "open"), ("c", EAST, "closed"))
+    flows = tuple(DeclaredFlow(name, sender, "192.0.2.1", 53, expect=expect) for name, sender, expect in declared)
+    capabilities = FLEET.capabilities - missing | {Capability.FLOWS}
+    fleet = replace(FLEET, plan=vary(FLEET.plan, flows=flows), capabilities=capabilities)
+    predicted = predict_coverage(fleet, policies=MESH.policies)
+    assert [_prediction(predicted.row(each))[0] for each in ("NET-FLOW-001", "NET-FLOW-002")] == expected
 
 
 @pytest.mark.parametrize("name", ["aws-calico", "azure-cilium"])
