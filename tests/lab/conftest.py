@@ -121,7 +121,7 @@ def faults(lab):
 def assert_detected(trials, faults, control):
     """Plant unrelated faults together, so that one run verifies that each violates its requirement."""
 
-    def run(*names):
+    def run(*names, options=()):
         sample = [faults[name] for name in names]
         for fault, other in permutations(sample, 2):
             assert fault.requirement not in {other.requirement, *other.follows}, f"{other.name} masks {fault.name}"
@@ -131,7 +131,7 @@ def assert_detected(trials, faults, control):
                 heal.callback(planted.heal)
                 planted.apply()
                 assert eventually(partial(fault.confirm, control)), f"{fault.name} has no effect"
-            options = [option for fault in sample for option in fault.options]
+            options = [*options, *(option for fault in sample for option in fault.options)]
             result = trials.run_suites(*(f"--requirement={fault.requirement}" for fault in sample), *options)
         assert result.failing == {fault.requirement: "violated" for fault in sample}
         for fault in sample:

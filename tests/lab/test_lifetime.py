@@ -111,17 +111,6 @@ def test_lab_stops_when_unshare_is_killed(home):
     state.remove(lab)
 
 
-def test_host_network_is_unchanged(home):
-    before = host_network()
-    lab = start("invisible")
-    try:
-        assert host_network() == before
-    finally:
-        state.remove(lab)
-    assert host_network() == before
-    assert not lab.folder.path.exists()
-
-
 def test_four_labs_run_concurrently():
     labs = [start(name, Stage.FABRIC) for name in ("north", "east", "south", "west")]
     try:
@@ -153,6 +142,7 @@ def test_daemon_crash_fails_lab(home):
 
 
 def test_up_detaches_and_down_cleans_up(home, meshproof):
+    before = host_network()
     up = meshproof("lab", "up", "lab:aws-calico", "--name", "kept", "--regions", "2", "--until", "nodes")
     assert up.returncode == 0, up.stderr
     lab = state.find_lab("kept")
@@ -160,8 +150,11 @@ def test_up_detaches_and_down_cleans_up(home, meshproof):
 
     assert lab.stage == "ready"
     assert str(lab.folder.environment) in up.stdout
+    during = host_network()
     assert meshproof("lab", "down", "kept").returncode == 0
     assert_gone(processes)
+    assert before == during == host_network()
+    assert not lab.folder.path.exists()
     assert state.all_labs() == () or "kept" not in {each.state.name for each in state.all_labs()}
 
 

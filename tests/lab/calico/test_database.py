@@ -185,15 +185,19 @@ def test_standby_rejects_writes(members):
     assert "read-only transaction" in members.execute(standby, "CREATE TABLE not_here (n int)").stderr
 
 
-def test_rejects_plaintext(members):
-    region = members.wait_healthy()
+@pytest.fixture(scope="module")
+def region(members):
+    """A region whose member accepts connections."""
+    return members.wait_healthy()
+
+
+def test_rejects_plaintext(members, region):
     result = members.execute(region, "SELECT 1", sslmode="disable")
     assert result.returncode != 0
     assert "no encryption" in result.stderr
 
 
-def test_rejects_certificate_from_other_ca(members):
-    region = members.wait_healthy()
+def test_rejects_certificate_from_other_ca(members, region):
     dcs_pki = members.lab.folder.pki / DCS_NAME
     certificate = next(path for path in dcs_pki.rglob("*.pem") if path.with_name(f"{path.stem}-key.pem").exists())
     key = certificate.with_name(f"{certificate.stem}-key.pem")
@@ -202,8 +206,7 @@ def test_rejects_certificate_from_other_ca(members):
     assert "unknown ca" in result.stderr
 
 
-def test_rejects_node_certificate_for_root(members):
-    region = members.wait_healthy()
+def test_rejects_node_certificate_for_root(members, region):
     node = members.lab.folder.pki / "database" / region
     result = members.execute(region, "SELECT 1", sslcert=str(node / "node.pem"), sslkey=str(node / "node-key.pem"))
     assert result.returncode != 0

@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 import pytest
+import yaml
 
 from tests.paths import ROOT
 
@@ -17,7 +18,10 @@ def test_trials_kill_faults(trials, faults):
     assert [trial.passed for trial in batch] == [True, True], batch
 
 
-def test_faults_are_detected(assert_detected):
+def test_faults_are_detected(lab, assert_detected, tmp_path):
+    document = yaml.safe_load(lab.folder.environment.read_text())
+    document["budgets"]["convergence"] = "15s"  # the last two faults make the run wait for all of it
+    (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
     assert_detected(
         "ssh-open-to-the-world",
         "local-service-cidr-in-fib",
@@ -30,6 +34,7 @@ def test_faults_are_detected(assert_detected):
         # Last, because these components no longer see the changes of other faults.
         "dns-pod-stale",
         "kube-proxy-stopped",
+        options=[f"--env={file}"],
     )
 
 

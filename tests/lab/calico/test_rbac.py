@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import cache, partial
 from itertools import product
 
 import pytest
@@ -14,6 +15,7 @@ from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CILIUM_GROUP, OTHER_POLICIES, DatabaseNames
+from tests.lab.polling import eventually
 
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
@@ -43,8 +45,26 @@ def verifier(fleet):
 
 @pytest.fixture(autouse=True)
 def no_rate_limit(monkeypatch):
-    """One client reviews every rule once per rule, which takes minutes at the rate of a run."""
+    """One client repeats the preflight check for every rule, which takes minutes at the rate of a run."""
     monkeypatch.setattr(TokenBucket, "acquire", lambda _self: None)
+
+
+@pytest.fixture(scope="module")
+def cached_review():
+    return cache(preflight._allowed)
+
+
+@pytest.fixture
+def is_allowed(verifier, rule, cached_review, monkeypatch):
+    """Review the test's rule. The tests share the reviews of other resources, whose rules they do not change."""
+    review = preflight._allowed
+
+    def shared_review(cluster, other):
+        return (review if other.resource == rule.resource else cached_review)(cluster, other)
+
+    monkeypatch.setattr(preflight, "_allowed", shared_review)
+    yield (review_rule := partial(review, verifier.cluster(REGION), rule))
+    assert eventually(review_rule)
 
 
 def without(role, rule):
@@ -86,7 +106,7 @@ def test_verifier_cannot_list_secrets(verifier):
 
 
 @pytest.mark.parametrize("rule", RULES.values(), ids=str)
-def test_preflight_reports_missing_rule(control, verifier, rule):
+def test_preflight_reports_missing_rule(control, verifier, rule, is_allowed):
     with ExitStack() as restore:
         for path in granting(rule):
             role = control.get(REGION, path)
@@ -94,7 +114,9 @@ def test_preflight_reports_missing_rule(control, verifier, rule):
             control.replace(REGION, path, without(role, rule))
         if rule.resource == "selfsubjectaccessreviews":  # granted to every authenticated user
             preflight.check(verifier)
-        elif rule.optional:
+            return
+        assert eventually(lambda: not is_allowed())
+        if rule.optional:
             preflight.check(verifier)
             assert rule in preflight.denied_optional_rules(verifier, verifier.cluster(REGION))
         else:

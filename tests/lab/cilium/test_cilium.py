@@ -210,7 +210,7 @@ def ready(at):
 
 
 @pytest.mark.changes_lab
-def test_global_service_keeps_backends_during_kvstore_outage(east, west, at, ready):
+def test_traffic_and_global_service_backends_outlast_a_kvstore_outage(east, west, at, ready):
     body = {
         "metadata": {"name": "everywhere", "annotations": {"service.cilium.io/global": "true"}},
         "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53, "protocol": "TCP"}]},
@@ -225,9 +225,11 @@ def test_global_service_keeps_backends_during_kvstore_outage(east, west, at, rea
 
     try:
         assert eventually(lambda: clusters() == {"10.10", "10.11"})
+        assert eventually(ready)
         east.scale(0)
         assert eventually(lambda: not ready())
         assert clusters() == {"10.10", "10.11"}
+        assert at(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", east.address("demo-1-1")).returncode == 0
         east.scale(1)
         assert eventually(ready)
         east.core.delete_namespaced_service("everywhere", "kube-system")
@@ -235,18 +237,6 @@ def test_global_service_keeps_backends_during_kvstore_outage(east, west, at, rea
     finally:
         east.scale(1)
         west.core.delete_namespaced_service("everywhere", "kube-system")
-
-
-@pytest.mark.changes_lab
-def test_traffic_continues_during_kvstore_outage(east, at, ready):
-    assert eventually(ready)
-    east.scale(0)
-    try:
-        assert eventually(lambda: not ready())
-        assert at(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", east.address("demo-1-1")).returncode == 0
-    finally:
-        east.scale(1)
-    assert eventually(ready)
 
 
 @pytest.mark.changes_lab
