@@ -138,9 +138,11 @@ class Members:
         client.AppsV1Api(api).patch_namespaced_stateful_set_scale("cockroachdb", region, body)
 
     def kill(self, region: str) -> None:
-        """Delete the region's member with no grace period."""
+        """Scale the region to zero, and delete its member with no grace period."""
         api = config.new_client_from_config(str(self.lab.folder.admin_kubeconfig), region)
-        client.CoreV1Api(api).delete_namespaced_pod(MEMBER, region, grace_period_seconds=0)
+        pods = client.CoreV1Api(api)  # its import can take longer than a graceful shutdown
+        self.scale(region, 0)
+        pods.delete_namespaced_pod(MEMBER, region, grace_period_seconds=0)
 
 
 @pytest.fixture(scope="module")
@@ -218,7 +220,6 @@ def test_failover_and_rejoin_after_primary_is_killed(members):
     primary = members.wait_healthy()
     members.query(primary, "CREATE TABLE failover (n int)")
     members.query(primary, "INSERT INTO failover VALUES (1)")
-    members.scale(primary, 0)
     members.kill(primary)
     others = [region for region in members.regions if region != primary]
 
