@@ -33,7 +33,8 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Polic
         verdict = _skip_verdict(check, fleet, all_outages, policies)
         conditions = () if verdict else _conditions(check, fleet)
         if verdict and verdict.outcome is Outcome.INCONCLUSIVE:  # only a run can tell
-            verdict, conditions = None, (verdict.observed,)
+            conditions = (verdict.observed,)
+            verdict = None
         verdict = verdict or Verdict(Outcome.MET, "", "")
         selected.append(
             SelectedCheck(check.name, check.requirement, True, supplementary="supplementary" in check.marks)
