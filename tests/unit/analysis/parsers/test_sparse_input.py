@@ -65,6 +65,13 @@ def test_cluster_id_from_the_identity_range(lowest, highest, found):
     assert (status.cluster_id, status.identity_bits) == found
 
 
+@pytest.mark.parametrize(("client", "endpoints", "connected"), [(True, 1, True), (True, 0, False), (False, 1, False)])
+def test_connection_needs_a_client_and_an_endpoint(client, endpoints, connected):
+    remote = {"name": "west", "connected": client, "status": f"etcd: {endpoints}/1 connected"}
+    status = cilium.parse_status(json.dumps({"cilium": {}, "cluster-mesh": {"clusters": [remote]}}))
+    assert status.remotes[0].connected is connected
+
+
 def test_cilium_durations():
     assert cilium.parse_health('{"nodes": [], "probeInterval": "1h2m3s"}').interval.total_seconds() == 3723
     assert cilium.parse_duration_setting("8000000000000").total_seconds() == 8000

@@ -14,6 +14,7 @@ from meshproof.analysis.underlay.nodes import (
     RegionPing,
     may_reset_session,
     plan_port_probes,
+    skip_port_checks,
 )
 from meshproof.model.facts import (
     ClockOffset,
@@ -591,3 +592,13 @@ def test_every_port_of_a_node_needs_its_own_probe():
 @pytest.mark.parametrize(("phase", "cause"), [("WITHOUT", "transits"), ("AFTER", "recover")])
 def test_the_cause_of_a_lost_ping_depends_on_its_phase(phase, cause):
     assert cause in loss(**{f"{phase} {EAST} {WEST}": DROPPED}).cause
+
+
+@pytest.mark.parametrize(
+    ("cni", "most_nodes", "applies"),
+    [(Cni.NATIVE, 1, False), (Cni.NATIVE, 2, True), (Cni.CALICO_BGP, 1, True), (Cni.CILIUM_CLUSTERMESH, 1, True)],
+)
+def test_ports_of_clusters_with_one_node(cni, most_nodes, applies):
+    plan = healthy_world().plan
+    regions = tuple(replace(each, node_count=1, max_node_count=most_nodes) for each in plan.regions)
+    assert (skip_port_checks(vary(plan, cni=cni, regions=regions)) is None) is applies

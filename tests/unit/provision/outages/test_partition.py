@@ -20,6 +20,7 @@ def test_the_rules_and_their_pods_expire_and_are_removed(east, outages):
     outages.begin(OutageMode.ISOLATION)
     assert nodes_that_ran(east, "timeout 300s") == 3
     (job,) = east.names("jobs")
+    assert east[job]["spec"]["parallelism"] == 0
     assert 300 < east[job]["spec"]["activeDeadlineSeconds"] < 300 + jobs.START_TIMEOUT.total_seconds()
     outages.guard.heal()
     assert (nodes_that_ran(east, "delete table"), east.names("jobs")) == (3, [])
