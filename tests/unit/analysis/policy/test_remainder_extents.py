@@ -9,6 +9,7 @@ from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.model import Protocol, Service
 from meshproof.analysis.policy.overrides import overridden_rules
 from meshproof.analysis.policy.remainder.search import compute_remainder
+from meshproof.model.plan import AllowedFlow
 from tests.unit.analysis.policy.test_remainder import CALICO, EAST, PLAN, PODS, correct, policy, world_with
 
 SERVICE = Service(
@@ -57,3 +58,18 @@ def test_overridden_deny_rule(order, deny, overridden):
     other = policy("calico", "deny", order=order, egress=[yaml.safe_load(f"{{action: Deny, {deny}}}")])
     view = ClusterView(world_with(CALICO, policy("calico", order=2, egress=[allow]), other), EAST)
     assert list(overridden_rules(view, PODS[0], "gnp/extra")) == [("gnp/deny", "gnp/deny/egress/0")] * overridden
+
+
+@pytest.mark.parametrize(
+    ("allowed", "rule"),
+    [
+        ("ingress", f"{OUTSIDE}, destination: {{ports: [443]}}"),
+        ("egress", "destination: {nets: [203.0.113.0/24], ports: [443]}"),
+    ],
+)
+def test_declared_external_egress_permits_no_ingress(allowed, rule):
+    flow = AllowedFlow(source="database", target="203.0.113.0/24", ports=(443,))
+    plan = replace(PLAN, policy=replace(PLAN.policy, all_flows=(*PLAN.policy.all_flows, flow)))
+    extra = policy("calico", **{allowed: [yaml.safe_load(f"{{action: Allow, protocol: TCP, {rule}}}")]})
+    found = compute_remainder(plan, world_with(CALICO, correct("calico"), extra), PODS)
+    assert bool(found.excess) == (allowed == "ingress")

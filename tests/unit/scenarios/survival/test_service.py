@@ -54,6 +54,7 @@ def test_damage_during_the_fault_violates_and_ends_it(tmp_path, change, text):
     assert (verdict.outcome, text in verdict.observed) == (Outcome.VIOLATED, True), verdict.observed
     assert not was_held(outage)
     assert text in describe_harm(PLAN, outage, [])
+    assert verdict.findings[0].observed in describe_harm(PLAN, outage, []), "not only what remains after healing"
 
 
 @pytest.mark.parametrize(("change", "text"), [*DAMAGE[:4], *NOT_RETURNED])
