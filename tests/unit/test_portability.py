@@ -38,6 +38,7 @@ LINUX_ONLY = re.compile(
 ALLOWED = {
     ("probes/observers/reachability/conntrack.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
+    ("probes/observers/underlay/tcp_md5.py", '"/proc'),  # read on the node
 }
 NOT_IMPORTABLE = ("meshproof.lab", "meshproof.probes.agent", "asyncssh", "grpclib", "patroni", "rattler", "pyroute2")
 
