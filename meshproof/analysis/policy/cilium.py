@@ -9,6 +9,7 @@ than FQDNs, Services and groups.
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from ipaddress import IPv4Address
 from typing import Any
 
 from meshproof.analysis.policy import kubernetes
@@ -44,6 +45,7 @@ from meshproof.analysis.policy.identity import (
 from meshproof.analysis.policy.model import (
     Direction,
     DirectionDecision,
+    Endpoint,
     EndpointKind,
     EngineOptions,
     Flow,
@@ -62,7 +64,7 @@ from meshproof.analysis.policy.selectors.label_selector import (
     parse_label_selector,
 )
 from meshproof.analysis.policy.sets import parse_cidr
-from meshproof.analysis.policy.settings import NON_DEFAULT_DENY, why_unenforced
+from meshproof.analysis.policy.settings import NON_DEFAULT_DENY, why_ignored, why_unenforced
 
 _CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY)
 
@@ -102,6 +104,7 @@ _ICMPV6_TYPES = {
     }.items()
     for number, name in enumerate(names.split(), first)
 }
+_HEALTH_PROBES = ((Protocol.TCP, 4240), (Protocol.ICMP, _ICMP_TYPES["EchoRequest"]))
 _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 
 
@@ -362,28 +365,44 @@ def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
     )
 
 
-def policies_denying_health(policies: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the names of a cluster's CiliumClusterwideNetworkPolicies that close its health endpoints to other nodes.
+def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
+    """Return the names of one cluster's clusterwide policies that close its health endpoints to other nodes.
 
-    Only a default deny counts, and only if no rule may allow a node. Raises ValueError for an invalid selector.
+    Only a default deny counts, and only if no rule may allow one of the two probes. Raises ValueError for an invalid
+    policy.
     """
-    selecting = [
-        (policy["metadata"]["name"], spec)
-        for policy in policies
-        for spec in (policy.get("spec") or {}, *(policy.get("specs") or ()))
-        if spec.get("ingress") and spec.get("endpointSelector") is not None
-        if matches(parse_cilium_selector(spec["endpointSelector"]), {f"{RESERVED}health": ""})
-    ]
-    if any(_may_allow_nodes(rule) for _, spec in selecting for rule in spec["ingress"]):
+    if why_unenforced(snapshot, Endpoint("health", EndpointKind.POD, IPv4Address(0))):
         return []
-    return sorted({name for name, spec in selecting if (spec.get("enableDefaultDeny") or {}).get("ingress", True)})
+    specs = [
+        _SpecParser(policy, policy.cluster, snapshot).parse(spec, policy.path)
+        for policy in snapshot.policies
+        for spec in policy.specs
+        if not why_ignored(snapshot, policy) and _selects_health(spec)
+    ]
+    rules = [rule for spec in specs for rule in spec.rules if _may_allow_nodes(rule, snapshot.options)]
+    if all(any(_has_port(rule, *probe) for rule in rules) for probe in _HEALTH_PROBES):
+        return []
+    return sorted({spec.policy.name for spec in specs if Direction.INGRESS in spec.isolates})
 
 
-def _may_allow_nodes(rule: Mapping[str, Any]) -> bool:
-    """Cilium rejects a rule with several kinds of peers."""
-    if rule and "fromEndpoints" in rule:
-        return RESERVED in str(rule["fromEndpoints"])
-    return bool(rule)
+def _selects_health(spec: Mapping[str, Any]) -> bool:
+    """`ParsedSpec.subject` selects only pods."""
+    selector = spec.get("endpointSelector")
+    return selector is not None and matches(parse_cilium_selector(selector), {f"{RESERVED}health": ""})
+
+
+def _may_allow_nodes(rule: AdditiveRule, options: EngineOptions) -> bool:
+    if rule.deny or rule.direction is not Direction.INGRESS:
+        return False
+    if rule.peers is None or rule.peers.unresolved or (rule.peers.blocks and options.cidrs_match("nodes")):
+        return True
+    return any(matches(selector, {REMOTE_NODE: ""}) for selector in rule.peers.selectors)
+
+
+def _has_port(rule: AdditiveRule, protocol: Protocol, number: int) -> bool:
+    return rule.ports is None or any(
+        port.protocol is protocol and not port.name and port.first <= number <= port.last for port in rule.ports
+    )
 
 
 def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple[PortMatch, ...] | None:

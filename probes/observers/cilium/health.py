@@ -12,14 +12,19 @@ from tenacity import wait_exponential
 
 from meshproof.analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
 from meshproof.analysis.policy.cilium import policies_denying_health
+from meshproof.analysis.policy.model import Engine, EngineOptions, PolicySnapshot
+from meshproof.analysis.policy.read import CILIUM_GROUP, ApiObject, snapshot_from
+from meshproof.analysis.policy.settings import read_options
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import NodeHealth
 from meshproof.model.plan import mesh_name
 from meshproof.polling import poll
-from meshproof.probes.observers.cilium.api import CliOutput, cilium_objects, query_agents
+from meshproof.probes.observers.cilium.api import CliOutput, cilium_objects, config_map, query_agents
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
+from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 
 HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}
 """Ages are computed with the node's clock, so that they do not depend on the local one."""
@@ -85,9 +90,16 @@ class HealthPolicies:
             if mesh_name(region) == name and name not in self.denying:
                 self.denying[name] = []
                 with ignore_errors("reading the policies of health endpoints", ProbeError, ValueError):
-                    policies = cilium_objects(self.clusters.cluster(region.name), "ciliumclusterwidenetworkpolicies")
-                    self.denying[name] = policies_denying_health(policies)
+                    self.denying[name] = policies_denying_health(_read_policies(self.clusters.cluster(region.name)))
         return bool(self.denying.get(name))
+
+
+def _read_policies(cluster: Cluster) -> PolicySnapshot:
+    """Read a cluster's clusterwide policies and the settings that affect them. Raises ApiError."""
+    kind = {"apiVersion": f"{CILIUM_GROUP}/v2", "kind": "CiliumClusterwideNetworkPolicy"}
+    policies = cilium_objects(cluster, "ciliumclusterwidenetworkpolicies")
+    options = read_options(config_map(cluster, CILIUM_CONFIG), EngineOptions())
+    return snapshot_from(Engine.CILIUM, (ApiObject(cluster.region, kind | each) for each in policies), options=options)
 
 
 def read_sample(outputs: Mapping[str, CliOutput]) -> HealthSample:

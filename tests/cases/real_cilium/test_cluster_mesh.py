@@ -119,9 +119,23 @@ def test_health_probe_counts_with_its_age(mesh, name, time, outcome, reason):
     assert reason in observed
 
 
+@pytest.fixture
+def cilium_config(monkeypatch):
+    settings = {}
+    monkeypatch.setattr(health, "config_map", lambda *_: settings)
+    return settings
+
+
 def health_policies(mesh, *specs):
-    cluster = SimpleNamespace(items=lambda _: [{"metadata": {"name": "deny"}, "specs": specs}])
+    cluster = SimpleNamespace(region=WEST, items=lambda _: [{"metadata": {"name": "deny"}, "specs": specs}])
     return health.HealthPolicies(SimpleNamespace(fleet=mesh, cluster=lambda _: cluster))
+
+
+PING = {"icmps": [{"fields": [{"type": 8}]}]}
+
+
+def to_port(port):
+    return {"toPorts": [{"ports": [{"port": port}]}]}
 
 
 def deny(operator="NotIn", **fields):
@@ -141,15 +155,39 @@ def deny(operator="NotIn", **fields):
         ([deny(endpointSelector=None, nodeSelector={})], False),
         ([deny(), deny(ingress=[{"fromEntities": ["remote-node"]}])], False),
         ([deny(ingress=[{"fromEndpoints": [{"matchLabels": {"reserved:remote-node": ""}}]}])], False),
+        ([deny(ingress=[{"fromEntities": ["world", "host"]}])], True),
+        ([deny(ingress=[{"fromEntities": ["cluster"]}])], False),
+        ([deny(ingress=[{"fromNodes": [{}]}])], False),
+        ([deny(egress=[{"toEntities": ["all"]}])], True),
+        ([deny(ingress=[], ingressDeny=[{"fromEntities": ["all"]}])], True),
+        ([deny(ingress=[PING, to_port("4240")])], False),
+        ([deny(ingress=[PING, to_port("4239"), to_port("4241"), to_port("http")])], True),
+        ([deny(ingress=[to_port("4240")])], True),
     ],
 )
-def test_health_probe_that_policy_denies_is_neither_awaited_nor_violated(mesh, specs, denied):
+def test_health_probe_that_policy_denies_is_neither_awaited_nor_violated(mesh, cilium_config, specs, denied):
     taken = health_policies(mesh, *specs).without_denied(sample("vxlan-dropped-health.json", "10:07:30"))
     assert taken.current is denied
     assert health_verdict(mesh, taken)[0] == ("met" if denied else "inconclusive")
 
 
-def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh):
+@pytest.mark.parametrize(
+    ("spec", "settings", "denied"),
+    [
+        (deny(enableDefaultDeny={"ingress": False}), {"enable-non-default-deny-policies": "false"}, True),
+        (deny(ingress=[{"fromCIDR": ["10.0.0.0/8"]}]), {}, True),
+        (deny(ingress=[{"fromCIDR": ["10.0.0.0/8"]}]), {"policy-cidr-match-mode": "nodes"}, False),
+        (deny(), {"enable-cilium-clusterwide-network-policy": "false"}, False),
+        (deny(), {"enable-policy": "never"}, False),
+        (deny(), {"policy-audit-mode": "true"}, False),
+    ],
+)
+def test_settings_decide_whether_policy_denies_health_probes(mesh, cilium_config, spec, settings, denied):
+    cilium_config.update(settings)
+    assert health_policies(mesh, spec).without_denied(sample("vxlan-dropped-health.json", "10:07:30")).current is denied
+
+
+def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh, cilium_config):
     failed = {"primary-address": {"ip": "10.2.1.10", "icmp": {"status": "timed out"}, "http": {}}}
     report = json.dumps({"nodes": [{"name": f"{WEST}/node", "host": failed, "health-endpoint": failed}]})
     policies = health_policies(mesh, deny())
@@ -162,7 +200,7 @@ def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh):
     assert "Policy deny" in check_health(mesh.plan, mesh.inventory, facts).warnings[0]
 
 
-def test_waits_for_the_next_health_probe(mesh, monkeypatch):
+def test_waits_for_the_next_health_probe(mesh, cilium_config, monkeypatch):
     old = sample("vxlan-dropped-health.json", "10:07:30")
     nodes = tuple(replace(node, probed=old.read + timedelta(seconds=95)) for node in old.report.nodes)
     new = replace(sample("vxlan-dropped-health.json", "10:09:15"), report=replace(old.report, nodes=nodes))
