@@ -189,7 +189,7 @@ def _data(report: Report) -> dict[str, Any]:
         "requirements": [_row(row, report, (*_trace_files(row, traces), *plan)) for row in gate.results.rows],
         "root_cause": _cause_data(gate.causes[0], report) if gate.causes else None,
         "other_causes": [_cause_data(cause, report) for cause in gate.causes[1:]],
-        "contradictions": contradictions_of(run, fleet) if fleet and gate.results.root_cause else (),
+        "contradictions": _contradictions(run, fleet, traced) if fleet and gate.results.root_cause else (),
         "traces": traces,
         "untraced": list(dict.fromkeys(gap.error for gap in traced.gaps)),
         "outages": outages,
@@ -288,7 +288,7 @@ def _commit(root: Path) -> str | None:
     return process.stdout.strip()
 
 
-def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+def _contradictions(run: Run, fleet: Fleet, traced: Traces) -> tuple[Contradiction, ...]:
     """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
     found: list[Contradiction] = []
     if _gathered(run, "inventory", "addressing", "reachability"):
@@ -300,7 +300,7 @@ def contradictions_of(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
             read_family(run, "forwarding", Forwarding((), ())),
             read_family(run, "federation", Federation()),
         )
-        found += find_contradictions(fleet.plan, observed, traced_losses(read_family(run, TRACES, Traces()).traces))
+        found += find_contradictions(fleet.plan, observed, traced_losses(traced.traces))
     if _gathered(run, "policies", "enforcement"):
         policies = read_family(run, "policies", Policies((), ()))
         # NET-POL-022 reports invalid policy objects.
