@@ -100,6 +100,9 @@ class Cni(str, Enum):
     """The VPC routes pod addresses: no overlay, no BGP and no mesh control plane."""
 
 
+VXLAN_PORT, CILIUM_VXLAN_PORT, GENEVE_PORT = 4789, 8472, 6081
+
+
 class Encapsulation(str, Enum):
     """The tunnel protocol for pod traffic between nodes."""
 
@@ -965,6 +968,13 @@ class Plan(Section, kw_only=True):
     def encrypted(self) -> bool:
         """Whether the CNI must encrypt pod traffic between clusters."""
         return self.cni_settings.encryption is not Encryption.NONE
+
+    @property
+    def tunnel_port(self) -> int | None:
+        """The UDP port of VXLAN or Geneve; None for another encapsulation."""
+        vxlan = CILIUM_VXLAN_PORT if self.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
+        default = {Encapsulation.VXLAN: vxlan, Encapsulation.GENEVE: GENEVE_PORT}.get(self.encapsulation)
+        return default and (self.cni_settings.tunnel_port or default)
 
     @property
     def wireguard_port(self) -> int:

@@ -102,8 +102,7 @@ def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationF
                 continue
             if packet.dont_fragment and packet.inner_destination is not None and encapsulation in FRAGMENTABLE:
                 df_set.add((source, target))
-            misses_port = packet.inner_destination and packet.port not in {each.port for each in devices[target]}
-            setting = other_port if misses_port else None
+            setting = other_port if packet.inner_destination and _misses_port(packet, devices[target]) else None
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
                 deviations[deviation, packet.inner_destination is None, setting].add((source, target))
     for (deviation, plain, setting), pairs in deviations.items():
@@ -281,12 +280,16 @@ def _deviations(
     if packet.protocol != PROTOCOLS[encapsulation]:
         yield f"encapsulated with {_protocol(packet)}"
         return
-    if devices and packet.port not in {device.port for device in devices}:
+    if _misses_port(packet, devices):
         yield f"UDP port {packet.port}, but the receiver's tunnel uses {devices[0].port}"
     elif devices and not any(device.port == packet.port and device.vni in (None, packet.vni) for device in devices):
         yield f"VNI {packet.vni}, but the receiver's tunnel uses {devices[0].vni}"
     if None not in (source, target) and (packet.outer_source, packet.outer_destination) != (source, target):
         yield f"outer header {packet.outer_source} -> {packet.outer_destination} instead of {source} -> {target}"
+
+
+def _misses_port(packet: CapturedPacket, devices: list[TunnelInterface]) -> bool:
+    return bool(devices) and packet.port not in {device.port for device in devices}
 
 
 def _failed_controls(facts: EncapsulationFacts) -> Iterator[Finding]:

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 
 from meshproof.analysis.routing.settings import calico_setting
-from meshproof.analysis.underlay.security_groups.evaluation import planned_tunnel_port
 from meshproof.model.facts import Datapath, TunnelInterface
 from meshproof.model.plan import Cni, Plan
 from meshproof.model.verdict import Setting
@@ -11,7 +10,7 @@ from meshproof.model.verdict import Setting
 
 def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterface]) -> Setting | None:
     """Return the setting of a cluster whose tunnels all lack the planned port, provided that another cluster has it."""
-    planned = planned_tunnel_port(plan)
+    planned = plan.tunnel_port
     ports = {(each.region, each.port) for each in tunnels if each.port}
     conforming = {region for region, port in ports if port == planned}
     deviating = [(region, port) for region, port in ports if region not in conforming]

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any, TypeAlias
 
 from meshproof.model.facts import CapturedPacket
-from meshproof.model.plan import Encryption
+from meshproof.model.plan import GENEVE_PORT, Encryption
 from meshproof.probes.observers.mtu.crafted_packets import DISCARD_PORT, ETHERTYPE_IPV4, IP_IN_IP, UDP
 
 BpfProgram: TypeAlias = list[list[int]]
@@ -21,7 +21,6 @@ BpfProgram: TypeAlias = list[list[int]]
 SNAP_BYTES = 256
 """Snapshot length. It covers an encapsulated probe and the headers of any other packet."""
 
-GENEVE_PORT = 6081
 GENEVE_PREFIX = bytes.fromhex("00006558")
 """Version 0, no options and an Ethernet payload (RFC 8926). No VXLAN header starts this way."""
 TCP, ESP = 6, 50

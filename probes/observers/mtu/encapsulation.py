@@ -76,8 +76,6 @@ DELIVERY_TIMEOUT_S = 2.0
 
 TUNNEL_KINDS = {Encapsulation.VXLAN: "vxlan", Encapsulation.GENEVE: "geneve", Encapsulation.IPIP: "ipip"}
 WIREGUARD_DEVICES = {"wireguard.cali", "cilium_wg0"}
-DEFAULT_PORTS = {Encapsulation.VXLAN: 4789, Encapsulation.GENEVE: 6081, Encapsulation.IPIP: None}
-"""Used if the tunnel device reports no port."""
 
 NEEDS_RAW_SOCKET = "needs probes.capture: crafting IP-in-IP packets requires a raw socket"
 NEEDS_CLEARTEXT = "needs cni.encryption: none, because the control packets between nodes are not encrypted"
@@ -352,7 +350,7 @@ class _EncapsulationObserver:
                 host.node,
                 result["links"],
                 self.encapsulation,
-                self.clusters.fleet.plan.cni_settings.tunnel_port,
+                self.clusters.fleet.plan.tunnel_port,
             )
             if not devices[host]:
                 kind = TUNNEL_KINDS[self.encapsulation]
@@ -617,8 +615,11 @@ def split_crafted(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[l
 def parse_tunnel_devices(
     region: str, node: str, links: Iterable[Link], encapsulation: Encapsulation, port: int | None = None
 ) -> list[TunnelInterface]:
-    """Return the devices of this encapsulation that are up, the CNI's first. VNI 0 means any and becomes None."""
-    kind, port = TUNNEL_KINDS[encapsulation], port or DEFAULT_PORTS[encapsulation]
+    """Return the devices of this encapsulation that are up, the CNI's first.
+
+    VNI 0 means any and becomes None. `port` is assumed for a device that reports none.
+    """
+    kind = TUNNEL_KINDS[encapsulation]
     devices = [
         TunnelInterface(
             region=region,

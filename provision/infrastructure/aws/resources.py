@@ -10,7 +10,6 @@ from ipaddress import IPv4Network
 from time import monotonic
 from typing import Any
 
-from meshproof.analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
 from meshproof.logs import ignore_errors
 from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan, RegionPlan
 from meshproof.provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
@@ -225,15 +224,13 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
         yield from _allow("IPsec", nodes, "50", ANY)
     if plan.cni_settings.cross_subnet:
         yield from _allow("pod traffic within the subnet", [*local, region.pod_cidr], "-1", ANY)
-    port = plan.cni_settings.tunnel_port
-    vxlan = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
-    yield from {
-        Encapsulation.IPIP: _allow("IP-in-IP", nodes, "4", ANY),
-        Encapsulation.VXLAN: _allow("VXLAN", nodes, "udp", port or vxlan),
-        Encapsulation.GENEVE: _allow("Geneve", nodes, "udp", port or GENEVE_PORT),
+    if port := plan.tunnel_port:
+        yield from _allow("VXLAN" if plan.encapsulation is Encapsulation.VXLAN else "Geneve", nodes, "udp", port)
+    elif plan.encapsulation is Encapsulation.IPIP:
+        yield from _allow("IP-in-IP", nodes, "4", ANY)
+    else:
         # Unencapsulated traffic to pods passes the node's group, on any port.
-        Encapsulation.NONE: _allow("pod traffic", [*nodes, *(each.pod_cidr for each in plan.regions)], "-1", ANY),
-    }[plan.encapsulation]
+        yield from _allow("pod traffic", [*nodes, *(each.pod_cidr for each in plan.regions)], "-1", ANY)
 
 
 def reconcile_ingress(ec2: Ec2, group: Json, rules: Iterable[IngressRule]) -> None:

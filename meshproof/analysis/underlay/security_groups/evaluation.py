@@ -30,13 +30,21 @@ from meshproof.model.facts import CloudNetworks, Instance, Inventory, PortRole, 
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Encryption, Plan, RegionPlan
+from meshproof.model.plan import (
+    CILIUM_VXLAN_PORT,
+    GENEVE_PORT,
+    VXLAN_PORT,
+    DatabasePlan,
+    Encapsulation,
+    Encryption,
+    Plan,
+    RegionPlan,
+)
 from meshproof.model.subjects import ObjectRef, RegionRef
 from meshproof.model.verdict import Finding
 
 ECHO_REQUEST = icmp_detail(8, 0)
 FRAGMENTATION_NEEDED = icmp_detail(3, 4)
-VXLAN_PORT, CILIUM_VXLAN_PORT, GENEVE_PORT = 4789, 8472, 6081
 TUNNEL_PORTS = (VXLAN_PORT, CILIUM_VXLAN_PORT, GENEVE_PORT)
 
 NON_PUBLIC_CIDRS = tuple(
@@ -203,17 +211,10 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require the planned tunnel protocol from all node CIDRs."""
     if plan.encapsulation is Encapsulation.NONE:
         return []
-    port = planned_tunnel_port(plan)
+    port = plan.tunnel_port
     traffic = flows(plan.node_cidrs, UDP, (port, port)) if port else flows(plan.node_cidrs, IPIP, ANY_DETAIL)
     purpose = f"the tunnel ({ENCAPSULATION_NAMES[plan.encapsulation]})"
     return [RequiredIngress(region.name, purpose, traffic) for region in plan.regions]
-
-
-def planned_tunnel_port(plan: Plan) -> int | None:
-    """Return the UDP port of VXLAN or Geneve; None for another encapsulation."""
-    vxlan = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
-    defaults = {Encapsulation.VXLAN: vxlan, Encapsulation.GENEVE: GENEVE_PORT}
-    return plan.cni_settings.tunnel_port or defaults.get(plan.encapsulation)
 
 
 def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
