@@ -104,7 +104,7 @@ _ICMPV6_TYPES = {
     }.items()
     for number, name in enumerate(names.split(), first)
 }
-_HEALTH_PROBES = ((Protocol.TCP, 4240), (Protocol.ICMP, _ICMP_TYPES["EchoRequest"]))
+_DEFAULT_HEALTH_PORT = 4240
 _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 
 
@@ -368,19 +368,21 @@ def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
 def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
     """Return the names of one cluster's clusterwide policies that close its health endpoints to other nodes.
 
-    Only a default deny counts, and only if no rule may allow one of the two probes. Raises ValueError for an invalid
-    policy.
+    Only a default deny counts, and only if it denies both ping and HTTP from every node: the failure of a probe that
+    may be allowed is evidence. Raises ValueError if `cluster-health-port` is not a number.
     """
-    if why_unenforced(snapshot, Endpoint("health", EndpointKind.POD, IPv4Address(0))):
+
+    def parse(policy: Policy) -> Iterator[ParsedSpec]:
+        parser = _SpecParser(policy, policy.cluster, snapshot)
+        return (parser.parse(spec, policy.path) for spec in policy.specs if _selects_health(spec))
+
+    specs, invalid = parse_specs((each for each in snapshot.policies if not why_ignored(snapshot, each)), parse)
+    if invalid or why_unenforced(snapshot, Endpoint("health", EndpointKind.POD, IPv4Address(0))):
         return []
-    specs = [
-        _SpecParser(policy, policy.cluster, snapshot).parse(spec, policy.path)
-        for policy in snapshot.policies
-        for spec in policy.specs
-        if not why_ignored(snapshot, policy) and _selects_health(spec)
-    ]
-    rules = [rule for spec in specs for rule in spec.rules if _may_allow_nodes(rule, snapshot.options)]
-    if all(any(_has_port(rule, *probe) for rule in rules) for probe in _HEALTH_PROBES):
+    port = int(snapshot.options.settings.get("cluster-health-port") or _DEFAULT_HEALTH_PORT)
+    probes = (Protocol.TCP, port), (Protocol.ICMP, _ICMP_TYPES["EchoRequest"])
+    rules = (rule for spec in specs for rule in spec.rules if _may_allow_nodes(rule, snapshot.options))
+    if any(_has_port(rule, *probe) for rule in rules for probe in probes):
         return []
     return sorted({spec.policy.name for spec in specs if Direction.INGRESS in spec.isolates})
 
@@ -396,7 +398,8 @@ def _may_allow_nodes(rule: AdditiveRule, options: EngineOptions) -> bool:
         return False
     if rule.peers is None or rule.peers.unresolved or (rule.peers.blocks and options.cidrs_match("nodes")):
         return True
-    return any(matches(selector, {REMOTE_NODE: ""}) for selector in rule.peers.selectors)
+    nodes = {REMOTE_NODE: ""}, {REMOTE_NODE: "", API_SERVER: ""}
+    return any(matches(selector, labels) for selector in rule.peers.selectors for labels in nodes)
 
 
 def _has_port(rule: AdditiveRule, protocol: Protocol, number: int) -> bool:

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, ip_address
+from itertools import chain
 from typing import Any
 
 from meshproof.analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
@@ -174,6 +175,18 @@ def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy
     for each in objects:
         if each.policy_kind is not PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
             yield UnmodelledPolicy(each.cluster, each.kind, each.name, each.spec, _policy(each).namespace, reason)
+
+
+def rejection_of(policy: Mapping[str, Any]) -> str:
+    """Return the error in a policy's conditions or, with Cilium before 1.15, in the status of a node."""
+    status = policy.get("status") or {}
+    failed = (
+        each.get("message") or f"{each['type']} is False"
+        for each in status.get("conditions") or ()
+        if each.get("status") == "False" and each.get("type", "").startswith(("Valid", "Accepted", "Ready"))
+    )
+    errors = (each["error"] for each in (status.get("nodes") or {}).values() if each.get("error"))
+    return str(next(chain(failed, errors), ""))
 
 
 def _without_ignored(snapshot: PolicySnapshot) -> PolicySnapshot:

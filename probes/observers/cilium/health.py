@@ -13,7 +13,7 @@ from tenacity import wait_exponential
 from meshproof.analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
 from meshproof.analysis.policy.cilium import policies_denying_health
 from meshproof.analysis.policy.model import Engine, EngineOptions, PolicySnapshot
-from meshproof.analysis.policy.read import CILIUM_GROUP, ApiObject, snapshot_from
+from meshproof.analysis.policy.read import CILIUM_GROUP, ApiObject, rejection_of, snapshot_from
 from meshproof.analysis.policy.settings import read_options
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -99,7 +99,8 @@ def _read_policies(cluster: Cluster) -> PolicySnapshot:
     kind = {"apiVersion": f"{CILIUM_GROUP}/v2", "kind": "CiliumClusterwideNetworkPolicy"}
     policies = cilium_objects(cluster, "ciliumclusterwidenetworkpolicies")
     options = read_options(config_map(cluster, CILIUM_CONFIG), EngineOptions())
-    return snapshot_from(Engine.CILIUM, (ApiObject(cluster.region, kind | each) for each in policies), options=options)
+    objects = (ApiObject(cluster.region, kind | each, rejection=rejection_of(each)) for each in policies)
+    return snapshot_from(Engine.CILIUM, objects, options=options)
 
 
 def read_sample(outputs: Mapping[str, CliOutput]) -> HealthSample:

@@ -8,13 +8,12 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
-from itertools import chain
 from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.observed import database_pods
 from meshproof.analysis.policy.model import Engine
-from meshproof.analysis.policy.read import AGENTS
+from meshproof.analysis.policy.read import AGENTS, rejection_of
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
 from meshproof.concurrency import map_concurrently
@@ -122,7 +121,7 @@ def _read_object(region: str, item: KubeObject, kind: str, version: str) -> Poli
     metadata = {key: value for key, value in item["metadata"].items() if key != "managedFields"}
     document = {key: value for key, value in item.items() if key != "status"}
     document |= {"apiVersion": version, "kind": kind, "metadata": metadata}
-    text, rejection = json.dumps(document, sort_keys=True), _rejection(item.get("status") or {})
+    text, rejection = json.dumps(document, sort_keys=True), rejection_of(item)
     return PolicyObject(
         region=region,
         kind=kind,
@@ -132,17 +131,6 @@ def _read_object(region: str, item: KubeObject, kind: str, version: str) -> Poli
         document=text,
         rejection=rejection,
     )
-
-
-def _rejection(status: Mapping[str, Any]) -> str:
-    """Return the error in a policy's conditions or, with Cilium before 1.15, in the status of a node."""
-    failed = (
-        each.get("message") or f"{each['type']} is False"
-        for each in status.get("conditions") or ()
-        if each.get("status") == "False" and each.get("type", "").startswith(("Valid", "Accepted", "Ready"))
-    )
-    errors = (each["error"] for each in (status.get("nodes") or {}).values() if each.get("error"))
-    return str(next(chain(failed, errors), ""))
 
 
 def _read_pods(cluster: Cluster, plan: Plan) -> Policies:

@@ -126,8 +126,8 @@ def cilium_config(monkeypatch):
     return settings
 
 
-def health_policies(mesh, *specs):
-    cluster = SimpleNamespace(region=WEST, items=lambda _: [{"metadata": {"name": "deny"}, "specs": specs}])
+def health_policies(mesh, *specs, **fields):
+    cluster = SimpleNamespace(region=WEST, items=lambda _: [{"metadata": {"name": "deny"}, "specs": specs, **fields}])
     return health.HealthPolicies(SimpleNamespace(fleet=mesh, cluster=lambda _: cluster))
 
 
@@ -160,9 +160,10 @@ def deny(operator="NotIn", **fields):
         ([deny(ingress=[{"fromNodes": [{}]}])], False),
         ([deny(egress=[{"toEntities": ["all"]}])], True),
         ([deny(ingress=[], ingressDeny=[{"fromEntities": ["all"]}])], True),
-        ([deny(ingress=[PING, to_port("4240")])], False),
-        ([deny(ingress=[PING, to_port("4239"), to_port("4241"), to_port("http")])], True),
-        ([deny(ingress=[to_port("4240")])], True),
+        ([deny(ingress=[PING])], False),
+        ([deny(ingress=[to_port("4239"), to_port("4241"), to_port("http")])], True),
+        ([deny(ingress=[to_port("4240")])], False),
+        ([deny(ingress=[{"fromEntities": ["kube-apiserver"]}])], False),
     ],
 )
 def test_health_probe_that_policy_denies_is_neither_awaited_nor_violated(mesh, cilium_config, specs, denied):
@@ -178,6 +179,7 @@ def test_health_probe_that_policy_denies_is_neither_awaited_nor_violated(mesh, c
         (deny(ingress=[{"fromCIDR": ["10.0.0.0/8"]}]), {}, True),
         (deny(ingress=[{"fromCIDR": ["10.0.0.0/8"]}]), {"policy-cidr-match-mode": "nodes"}, False),
         (deny(), {"enable-cilium-clusterwide-network-policy": "false"}, False),
+        (deny(ingress=[to_port("4241")]), {"cluster-health-port": "4241"}, False),
         (deny(), {"enable-policy": "never"}, False),
         (deny(), {"policy-audit-mode": "true"}, False),
     ],
@@ -185,6 +187,12 @@ def test_health_probe_that_policy_denies_is_neither_awaited_nor_violated(mesh, c
 def test_settings_decide_whether_policy_denies_health_probes(mesh, cilium_config, spec, settings, denied):
     cilium_config.update(settings)
     assert health_policies(mesh, spec).without_denied(sample("vxlan-dropped-health.json", "10:07:30")).current is denied
+
+
+def test_rejected_policy_denies_no_health_probe(mesh, cilium_config):
+    policies = health_policies(mesh, deny(), status={"conditions": [{"type": "Valid", "status": "False"}]})
+    taken = sample("vxlan-dropped-health.json", "10:07:30")
+    assert policies.without_denied(taken) == taken
 
 
 def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh, cilium_config):
