@@ -377,7 +377,7 @@ class CniSettings(Section):
         default=None,
     )
     namespace: DnsLabel | None = setting(
-        "the namespace of the CNI's agents, for `meshproof rbac`; "
+        "the namespace of the CNI's agents, for `meshproof rbac` and routing outages; "
         "by default calico-system (Calico) or kube-system (Cilium)",
         default=None,
     )

@@ -6,11 +6,12 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.scope import mesh_namespaces
+from meshproof.analysis.scope import SYSTEM_NAMESPACES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import BgpTopology, Cni, RegionPlan
 from meshproof.model.preconditions import Established
 from meshproof.provision.connection import connected
@@ -198,21 +199,36 @@ def routing_pods(fleet: Fleet, region: str) -> TargetPods:
     handle, cni = fleet.cluster(region), fleet.plan.cni
     with connected(handle, OutageError) as api:
         pods = api.items("/api/v1/pods", labelSelector=CONTROL_PLANE_SELECTORS[cni])
-        namespaces = {str(pod["metadata"]["namespace"]) for pod in pods}
-        namespaces = namespaces & mesh_namespaces(fleet.plan, region) or namespaces  # any team can copy the label
         reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
-    if not namespaces:
+    if not pods:
         raise OutageError(
             "the region has no mesh control plane pods", where=region, expected=CONTROL_PLANE_SELECTORS[cni]
         )
+    nodes = grouped((str(pod["metadata"]["namespace"]), pod["spec"].get("nodeName", "")) for pod in pods)
+    namespace = _cni_namespace(fleet, region, candidates=set(nodes))
     if fleet.plan.bgp is not BgpTopology.ROUTE_REFLECTORS:  # no node has a special role, so any one will do
-        reflectors = frozenset({max(pod["spec"].get("nodeName", "") for pod in pods)})
+        reflectors = frozenset({max(nodes[namespace])})
     return find_targets(
         handle,
-        min(namespaces),
+        namespace,
         CONTROL_PLANE_SELECTORS[cni],
         lambda pod: cni is not Cni.CALICO_BGP or pod["spec"].get("nodeName") in reflectors,
     )
+
+
+def _cni_namespace(fleet: Fleet, region: str, *, candidates: set[str]) -> str:
+    """Choose among the namespaces that have pods with the CNI's label, which any team can copy."""
+    planned = fleet.plan.cni_settings.namespace
+    matching = candidates & {planned} if planned else (candidates.intersection(SYSTEM_NAMESPACES) or candidates)
+    if len(matching) != 1:
+        raise OutageError(
+            "cannot identify the mesh control plane pods; nothing was changed",
+            where=region,
+            expected=f"pods with {CONTROL_PLANE_SELECTORS[fleet.plan.cni]} in {planned or 'one namespace'}",
+            observed=", ".join(sorted(candidates)),
+            remedy="set cni.namespace to the namespace in which the CNI runs",
+        )
+    return matching.pop()
 
 
 def _reflectors(api: Cluster, region: RegionPlan) -> frozenset[str]:

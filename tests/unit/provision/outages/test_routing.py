@@ -23,7 +23,8 @@ class FakeApi:
 
     region = EAST
 
-    def __init__(self, selector, namespace):
+    def __init__(self, selector, namespace, *, label_also_in=()):
+        self.others = [{"metadata": {"namespace": each}, "spec": {}} for each in label_also_in]
         self.selector, self.namespace, self.deleted = selector, namespace, []
         self.labels = {"node-1": "route-reflector=true", "node-2": "", "node-3": ""}
         self.owners = [{"kind": "DaemonSet", "name": "calico-node", "controller": True}]
@@ -50,6 +51,7 @@ class FakeApi:
             return {"items": [{"metadata": {"name": name}} for name, label in self.labels.items() if label == selector]}
         assert path in ("/api/v1/pods", f"/api/v1/namespaces/{self.namespace}/pods")
         items = list(map(self.agent, self.labels)) if selector == self.selector else []
+        items += self.others if path == "/api/v1/pods" else []
         return {"items": items, "metadata": {"resourceVersion": "1"}}
 
     def delete(self, path, *, grace_seconds, **_):
@@ -64,11 +66,12 @@ class FakeApi:
 def restart(fleet, connect):
     """Return a function that injects a routing outage and returns the affected nodes."""
 
-    def restart(api, cni=Cni.CALICO_BGP, **region):
+    def restart(api, cni=Cni.CALICO_BGP, *, namespace=None, **region):
         for module in (kubernetes, pods):
             connect(module, api)
         regions = tuple(replace(each, **region) for each in fleet.plan.regions)
         plan = vary(fleet.plan, cni=cni, regions=regions)
+        plan = replace(plan, cni_settings=replace(plan.cni_settings, namespace=namespace))
         capable = replace(
             fleet, plan=plan, capabilities=frozenset({Capability.DATABASE_PODS, Capability.CNI_DISRUPTION})
         )
@@ -93,6 +96,23 @@ def test_selects_reflectors_by_name(restart):
 
 def test_restarts_all_clustermesh_apiservers(restart):
     assert restart(FakeApi(CILIUM, "kube-system"), Cni.CILIUM_CLUSTERMESH) == ["node-1", "node-2", "node-3"]
+
+
+@pytest.mark.parametrize(
+    ("actual", "others", "planned"),
+    [("network", [], None), ("kube-system", ["a-team"], None), ("network", ["kube-system"], "network")],
+)
+def test_restarts_no_pod_that_only_has_the_same_label(restart, actual, others, planned):
+    api = FakeApi(CILIUM, actual, label_also_in=others)
+    assert len(restart(api, Cni.CILIUM_CLUSTERMESH, namespace=planned)) == 3
+
+
+@pytest.mark.parametrize(("others", "planned"), [(["network"], None), ([EAST], None), ([], "network")])
+def test_does_not_guess_the_namespace(restart, others, planned):
+    api = FakeApi(CILIUM, "a-team", label_also_in=others)
+    with pytest.raises(OutageError, match=r"(?s)cannot identify.*a-team"):
+        restart(api, Cni.CILIUM_CLUSTERMESH, namespace=planned)
+    assert api.deleted == []
 
 
 def test_fails_without_control_plane_pods(restart):
