@@ -17,6 +17,9 @@ from tests.fork_server import fork_server
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab", "tests.snapshot_plugin"]
 collect_ignore = ["clouds"]  # make test-clouds
 
+MAX_SLEEP = 5
+"""Seconds."""
+
 settings.register_profile(
     "deterministic", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
 )
@@ -57,6 +60,22 @@ def fork_client():
 def fast_python(fork_client, monkeypatch):
     """Make `sys.executable` start meshproof, pytest and its workers without their imports. See fork_server.py."""
     monkeypatch.setattr(sys, "executable", fork_client)
+
+
+@pytest.fixture(autouse=True)
+def _no_long_sleep(request):
+    """Fail a unit test whose code backs off in real time. It would pass, minutes later."""
+    sleep = time.sleep
+
+    def short_sleep(seconds):
+        if seconds > MAX_SLEEP:
+            pytest.fail(f"time.sleep({seconds:g}): make the double answer, or use the fixture `fake_clock`")
+        sleep(seconds)
+
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.nodeid.startswith(("tests/unit/", "tests/cases/")):
+            patch.setattr(time, "sleep", short_sleep)
+        yield
 
 
 @pytest.fixture

@@ -100,7 +100,7 @@ def kvstoremesh(output):
 
 
 @pytest.fixture
-def make_cached_mesh(make_mesh, make_cluster):
+def make_cached_mesh(make_mesh, make_cluster, fake_clock):
     """Return a factory for a mesh whose first cluster runs KVStoreMesh."""
 
     def build(output, pod=None, **outputs):
