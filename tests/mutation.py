@@ -14,7 +14,7 @@ import resource
 import signal
 import subprocess
 import sys
-import time
+from collections import Counter
 from itertools import islice
 from pathlib import Path
 
@@ -44,38 +44,41 @@ DURATIONS, LOG = Path("durations.json"), Path("pytest.log")
 
 
 class Recorder:
-    """A pytest plugin that stores the lines and the duration of each test."""
+    """A pytest plugin that stores the lines of each test, and the duration of each that does not fail."""
 
     def __init__(self):
         self.coverage = coverage.Coverage(config_file=False, branch=True, include=[f"{path}/*" for path in SOURCES])
-        self.seconds = {}
+        self.seconds = Counter()
+        self.failed = set()
 
     def pytest_load_initial_conftests(self):
         self.coverage.start()
 
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(self, item):
-        self.coverage.switch_context(item.nodeid)
-        start = time.monotonic()
-        result = yield
-        self.seconds[item.nodeid] = time.monotonic() - start
-        return result
+    def pytest_runtest_logstart(self, nodeid):
+        self.coverage.switch_context(nodeid)
+
+    def pytest_runtest_logreport(self, report):
+        self.seconds[report.nodeid] += report.duration
+        if report.failed:
+            self.failed.add(report.nodeid)
 
     def pytest_sessionfinish(self, exitstatus):
         self.coverage.stop()
         self.coverage.save()
-        if exitstatus == pytest.ExitCode.OK:
+        for test in sorted(self.failed):  # it would seem to detect every mutant
+            print(f"Left out, as it fails without a mutation: {test}", file=sys.__stdout__, flush=True)
+            del self.seconds[test]
+        if exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
             DURATIONS.write_text(json.dumps(self.seconds))
 
 
 class Selector:
-    """A pytest plugin that runs only the given tests, in that order, and limits the resources of a mutant."""
+    """A pytest plugin that runs only the given tests, in that order, and limits the time of a mutant."""
 
     def __init__(self, tests):
         self.tests = tests
 
     def pytest_load_initial_conftests(self):
-        resource.setrlimit(resource.RLIMIT_AS, (8 << 30, 8 << 30))
         signal.alarm(900)
 
     def pytest_sessionstart(self):
@@ -90,14 +93,16 @@ class Selector:
         signal.setitimer(signal.ITIMER_PROF, 30)  # CPU seconds
 
 
-def run_pytest(paths, plugin):
+def run_pytest(arguments, plugin):
     """Return the exit code of pytest in a child process, or the negative number of the signal that ended it."""
     if pid := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    # Also without a mutation: a browser does not start under this limit, which would count as a detection.
+    resource.setrlimit(resource.RLIMIT_AS, (8 << 30, 8 << 30))
     with LOG.open("w", buffering=1) as sys.stdout:
         sys.stderr = sys.stdout
-        options = ["-qx", "--tb=line", "--assert=plain", "--timeout=0", "-m", "not needs_root"]
-        os._exit(pytest.main([*options, *paths], plugins=[plugin]))
+        options = ["-q", "--tb=line", "--assert=plain", "--timeout=0", "-m", "not needs_root"]
+        os._exit(pytest.main([*options, *arguments], plugins=[plugin]))
 
 
 def is_declaration(node):
@@ -145,7 +150,7 @@ def covering_tests(path, line):
 def run_tests(tests):
     """Return the result for the present mutant. Most fail in the first batch, which has few files to collect."""
     for batch in filter(None, (tests[:30], tests[30:])):
-        code = run_pytest(sorted({test.partition("::")[0] for test in batch}), Selector(batch))
+        code = run_pytest(["-x", *sorted({test.partition("::")[0] for test in batch})], Selector(batch))
         failures = [line for line in LOG.read_text().splitlines() if line.startswith(("FAILED ", "ERROR "))]
         if code:
             return f"detected: {failures[0]}" if failures else f"UNDECIDED: exit code {code}"
@@ -175,8 +180,10 @@ def main():
         importlib.import_module(package)
     gc.freeze()
     sys.dont_write_bytecode = False
-    if not DURATIONS.exists() and run_pytest(options.tests, Recorder()):
-        sys.exit(f"The tests fail without a mutation: see {LOG.resolve()}")
+    if not DURATIONS.exists():
+        run_pytest(options.tests, Recorder())
+    if not DURATIONS.exists():
+        sys.exit(f"The tests did not run: see {LOG.resolve()}")
     sys.dont_write_bytecode = True  # Python could mistake the bytecode of a mutant for that of the original
     files = sorted(path for source in SOURCES for path in Path(source).rglob("*.py"))
     population = [mutation for path in files for mutation in mutations(path)]
