@@ -154,3 +154,19 @@ SQL_EGRESS = policy("kubernetes", egress=[{"ports": [{"port": 26257}]}])
 )
 def test_lint(documents, checks):
     assert [each.check for each in lint_texts(*map(json.dumps, documents)).findings] == checks
+
+
+def test_a_probe_that_a_network_policy_also_denies_shows_no_enforcement():
+    policies = observed(anp("Deny", to={"networks": ["0.0.0.0/0", "::/0"]}))
+    isolate = json.dumps(
+        ISOLATE | {"metadata": {"name": "isolate", "namespace": "meshproof"}, "spec": {"podSelector": {}}}
+    )
+    both = (
+        *policies.objects,
+        PolicyObject("", "NetworkPolicy", ISOLATE["apiVersion"], "meshproof", "isolate", isolate),
+    )
+    policies = replace(policies, objects=tuple(replace(each, region=name) for each in both for name in world.REGIONS))
+    facts = world.enforcement()
+    trials = tuple(each for each in facts.trials if facts.participants[each.target].namespace == "meshproof")
+    _, gaps = remainder_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, replace(facts, trials=trials), EGRESS)
+    assert ["no probe shows" in each.observed for each in gaps] == [True] * 3

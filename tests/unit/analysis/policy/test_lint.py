@@ -575,6 +575,8 @@ def test_fields_of_a_listed_pod() -> None:
         ("toPorts: [{ports: [{port: a}]}]", "toPorts: [{ports: [{port: b}]}]", False),
         ("toPorts: [{ports: [{port: '1'}]}]", "fromEntities: [all]", True),
         ("toPorts: [{ports: [{port: '1'}]}]", "fromEntities: [world]", False),
+        ("toPorts: [{ports: [{port: '2'}]}]", "toPorts: [{ports: [{port: '1', endPort: 3}]}]", True),
+        ("toPorts: [{ports: [{port: a}]}]", "toPorts: [{ports: [{port: a}]}]", True),
         ("fromNodes: [{}]", "fromEntities: [world]", False),
         ("fromCIDR: [10.0.0.0/8]", "fromCIDR: [10.0.0.0/8]", True),
         ("fromCIDR: [10.0.0.0/8]", "fromCIDR: [10.0.0.0/9]", False),

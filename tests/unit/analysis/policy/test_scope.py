@@ -123,3 +123,13 @@ def test_a_pod_on_the_host_network_does_not_represent_its_team(shared, monkeypat
     monkeypatch.setattr(shared, "facts", replace(shared.facts, endpoints=(on_host, *shared.facts.endpoints)))
     spec = {"selector": "all()", "ingress": [{"action": "Allow", "source": {"selector": "owner == 'team-1'"}}]}
     assert pod in shared.adding("", spec, "GlobalNetworkPolicy", CALICO).endpoints
+
+
+@calico_only
+def test_a_pod_with_a_port_that_a_rule_names_is_kept(shared, monkeypatch):
+    pod = next(each for each in shared.facts.endpoints if (each.region, each.namespace) == (shared.region, "team-1"))
+    pod = replace(pod, name="exporter", ports=(("exporter", "TCP", 9100),))
+    monkeypatch.setattr(shared, "facts", replace(shared.facts, endpoints=(*shared.facts.endpoints, pod)))
+    for port in ("exporter", "other"):
+        facts = shared.adding(shared.database, {"podSelector": {}, "egress": [{"ports": [{"port": port}]}]})
+        assert (pod in facts.endpoints) is (port == "exporter")

@@ -131,7 +131,7 @@ def test_the_tags_outlast_the_outage(cloud, mode, changes):
         (Aws, POWER, lambda c: vars(c).update(token=True), "could expire"),
         (Aws, POWER, lambda c: vars(c).update(denied="start_instances"), "permission denied"),
         (Aws, POWER, lambda c: vars(c).update(denied="delete_tags"), "permission denied"),
-        (Aws, POWER, lambda c: c.nodes.pop(), "do not match"),
+        (Aws, POWER, lambda c: c.nodes.pop(), f"(?s)do not match.*{ADDRESSES[0]}"),
         (Aws, POWER, lambda c: c.nodes[0].update(PrivateIpAddress="192.0.2.1"), "do not match"),
         (Aws, POWER, lambda c: c.nodes[0].update(InstanceLifecycle="spot"), "Spot"),
         (Aws, POWER, lambda c: c.nodes[0].update(Tags=[{"Key": "aws:autoscaling:groupName", "Value": ""}]), "Auto"),
@@ -145,7 +145,7 @@ def test_the_tags_outlast_the_outage(cloud, mode, changes):
         (Azure, POWER, lambda c: c.nodes[0].update(powerState="VM stopped"), "do not match"),
         (Azure, POWER, lambda c: c.denied.append("*/start/action"), "would be denied"),
         (Azure, POWER, lambda c: vars(c).update(expires=None), "could expire"),
-        (Azure, ISOLATION, lambda c: c.end.update(peeringState="Initiated"), "cannot identify"),
+        (Azure, ISOLATION, lambda c: c.end.update(peeringState="Initiated"), "(?s)cannot identify.*Initiated"),
         (Azure, ISOLATION, lambda c: c.end.update(useRemoteGateways=True), "remote gateway"),
         (Azure, ISOLATION, lambda c: c.end.update(peerCompleteVnets=False), "single subnets"),
     ],
@@ -198,3 +198,11 @@ def test_the_tags_give_both_ends_of_a_peering(cloud):
     for vnet in cloud.vnets:
         vnet["tags"] = vnet["tags"] | rollback.tags[f"/group/providers/network/vnets/{vnet['id']}"]
     assert len(cloud.outages.recorded_rollbacks(ISOLATION, LOST)[0].ends) == 2
+
+
+@pytest.mark.parametrize("cloud", [Azure], indirect=True)
+def test_a_peering_with_a_hub_is_no_part_of_the_outage(cloud):
+    for vnet in cloud.vnets:
+        vnet["virtualNetworkPeerings"].append(cloud.end | {"name": "hub", "remoteVirtualNetwork": {"id": "hub"}})
+    (rollback,) = verified(cloud, ISOLATION).rollbacks
+    assert [end["name"] for end in rollback.ends] == [OTHER, LOST]

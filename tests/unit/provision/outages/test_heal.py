@@ -201,9 +201,10 @@ def test_a_run_rolls_back_what_its_crashed_worker_has_left(servers, east):
 
 
 @pytest.mark.usefixtures("tagged")
-def test_a_run_starts_no_machine_at_its_end(servers):
+def test_a_run_starts_machines_at_its_start_and_none_at_its_end(servers):
     """Tags that exist by then are those of a run that has taken the Lease over."""
     with recovery.exclusive_disruption(servers.fleet("laptop"), "b"):
+        StoppedInstances.apply.assert_called()
         StoppedInstances.apply.reset_mock()
     StoppedInstances.apply.assert_not_called()
 
@@ -251,6 +252,12 @@ def test_heals_a_cluster_that_answers_only_after_its_machines_have_started(serve
     servers.unreachable.add(EAST)
     StoppedInstances.apply.side_effect = lambda: servers.unreachable.remove(EAST) or "started"
     assert (heal()[0], east.replicas(), servers.leases) == (0, 3, {})
+
+
+@pytest.mark.usefixtures("tagged")
+def test_a_run_starts_the_machines_that_another_runner_has_stopped(servers):
+    with recovery.exclusive_disruption(servers.fleet("without-a-journal"), "b"):
+        StoppedInstances.apply.assert_called()
 
 
 def test_a_journal_that_is_gone_has_nothing_left(servers):

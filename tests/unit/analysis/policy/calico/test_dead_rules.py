@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
@@ -106,6 +106,32 @@ def test_passed_packets_reach_next_tier():
         first, gnp("p", ingress=[east, west]), tiers=(Tier("a", "sec", 1),), options=EngineOptions(federation=True)
     )
     assert {rule: each.by for rule, each in dead.items()} == {"gnp/p/ingress/1": "tier/sec/end"}
+
+
+def test_the_end_of_a_tier_denies_only_in_the_direction_of_its_policies():
+    first = gnp("sec.p", tier="sec", types=["Egress"], egress=[{"action": "Allow"}])
+    assert not find_dead(first, gnp("p", ingress=[{"action": "Allow"}]), tiers=(Tier("a", "sec", 1),))
+
+
+def test_a_dead_policy_does_not_hide_the_next():
+    assert len(find_dead(*(gnp(name, selector='app == "none"') for name in "ab"))) == 2
+
+
+@pytest.mark.parametrize(
+    ("ipv6", "deny", "allow", "dead"),
+    [
+        (None, {"ipVersion": 4}, {}, True),
+        (IPv6Address("fd00::1"), {"ipVersion": 4}, {}, False),
+        (IPv6Address("fd00::1"), {"ipVersion": 4}, {"ipVersion": 4}, True),
+        (IPv6Address("fd00::1"), {}, {}, True),
+    ],
+)
+def test_a_rule_is_shadowed_only_in_all_of_its_families(ipv6, deny, allow, dead):
+    policy = gnp("p", ingress=[{"action": "Deny", **deny}, {"action": "Allow", **allow}])
+    world = PolicySnapshot(
+        Engine.CALICO, (replace(PODS[0], ipv6_address=ipv6),), (policy,), namespaces={("a", "db"): {}}
+    )
+    assert [each.rule for each in find_dead_calico_rules(world)] == ["gnp/p/ingress/1"] * dead
 
 
 def test_rule_shadowed_on_some_endpoints_is_not_dead():

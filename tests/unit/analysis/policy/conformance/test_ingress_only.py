@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.analysis.policy.conformance.flows import observed_flows
+from meshproof.analysis.policy.conformance.observed import is_intended
 from meshproof.suites.policy import test_coverage as coverage
 from meshproof.suites.policy import test_denied as denied
 from tests.unit.analysis.policy.conformance import policy_world as world
@@ -29,3 +31,13 @@ def test_policy_in_one_direction(declared, direction, outcomes):
         coverage.test_every_cluster_has_its_policy(plan, policies),
     )
     assert [each.outcome.value for each in verdicts] == outcomes.split()
+
+
+def test_only_undeclared_egress_becomes_unspecified():
+    ingress_only = replace(world.INTENT, ingress_only=True)
+    changes = {
+        (flow.target.role == "database", is_intended(world.INTENT, flow), is_intended(ingress_only, flow))
+        for flow in observed_flows(world.enforcement())
+        if is_intended(world.INTENT, flow) is not is_intended(ingress_only, flow)
+    }
+    assert changes == {(False, False, None)}
