@@ -11,6 +11,7 @@ UNSUPPORTED_NODES = ("kubernetes.io/os=windows", "eks.amazonaws.com/compute-type
 """Labels of nodes that can run neither a Linux DaemonSet nor a pod that is bound by `nodeName`."""
 
 SCALE_DOWN_TAINTS = ("ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "karpenter.sh/disruption")
+UNSCHEDULABLE_TAINT = "node.kubernetes.io/unschedulable"
 BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 JOIN_TIMEOUT = timedelta(minutes=10)
 """How long a new node may take to become Ready."""
@@ -25,6 +26,13 @@ def is_leaving(node: KubeObject) -> bool:
 def is_cordoned(node: KubeObject) -> bool:
     """Return whether a drain or an autoscaler has closed the node to new pods."""
     return bool((node.get("spec") or {}).get("unschedulable")) or is_leaving(node)
+
+
+def became_unschedulable(node: KubeObject, *, after: datetime) -> bool:
+    """Return whether `spec.unschedulable` may have been set after a time. Its taint, which has the time, follows it."""
+    spec = node.get("spec") or {}
+    added = next((each.get("timeAdded") for each in spec.get("taints") or () if each["key"] == UNSCHEDULABLE_TAINT), "")
+    return bool(spec.get("unschedulable")) and (not added or datetime.fromisoformat(added) > after)
 
 
 def is_unreachable(node: KubeObject) -> bool:
@@ -64,7 +72,7 @@ def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
         return False
     taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in BLOCKING_EFFECTS]
     if spec.get("unschedulable"):
-        taints.append({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"})
+        taints.append({"key": UNSCHEDULABLE_TAINT, "effect": "NoSchedule"})
     tolerations = pod_spec.get("tolerations") or ()
     return all(any(_tolerates(toleration, taint) for toleration in tolerations) for taint in taints)
 

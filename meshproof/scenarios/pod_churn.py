@@ -141,9 +141,7 @@ class PodChurn:
         if address is not None:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
-        cluster = self._clusters.cluster(region)
-        deploy.require_undrained(cluster, self._probe_set, node)
-        deploy.PodBatch(self._clusters, self._probe_set).create(cluster, manifest)
+        deploy.PodBatch(self._clusters, self._probe_set).create_test_pod(self._clusters.cluster(region), manifest)
         probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
         self._started[name] = deploy.wait_ready(self._clusters, probe_set).pods[0]
         return self._started[name]

@@ -7,7 +7,7 @@ they expire, Kubernetes deletes them with their owner. Pods without the ownershi
 import hashlib
 import re
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -26,7 +26,7 @@ from meshproof.kube.errors import ApiError, NodeFull, PodGone, ProbeError, suppr
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
-from meshproof.kube.nodes import is_cordoned, is_leaving, is_new, list_nodes
+from meshproof.kube.nodes import became_unschedulable, is_cordoned, is_leaving, is_new, list_nodes
 from meshproof.kube.objects import is_ready
 from meshproof.kube.owners import delete_owner, ensure_owner
 from meshproof.kube.pods import PROBE_RESOURCES, explained_refusal, pull_failure, with_settings
@@ -58,6 +58,9 @@ EXPIRES = "meshproof/expires"
 CONTAINER = "probe"
 PROBE_ROLES = ("pod", "host")
 """The values of the label `ROLE` that distinguish probe pods from test pods."""
+
+EVICTION_TIMEOUT = timedelta(seconds=30)
+"""How long after its cordon a drain may take to evict a probe pod. kubectl limits the rate of its requests."""
 
 POD_READY_TIMEOUT = timedelta(seconds=90)
 SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
@@ -397,13 +400,10 @@ def _database_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:
     return {pod["spec"].get("nodeName", "") for pod in pods if not pod["metadata"].get("deletionTimestamp")}
 
 
-def require_undrained(cluster: Cluster, probe_set: ProbeSet, node: str) -> None:
-    """Raise PodGone if a drain has evicted the node's probe pod. A test pod would ignore the cordon, as it is bound."""
-    if not any(each["metadata"]["name"] == node and is_cordoned(each) for each in list_nodes(cluster)):
-        return
-    pods = cluster.items(_pods_path(probe_set.namespace), labelSelector=f"{RUN}={probe_set.run},{ROLE}=pod")
-    if not any(pod["spec"]["nodeName"] == node and not pod["metadata"].get("deletionTimestamp") for pod in pods):
-        raise PodGone(f"node {node} has been drained")
+def _cordoned_node(cluster: Cluster, name: str) -> KubeObject | None:
+    """Return the node if it is cordoned. The selector bypasses the view, which may not have the cordon yet."""
+    nodes = cluster.items("/api/v1/nodes", fieldSelector=f"metadata.name={name}")
+    return next((node for node in nodes if node["metadata"]["name"] == name and is_cordoned(node)), None)
 
 
 def unready_node_gap(region: str, node: str) -> Gap:
@@ -438,6 +438,7 @@ class PodBatch:
     """Creates pods that belong to the run of a probe set, and looks up what they share only once. Thread-safe."""
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
+        self._clusters = clusters
         self._probe_set = probe_set
         self._locks = {region: Lock() for region in clusters.regions}
         self._priority = cache(partial(default_priority, clusters.fleet))
@@ -454,6 +455,40 @@ class PodBatch:
 
         with explained_refusal(manifest):
             return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
+
+    def create_test_pod(self, cluster: Cluster, manifest: KubeObject) -> KubeObject:
+        """Like `create`, but raise PodGone if the pod's node is being drained.
+
+        A pod with a `nodeName` ignores a cordon, and `kubectl drain` lists the pods only once, right after its cordon.
+        So the node is read again after the creation: if it is still not cordoned, any drain will list the pod.
+        """
+        node, metadata = manifest["spec"]["nodeName"], manifest["metadata"]
+        if _cordoned_node(cluster, node):
+            self._require_undrained(cluster, node)
+            return self.create(cluster, manifest)
+        created = self.create(cluster, manifest)
+        try:
+            self._require_undrained(cluster, node)
+        except PodGone:
+            cluster.delete(_pod_path(metadata["namespace"], metadata["name"]), grace_seconds=0)
+            raise
+        return created
+
+    def _require_undrained(self, cluster: Cluster, node: str) -> None:
+        """Raise PodGone if the node is cordoned and loses its probe pod. Only that tells a drain from a cordon."""
+        path, selector = _pods_path(self._probe_set.namespace), f"{RUN}={self._probe_set.run},{ROLE}=pod"
+
+        def eviction_may_follow() -> bool:
+            if not (cordoned := _cordoned_node(cluster, node)):
+                return False
+            if self._clusters.cancelled:
+                raise CancelledError
+            pods = (pod for pod in cluster.items(path, labelSelector=selector) if pod["spec"]["nodeName"] == node)
+            if all(pod["metadata"].get("deletionTimestamp") for pod in pods):
+                raise PodGone(f"node {node} has been drained")
+            return became_unschedulable(cordoned, after=datetime.now(UTC) - EVICTION_TIMEOUT)
+
+        poll(eviction_may_follow, until=lambda may_follow: not may_follow, within=EVICTION_TIMEOUT)
 
     def _completed(self, cluster: Cluster, pod: KubeObject) -> KubeObject:
         key = cluster.region, pod["metadata"]["namespace"]

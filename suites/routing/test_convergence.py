@@ -78,8 +78,8 @@ def claim_and_release(
     churn: PodChurn, host: ProbePod, block: IPv4Network, observers: Sequence[ProbePod], budget: timedelta
 ) -> None:
     """Run a pod in an unallocated block, and time the block's advertisement and withdrawal."""
-    since = time.monotonic()
     pod = churn.start(host.region, host.node, address=block[1])
+    since = time.monotonic()
     subject = f"{block} of " + NodeRef(host.region, host.node)
     if churn.wait_for_block(block, owned=True, within=IPAM_TIMEOUT):
         cause = f"{host.node} does not advertise it, or a BGP filter drops it"

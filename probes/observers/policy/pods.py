@@ -191,8 +191,7 @@ def _start_test_pods(
         manifest = _manifest(clusters.fleet, policy, test_pod, probe_set.run, expires)
         with locks[cluster.region]:
             selectors(cluster, test_pod.pod.namespace).refuse(manifest["metadata"]["labels"])
-        deploy.require_undrained(cluster, probe_set, test_pod.pod.node)
-        return _expose(cluster, test_pod, batch.create(cluster, manifest))
+        return _expose(cluster, test_pod, batch.create_test_pod(cluster, manifest))
 
     gaps, created = [], []
     for test_pod, result in clusters.each(test_pods, lambda test_pod: test_pod.pod.region, create):

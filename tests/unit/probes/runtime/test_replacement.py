@@ -1,10 +1,15 @@
 """Probe pods that are lost, and nodes that come, go or have no room."""
 
+import time
+from concurrent.futures import CancelledError
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import ApiError, PodGone
+from meshproof.kube.nodes import UNSCHEDULABLE_TAINT
 from meshproof.model.errors import ObservationError
 from meshproof.probes.observers.inventory import exclusion_reason
 from meshproof.probes.runtime import deploy
@@ -123,7 +128,6 @@ def test_no_pod_returns_to_a_drained_node(mesh, cluster, spec, redeploy):
     before = deploy.deploy(mesh)
     drained = cluster.collections[NODES][0] = node("east-1") | {"spec": spec}
     assert replace_lost_pods(mesh, before, redeploy=redeploy) == before
-    deploy.require_undrained(cluster, before, "east-1")
 
     cluster.delete(deploy.pod_path(before.pods[0]))
     with pytest.raises(ObservationError, match="has been drained"):
@@ -135,6 +139,55 @@ def test_no_pod_returns_to_a_drained_node(mesh, cluster, spec, redeploy):
 
     del drained["spec"]
     assert len(replace_lost_pods(mesh, after, redeploy=redeploy).pods) == len(before.pods)
+
+
+def cordon(age):
+    """Return the spec of a node that was cordoned `age` seconds ago. With None, its taint has yet to be added."""
+    added = (datetime.now(UTC) - timedelta(seconds=age or 0)).strftime("%FT%TZ")
+    taint = {"key": UNSCHEDULABLE_TAINT, "effect": "NoSchedule", "timeAdded": added}
+    return {"unschedulable": True, "taints": [] if age is None else [taint]}
+
+
+@pytest.mark.parametrize("age", [None, 0])
+@pytest.mark.parametrize("during_creation", [False, True])
+def test_no_test_pod_stays_on_a_node_whose_pods_a_drain_has_listed(mesh, cluster, monkeypatch, during_creation, age):
+    before, create = deploy.deploy(mesh), cluster.create
+    drained = cluster.collections[NODES][0]
+    drained["spec"] = {} if during_creation else cordon(age)
+
+    def cordon_and_create(path, body):
+        assert during_creation
+        drained["spec"] = cordon(age)
+        return create(path, body)
+
+    monkeypatch.setattr(cluster, "create", cordon_and_create)
+    monkeypatch.setattr(time, "sleep", lambda _: cluster.delete(deploy.pod_path(before.pods[0])))  # a late eviction
+    with pytest.raises(PodGone, match="has been drained"):
+        PodChurn(mesh, before).start("us-east-1", "east-1")
+    assert {pod["metadata"]["name"] for pod in cluster.items(PODS)} == {pod.name for pod in before.pods[1:]}
+
+
+@pytest.mark.usefixtures("fake_clock")
+@pytest.mark.parametrize(
+    ("spec", "waits"),
+    [({}, False), (cordon(60), False), (CORDONS["Karpenter"], False), (cordon(None), True), (cordon(-86400), True)],
+    ids=["schedulable", "old cordon", "Karpenter", "new cordon", "the cluster's clock is ahead"],
+)
+def test_cordon_without_an_eviction_admits_test_pods(mesh, cluster, monkeypatch, spec, waits):
+    before = deploy.deploy(mesh)
+    cluster.collections[NODES][0]["spec"] = spec
+    monkeypatch.setattr(time, "sleep", sleep := Mock(wraps=time.sleep))
+    assert PodChurn(mesh, before).start("us-east-1", "east-1").ready
+    assert sleep.called is waits
+
+
+def test_interruption_ends_the_wait_for_an_eviction(mesh, cluster, monkeypatch):
+    before = deploy.deploy(mesh)
+    cluster.collections[NODES][0]["spec"] = cordon(0)
+    cluster.cancel = Mock()
+    monkeypatch.setattr(time, "sleep", lambda _: mesh.cancel())
+    with pytest.raises(CancelledError):
+        PodChurn(mesh, before).start("us-east-1", "east-1")
 
 
 @pytest.mark.parametrize(
