@@ -58,7 +58,7 @@ class ObservedCluster(Cluster):
 
     def __init__(self, handle: ClusterHandle, mesh_namespaces: Collection[str], plan: Plan) -> None:
         super().__init__(handle, mesh_namespaces)
-        self._plan = plan
+        self.plan = plan
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
         """Like `Cluster.items`. If the nodes cannot be listed, no pod is omitted."""
@@ -66,7 +66,7 @@ class ObservedCluster(Cluster):
         if path == PODS and (hosts := set(filter(None, map(_node_of, items)))):
             with ignore_errors(f"listing the nodes of {self.region}", ApiError):
                 if hosts - _ready_names(super().items(NODES)):
-                    absent = absent_nodes(self, self._plan)
+                    absent = absent_nodes(self, self.plan)
                     return [pod for pod in items if _node_of(pod) not in absent]
         return items
 

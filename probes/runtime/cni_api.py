@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from weakref import WeakKeyDictionary
 
+from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import command_of
 from meshproof.kube.errors import ApiError, suppress_status
@@ -81,14 +82,18 @@ def calico_namespace(cluster: Cluster) -> str | None:
 def cilium_namespace(cluster: Cluster) -> str:
     """Return the namespace of the Cilium agents, or the default if there are none. Raises ApiError."""
     with suppress_status(HTTPStatus.NOT_FOUND):
-        return namespace_of_agents(cluster.items("/api/v1/pods", labelSelector=AGENT_SELECTOR))
+        return namespace_of_agents(cluster, cluster.items("/api/v1/pods", labelSelector=AGENT_SELECTOR))
     return CILIUM_NAMESPACE
 
 
-def namespace_of_agents(pods: Iterable[KubeObject]) -> str:
-    """Return the namespace of the agents among labelled pods. Any tenant can copy the label, but not hostNetwork."""
+def namespace_of_agents(cluster: Cluster, pods: Iterable[KubeObject]) -> str:
+    """Return the namespace of the agents among labelled pods. Any tenant can copy the label, but not hostNetwork.
+
+    Among several, `cni.namespace` is preferred, and then the default.
+    """
     namespaces = {str(pod["metadata"]["namespace"]) for pod in pods if pod["spec"].get("hostNetwork")}
-    return CILIUM_NAMESPACE if CILIUM_NAMESPACE in namespaces else min(namespaces, default=CILIUM_NAMESPACE)
+    planned = cluster.plan.cni_settings.namespace if isinstance(cluster, ObservedCluster) else None
+    return min(namespaces, key=lambda name: (name != planned, name != CILIUM_NAMESPACE, name), default=CILIUM_NAMESPACE)
 
 
 def container_setting(container: KubeObject, key: str, prefix: str) -> str:

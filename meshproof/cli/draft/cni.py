@@ -184,7 +184,7 @@ def _read_cilium(survey: Survey) -> bool:
         return False  # the data plane of a cloud's network, as on GKE and AKS
     survey.cni |= {
         "kind": observed(Cni.CILIUM_CLUSTERMESH.value, "Cilium agent pods"),
-        "namespace": observed(namespace_of_agents(agents), "Cilium agent pods"),
+        "namespace": observed(namespace_of_agents(survey.cluster, agents), "Cilium agent pods"),
         "encapsulation": observed(encapsulation_of(config), CILIUM_CONFIG),
     }
     for encryption in ("wireguard", "ipsec"):

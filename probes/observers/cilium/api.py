@@ -130,7 +130,7 @@ def cilium_pods(cluster: Cluster, selector: str = AGENT_SELECTOR, node: str | No
     """List running Cilium pods, by default the agents, optionally on one node. Raises ApiError."""
     filters = {"fieldSelector": f"spec.nodeName={node}"} if node else {}
     pods = cluster.items("/api/v1/pods", labelSelector=selector, **filters)
-    namespace = namespace_of_agents(pods) if selector == AGENT_SELECTOR else cilium_namespace(cluster)
+    namespace = namespace_of_agents(cluster, pods) if selector == AGENT_SELECTOR else cilium_namespace(cluster)
     return [
         pod
         for pod in pods
