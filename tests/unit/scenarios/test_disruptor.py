@@ -125,7 +125,7 @@ OWN_WRITES = {
     "probes/observers/policy/removal.py": {"isolated"},
     "probes/preflight.py": {"_identify", "_allowed"},
     "probes/runtime/agent_client.py": {"run_agent"},
-    "probes/runtime/deploy.py": {"remove", "delete_expired", "create", "create_pods"},
+    "probes/runtime/deploy.py": {"remove", "delete_expired", "create", "create_pods", "create_test_pod"},
     "probes/runtime/namespace.py": {"ensure_namespace", "release_namespace"},
     "probes/runtime/rbac.py": {"apply", "apply_network_policies", "_replace_policy", "revoke"},
     "probes/runtime/replacement.py": {"_place"},
@@ -141,7 +141,7 @@ def is_write(node):
         return (node.func.attr == "update" and arguments == 2) or (node.func.attr == "start" and arguments == 3)
     if isinstance(node, ast.keyword):
         return node.arg == "read_only"
-    return isinstance(node, ast.Attribute) and node.attr in ("create", "patch", "delete", "inject")
+    return isinstance(node, ast.Attribute) and node.attr in ("create", "create_test_pod", "patch", "delete", "inject")
 
 
 def writers(modules):
