@@ -14,6 +14,16 @@ from meshproof.model.facts.shared_rows import (
 )
 
 
+def is_read_timeout(error: str) -> bool:
+    """Return whether an error of Cilium's `troubleshoot` is the timeout of a request after the TCP and TLS handshakes.
+
+    Both requests get 1 s, whatever `--timeout` says (Cilium 1.19.4, pkg/kvstore/etcd_debug.go).
+    """
+    if "GET /version" in error:
+        return error.endswith("i/o timeout")
+    return error == "Failed to retrieve key from etcd: context deadline exceeded"
+
+
 @dataclass(frozen=True)
 class RemoteCluster:
     """A connection from `region` to the datastore of another cluster. Values that are not reported are None.
@@ -52,8 +62,7 @@ class RemoteCluster:
 
         `reconnect_error` is the first step of Cilium's `troubleshoot` that failed.
         """
-        timed_out = self.reconnect_error == "Failed to retrieve key from etcd: context deadline exceeded"
-        return timed_out and self.connected and self.ready
+        return is_read_timeout(self.reconnect_error) and self.connected and self.ready
 
 
 @dataclass(frozen=True)

@@ -214,7 +214,7 @@ def _reconnect(
 
         names = [link.remote for link in remotes if (link.region, link.node) == (agent.region, agent.node)]
         with suppress(NotImplementedError):  # before Cilium 1.16
-            return {name: report.error for name, report in troubleshoot(run, names).items()} if names else {}
+            return {name: report.error for name, report in troubleshoot(clusters, run, names).items()} if names else {}
         return {}
 
     errors: dict[tuple[str, str | None, str], str] = {}

@@ -129,7 +129,7 @@ def await_current(
             if not isinstance(sample, ProbeError):
                 key = agent.region, agent.node
                 samples[key] = agent, replace(policies.without_denied(sample), since=samples[key][1].since)
-        return all(sample.current for _, sample in samples.values())
+        return clusters.cancelled or all(sample.current for _, sample in samples.values())
 
     if waiting:
         interval = max(sample.report.interval for _, sample in waiting)

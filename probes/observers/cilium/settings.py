@@ -10,6 +10,7 @@ real remote endpoints and their state are available only from the `kvstoremesh` 
 import json
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from ipaddress import IPv4Address
@@ -27,7 +28,9 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Gap, RemoteClusterConfig
+from meshproof.model.facts.federation import is_read_timeout
 from meshproof.model.plan import mesh_name
+from meshproof.polling import poll
 from meshproof.probes.observers.cilium.api import CliOutput, cilium_pods
 from meshproof.probes.observers.tls.certificates import load_certificates
 from meshproof.probes.runtime.clusters import Clusters
@@ -48,7 +51,9 @@ SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"
 COMMAND = ("/usr/bin/clustermesh-apiserver", "kvstoremesh-dbg")
 TROUBLESHOOT_TIMEOUT_S, BUSY_TIMEOUT_S = 5, 20
-"""Per remote cluster: the default of `troubleshoot --timeout`, and that of the second attempt."""
+"""Per remote cluster: the default of `troubleshoot --timeout`, and that of later attempts."""
+BUSY_PERIOD, BUSY_INTERVAL = timedelta(minutes=2), timedelta(seconds=5)
+"""For how long, and after what pause, a read that timed out is repeated."""
 
 _LOCAL_KVSTORE = re.compile(r"clustermesh-apiserver\.[^.]+\.svc(\..+)?")
 """The Service name of the local kvstore."""
@@ -208,7 +213,7 @@ def observe_kvstore_clients(
         else:
             pods += ((region, pod) for pod in replicas)
     for (region, pod), result in clusters.each(
-        pods, lambda item: item[0], lambda cluster, item: _query(cluster, item[1])
+        pods, lambda item: item[0], lambda cluster, item: _query(clusters, cluster, item[1])
     ):
         if isinstance(result, ProbeError):
             gaps.append(_kvstoremesh_gap(region, result))
@@ -228,7 +233,9 @@ def _kvstoremesh_gap(region: str, error: ProbeError | str) -> Gap:
     return Gap.of(region, "KVStoreMesh", error, ("remotes", *_DEPENDENT_PARTS))
 
 
-def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...], dict[str, TroubleshootReport]]:
+def _query(
+    clusters: Clusters, cluster: Cluster, pod: KubeObject
+) -> tuple[tuple[RemoteStatus, ...], dict[str, TroubleshootReport]]:
     metadata = pod["metadata"]
 
     def run(timeout: timedelta, *arguments: str) -> CliOutput:
@@ -242,16 +249,21 @@ def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...],
 
     connections = run(timedelta(0), "status", "-o", "json").read(parse_remotes)
     return connections, troubleshoot(
-        lambda timeout, option: run(timeout, "troubleshoot", option), [each.name for each in connections]
+        clusters, lambda timeout, option: run(timeout, "troubleshoot", option), [each.name for each in connections]
     )
 
 
-def troubleshoot(run: Callable[[timedelta, str], CliOutput], remotes: Collection[str]) -> dict[str, TroubleshootReport]:
+def troubleshoot(
+    clusters: Clusters, run: Callable[[timedelta, str], CliOutput], remotes: Collection[str]
+) -> dict[str, TroubleshootReport]:
     """Open a new connection to each remote kvstore, and return the reports by cluster name.
 
     A failure counts only if a longer attempt fails too, because the default timeout is short for a busy node.
+    The timeout of a read cannot be raised, and the run's other probes can keep a node too busy for it. That
+    error is therefore reported only if it lasts for `BUSY_PERIOD`.
 
     Args:
+        clusters: cancelling them ends the repetitions.
         run: runs a `troubleshoot` command that may take the given time, with the given option.
         remotes: the clusters that it must report on. Without a shell, nothing else marks the end of the output.
 
@@ -266,9 +278,35 @@ def troubleshoot(run: Callable[[timedelta, str], CliOutput], remotes: Collection
             raise ProbeError(f"troubleshoot does not report on {', '.join(missing)}")
         return reports
 
-    first = attempt(TROUBLESHOOT_TIMEOUT_S)
-    succeeded = {name: report for name, report in first.items() if not report.error}
-    return first if succeeded == first else attempt(BUSY_TIMEOUT_S) | succeeded
+    history = {name: [report] for name, report in attempt(TROUBLESHOOT_TIMEOUT_S).items()}
+
+    def is_finished() -> bool:
+        return clusters.cancelled or all(map(_conclusive_report, history.values()))
+
+    def repeat() -> None:
+        for name, report in attempt(BUSY_TIMEOUT_S).items():
+            if name in history:
+                history[name].append(report)
+
+    def repeat_while_busy() -> bool:
+        if not is_finished():
+            with suppress(ProbeError):  # an exec can fail on a busy node too; the earlier reports remain valid
+                repeat()
+        return is_finished()
+
+    if not all(map(_conclusive_report, history.values())):
+        repeat()
+        poll(repeat_while_busy, within=BUSY_PERIOD, wait=BUSY_INTERVAL)
+    return {
+        name: _conclusive_report(reports) or max(reports, key=lambda report: is_read_timeout(report.error))
+        for name, reports in history.items()
+    }
+
+
+def _conclusive_report(reports: Iterable[TroubleshootReport]) -> TroubleshootReport | None:
+    """Return a success or else the second failure, not counting read timeouts; None if there is neither."""
+    counted = [report for report in reports if not is_read_timeout(report.error)]
+    return next((report for index, report in enumerate(counted) if index > 0 or not report.error), None)
 
 
 def _agent_configs(

@@ -208,15 +208,16 @@ def test_policy_of_health_endpoints_is_named_and_excuses_no_node(mesh, cilium_co
     assert "Policy deny" in check_health(mesh.plan, mesh.inventory, facts).warnings[0]
 
 
-def test_waits_for_the_next_health_probe(mesh, cilium_config, monkeypatch):
+@pytest.mark.parametrize(("cancelled", "verdict"), [(False, "violated"), (True, "inconclusive")])
+def test_waits_for_the_next_health_probe(mesh, cilium_config, monkeypatch, cancelled, verdict):
     old = sample("vxlan-dropped-health.json", "10:07:30")
     nodes = tuple(replace(node, probed=old.read + timedelta(seconds=95)) for node in old.report.nodes)
     new = replace(sample("vxlan-dropped-health.json", "10:09:15"), report=replace(old.report, nodes=nodes))
     samples = iter((old, new))
     monkeypatch.setattr(health, "query_agents", lambda *_: [(AGENT, next(samples))])
     monkeypatch.setattr(health, "POLL_BACKOFF", wait_none())
-    ((_, last),) = health.await_current(None, [(AGENT, old)], health_policies(mesh))
-    assert health_verdict(mesh, last)[0] == "violated"
+    ((_, last),) = health.await_current(SimpleNamespace(cancelled=cancelled), [(AGENT, old)], health_policies(mesh))
+    assert health_verdict(mesh, last)[0] == verdict
 
 
 @pytest.mark.parametrize(

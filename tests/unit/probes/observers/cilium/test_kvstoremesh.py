@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from ipaddress import IPv4Address
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
@@ -11,10 +12,10 @@ from cryptography import x509
 from meshproof.kube.errors import PodGone
 from meshproof.model.facts import AccessKind
 from meshproof.model.plan import Cni, Encapsulation
-from meshproof.probes.observers.cilium.api import query_agent
+from meshproof.probes.observers.cilium.api import CliOutput, query_agent
 from meshproof.probes.observers.cilium.federation import observe_federation
 from meshproof.probes.observers.cilium.kvstore import read_command, verify_kvstore_certificate, with_config_file
-from meshproof.probes.observers.cilium.settings import observe_kvstore_clients, read_files, read_settings
+from meshproof.probes.observers.cilium.settings import observe_kvstore_clients, read_files, read_settings, troubleshoot
 from meshproof.probes.observers.tls.certificates import self_signed_credential
 from tests.topologies import aws_calico, vary
 from tests.unit.probes.observers.cilium.test_observers import (
@@ -219,3 +220,35 @@ def test_new_connection_must_fail_twice(make_cached_mesh, failures, error):
     outputs = iter([*[failed] * failures, report()])
     mesh = make_cached_mesh(lambda command: kvstoremesh(next(outputs) if "troubleshoot" in command else "")(command))
     assert [entry[2] for entry in kvstore_clients(mesh).remotes] == [error]
+
+
+SLOW_VERSION = "Failed to retrieve GET /version answer: read tcp 10.0.0.1:40000->10.0.0.2:2379: i/o timeout"
+SLOW, REFUSED = "Failed to retrieve key from etcd: context deadline exceeded", "Failed to establish connection"
+
+
+@pytest.mark.parametrize(
+    ("attempts", "cancelled", "errors"),
+    [
+        pytest.param([("", "")], False, ["", ""], id="idle"),
+        pytest.param([(SLOW, SLOW), (SLOW, ""), (SLOW, SLOW), ("", SLOW)], False, ["", ""], id="busy"),
+        pytest.param([(SLOW_VERSION, "")] * 2 + [("", "")], False, ["", ""], id="version-request"),
+        pytest.param([(SLOW, ""), (REFUSED, ""), ("", "")], False, ["", ""], id="refused-once"),
+        pytest.param([(SLOW, ""), (REFUSED, ""), (REFUSED, "")], False, [REFUSED, ""], id="refused-twice"),
+        pytest.param([(REFUSED, SLOW)] * 2 + [("", "")], False, [REFUSED, ""], id="failure-is-kept"),
+        pytest.param([(REFUSED, SLOW)] * 2 + [()] * 25, False, [REFUSED, SLOW], id="later-output-truncated"),
+        pytest.param([(REFUSED, "")] + [(SLOW, "")] * 26, False, [SLOW, ""], id="slow-for-two-minutes"),
+        pytest.param([(SLOW, "")] * 2, True, [SLOW, ""], id="interrupted"),
+    ],
+)
+def test_read_timeout_is_repeated_until_each_kvstore_has_a_result(fake_clock, attempts, cancelled, errors):
+    """Beside the other probes, an agent of Cilium 1.19.4 timed out twice on a healthy kvstore, also with 20 s."""
+    names, remaining = ("north", "west"), list(attempts)
+
+    def run(_timeout, _option):
+        text = "Found 2 cluster configurations\n"
+        for name, error in zip(names, remaining.pop(0), strict=False):
+            text += f'Cluster "{name}":\n⚙️ Etcd client:\n' + (error and f"   ❌ {error}\n")
+        return CliOutput(0, text, "")
+
+    assert [each.error for each in troubleshoot(SimpleNamespace(cancelled=cancelled), run, names).values()] == errors
+    assert not remaining
