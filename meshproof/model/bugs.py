@@ -28,9 +28,11 @@ def is_bug(error: BaseException) -> bool:
 
 def report_bug(component: str, error: BaseException) -> str:
     """Log the traceback, which makes the run fail. Return "bug in meshproof: COMPONENT raised TYPE at FILE:LINE"."""
-    frames = traceback.extract_tb(error.__traceback__)
-    folders = {Path(frame.filename).resolve().parent for frame in frames}
-    owner = next((f"the suite {suite.name}" for suite in added_suites() if suite in folders), "meshproof")
+    frames = list(traceback.extract_tb(error.__traceback__))
+    owner = "meshproof"
+    for suite in added_suites():
+        if own := [frame for frame in frames if Path(frame.filename).resolve().parent == suite]:
+            owner, frames = f"the suite {suite.name}", own
     summary = f"bug in {owner}: {component} raised {type(error).__name__}"
     if frames:
         summary += f" at {Path(frames[-1].filename).name}:{frames[-1].lineno}"

@@ -196,6 +196,7 @@ def aggregate_results(
     narrowed: bool,
     problem: str | None = None,
     deselected: Sequence[SelectedCheck] = (),
+    requested: Sequence[str] = (),
     topology: Topology | None = None,
     traces: Sequence[Trace] = (),
 ) -> RunResults:
@@ -210,6 +211,7 @@ def aggregate_results(
         narrowed: the command line selected only some of the checks.
         problem: the environment setup or teardown error.
         deselected: the checks that the command line excluded.
+        requested: the values of `--requirement`, unless paths on the command line may exclude their checks.
         topology: None if the clusters are unknown.
         traces: those of the flows that failed.
     """
@@ -229,10 +231,12 @@ def aggregate_results(
         and not check.supplementary
         and not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)
     }
+    included = {each.id for each in catalogue.select(requested)} if requested else set()
+    included -= {check.requirement for check in deselected}
     rows = [
         _row(each, tuple(results[each.id]), supplementary, partial=each.id in partial)
         if each.id in results
-        else _unselected_row(each, fleet, narrowed=narrowed)
+        else _unselected_row(each, fleet, narrowed=narrowed and each.id not in included)
         for each in catalogue.requirements
     ]
     met = {row.requirement.id for row in rows if row.verdict is Outcome.MET}

@@ -131,7 +131,7 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
     yield _Field("Error", [compliance.run.problem or ""], 2, 0, "red")
     if bugs := compliance.run.bugs:
         yield _Field("Bug", [bugs[0] + (f" (and {len(bugs) - 1} more)" if bugs[1:] else "")], 2, 0, "red")
-        yield _Field("  remedy", ["report it, with run.log from the folder of the report"])
+        yield _Field("  remedy", ["fix or report it; the traceback is in the report's run.log"])
     if not (cause := compliance.root_cause):
         return
     colour = "yellow" if compliance.passed else "red"

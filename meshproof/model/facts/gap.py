@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextvars import ContextVar
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar, cast
 
 from meshproof.model.errors import ObservationError, gap_reason
 from meshproof.model.subjects import NodeRef, ObjectRef, Subject
 from meshproof.model.verdict import Finding, GapReason
+
+SELECTED_PARTS: ContextVar[frozenset[tuple[type, str]]] = ContextVar("selected_parts", default=frozenset())
+"""The (family, part) pairs named in `select_gaps` since the last reset. They show what a check depends on."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +118,7 @@ def select_gaps(gaps: Iterable[Gap], *parts: str) -> list[Gap]:
     if not isinstance(gaps, FamilyGaps):
         raise TypeError(f"to select the part {parts[0]!r}, pass the `gaps` of a FactFamily, without copying them")
     gaps.family.require_parts(parts)
+    SELECTED_PARTS.set(SELECTED_PARTS.get() | {(gaps.family, part) for part in parts})
     return [gap for gap in gaps if not gap.parts or not set(parts).isdisjoint(gap.parts)]
 
 
