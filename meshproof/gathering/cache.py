@@ -18,6 +18,7 @@ from typing import Any
 
 from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
 from meshproof.gathering.repetition import Failure, Repeater, combine
+from meshproof.gathering.replay import RecordingError, read_recorded
 from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive, contain_errors
@@ -75,9 +76,16 @@ class FactCache:
             if not self.file(family).exists():
                 raise read_failure(self._failure_file(family))
             if self._versions.get(family) != self._version(family):
-                self._remember(family, read_facts(self.file(family), families()[family].kind))
+                self._remember(family, self._load(family))
                 gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
             return self._loaded[family]
+
+    def _load(self, family: str) -> object:
+        read = read_facts if self._source.live else read_recorded  # in a live run, an invalid file is a bug
+        try:
+            return read(self.file(family), families()[family].kind)
+        except RecordingError as error:
+            raise RequirementInconclusive(str(error)) from None
 
     def _remember(self, family: str, facts: object) -> None:
         self._loaded[family] = facts

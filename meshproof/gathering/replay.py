@@ -5,26 +5,43 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
+from typing import TypeVar
+
+from pydantic import ValidationError
 
 from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.gathering.source import Source
+from meshproof.kube.config import invalid_field
 from meshproof.model.errors import MeshproofError, RequirementInconclusive
-from meshproof.model.facts import Policies
+from meshproof.model.facts import Outage, Policies
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.provision.progress import Progress
-from meshproof.storage.facts import RECORDED, facts_file, read_facts, write_facts
+from meshproof.storage.facts import OUTAGE_PREFIX, RECORDED, facts_file, read_facts, write_facts
 from meshproof.storage.files import write_files, write_text
 from meshproof.storage.manifest import Provenance, verify_manifest, write_manifest
 from meshproof.storage.run_folder import Run
-from meshproof.storage.serialization import from_json, to_json
+from meshproof.storage.serialization import to_json
+
+F = TypeVar("F")
 
 
 class RecordingError(MeshproofError):
     """A recording is missing, modified or in an unsupported format."""
+
+
+def read_recorded(path: Path, kind: type[F]) -> F:
+    """Read a file of a recording. Raises OSError, or RecordingError if it does not have this version's format."""
+    try:
+        return read_facts(path, kind)
+    except ValidationError as error:
+        raise RecordingError(
+            f"--replay: {path.name}: {invalid_field(error)}; "
+            "replay it with the version of meshproof that wrote it, or record again"
+        ) from None
 
 
 class Recording:
@@ -39,7 +56,9 @@ class Recording:
         self._folder = folder
         try:
             self.provenance = Provenance(folder, verify_manifest(folder))
-            self._fleet = from_json(Fleet, fleet.read_bytes())
+            self._fleet = read_recorded(fleet, Fleet)
+            for path in folder.glob(f"facts/{OUTAGE_PREFIX}*.json.gz"):  # every report needs them, unlike a family
+                read_recorded(path, Outage)
         except (OSError, ValueError) as error:
             problem = str(error).splitlines()[0]
             raise RecordingError(f"--replay {folder}: {problem}; replay an unmodified copy") from None
