@@ -66,6 +66,13 @@ def test_outage_steps_enable_their_requirements():
     assert predict_coverage(fleet, all_outages=True).row("DB-SURV-006").verdict is Outcome.MET
 
 
+def test_an_outage_that_only_a_lab_has_is_optional():
+    fleet = fleet_of("aws-calico")
+    fleet = replace(fleet, capabilities=frozenset(Capability), tier=Tier.DISRUPTION)
+    row = predict_coverage(fleet).row("NET-UNDR-008")
+    assert (row.reason, row.opt_in) == ("needs a lab: this provider cannot remove a peering", True)
+
+
 def test_the_missing_login_fails_the_gate_unless_it_is_excluded():
     fleet = fleet_of("aws-calico")
     fleet = replace(fleet, capabilities=fleet.capabilities - {Capability.DATABASE})

@@ -145,6 +145,7 @@ SQL_EGRESS = policy("kubernetes", egress=[{"ports": [{"port": 26257}]}])
         ([anp("Deny", to={**ALL, "nodes": {}})], ["invalid"]),
         ([anp("Deny", to={"domainNames": ["example.net"]})], ["invalid"]),
         ([anp("Deny"), anp("Allow", name="b")], ["same-priority"]),
+        ([anp("Deny", SQL), anp("Deny", {"portNumber": {"protocol": "TCP", "port": 80}}, name="b")], []),
         ([anp("Deny"), anp("Allow", SQL, name="b", priority=6)], ["shadowed"]),
         ([anp("Deny"), policy("cilium", ingress=[{"fromEntities": ["all"]}])], ["unsupported"]),
         ([anp("Allow", to={"nodes": {}}), policy("calico")], ["unsupported"]),

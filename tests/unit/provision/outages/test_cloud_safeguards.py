@@ -41,8 +41,11 @@ class Aws:
         if not operation.startswith(("describe", "get")):
             self.changes.append(operation)
         match operation:
-            case "stop_instances" | "start_instances":
-                self.state["Name"] = "stopped" if operation == "stop_instances" else "running"
+            case "stop_instances":
+                assert (parameters["Force"], parameters["SkipOsShutdown"]) == (True, True), "not a power failure"
+                self.state["Name"] = "stopped"
+            case "start_instances":
+                self.state["Name"] = "running"
             case "create_tags":
                 self.acl["Tags"] = parameters["Tags"]
             case "create_network_acl_entry":
