@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from meshproof.model.facts.findings import gap_findings as gap_findings
     from meshproof.model.facts.gap import FactFamily as FactFamily
     from meshproof.model.facts.gap import Gap as Gap
+    from meshproof.model.network_use import NetworkUse as NetworkUse
     from meshproof.model.plan import Plan as Plan
     from meshproof.model.subjects import ClusterRef as ClusterRef
     from meshproof.model.subjects import NodeRef as NodeRef
@@ -41,6 +42,7 @@ else:
         "requirement": "fixtures.checks",
         "gap_findings": "model.facts.findings",
         **dict.fromkeys(("FactFamily", "Gap"), "model.facts.gap"),
+        "NetworkUse": "model.network_use",
         "Plan": "model.plan",
         **dict.fromkeys(
             ("ClusterRef", "NodeRef", "ObjectRef", "PathRef", "PodRef", "RegionRef", "Subject"), "model.subjects"

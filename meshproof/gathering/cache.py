@@ -19,6 +19,7 @@ from typing import Any
 from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
 from meshproof.gathering.repetition import Failure, Repeater, combine
 from meshproof.gathering.replay import RecordingError, read_recorded
+from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive, contain_errors
@@ -51,6 +52,9 @@ class FactCache:
     """The facts of a run, stored as one JSON file per family.
 
     Failures are cached too: every check that needs the family is inconclusive with the same error.
+
+    Attributes:
+        periods: by family, the `time.monotonic` at which its observer last started and ended in this process.
     """
 
     def __init__(self, source: Source, run: Run, fleet: Fleet) -> None:
@@ -62,6 +66,7 @@ class FactCache:
         self._loaded: dict[str, object] = {}
         self._versions: dict[str, int] = {}
         self.cancelled = False
+        self.periods: dict[str, tuple[float, float]] = {}
 
     def file(self, family: str) -> Path:
         """Return the path of a family's file."""
@@ -155,8 +160,13 @@ class FactCache:
         if self._source.live and families()[family].cross_region:
             require_connected_underlay(self)
         self._source.settle(family, self._run, self._fleet, lambda: detect_partitions(self))
-        self._raise_if_cancelled()
-        return self._source.observe(family, self._run, self._fleet)
+        with reserve_network(self._run, families()[family].network):
+            self._raise_if_cancelled()
+            start = time.monotonic()
+            try:
+                return self._source.observe(family, self._run, self._fleet)
+            finally:
+                self.periods[family] = start, time.monotonic()
 
     def _failure_file(self, family: str) -> Path:
         return self._folder / f"{family}.failed"
@@ -217,7 +227,6 @@ class Prefetch:
         self._run = run
         self._find_failures = find_failures
         self._start = time.monotonic()
-        self._timeline: dict[str, tuple[float, float]] = {}
         self._observations: dict[str, Observation] = {}
         self._rounds: dict[str, datetime] = {}  # by family: when all that were gathered with it began
         self._stopped = threading.Event()
@@ -294,16 +303,19 @@ class Prefetch:
         # The cache records an observer's error. After any other, such as a full disk, a check retries and reports it.
         with lock, contain_errors(f"prefetching the {family} facts"):
             self._facts.await_predecessors(family)
-            start, began = time.monotonic(), datetime.now(UTC)
+            began = datetime.now(UTC)
             self._facts.gather(family)
-            self._timeline[family] = round(start - self._start, 2), round(time.monotonic() - self._start, 2)
         if not (self._facts.cancelled and family in self._observations):  # otherwise the earlier facts remain
             self._rounds[family] = since
             self._observations[family] = Observation(began, datetime.now(UTC), families()[family].depends_on)
 
     def write_timeline(self) -> None:
         """Write `TIMELINE`. Raises OSError."""
-        write_json(self._run.folder / TIMELINE, dict(self._timeline))
+        timeline = {
+            family: (round(start - self._start, 2), round(end - self._start, 2))
+            for family, (start, end) in self._facts.periods.copy().items()
+        }
+        write_json(self._run.folder / TIMELINE, timeline)
 
 
 def _start_thread(name: str, target: Callable[..., None], *arguments: object) -> threading.Thread:

@@ -23,6 +23,7 @@ from meshproof.model.facts.flows import LOST_HANDSHAKES, FlowAttempt, Flows, Nod
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.flows import DeclaredFlow, FlowEnd
 from meshproof.model.formatting import NodeKey, grouped
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import CLIENT, DATABASE, PolicyRole
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.dns.service import DNS_PORT
@@ -70,7 +71,9 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
         yield from probe_rules(namespace) + selector_rules(namespace)
 
 
-@observer("flows", needs=["probe-pods", "flows"], rbac=_rules, depends_on=Dependency.WORKLOADS)
+@observer(
+    "flows", network=NetworkUse.QUIET, needs=["probe-pods", "flows"], rbac=_rules, depends_on=Dependency.WORKLOADS
+)
 def observe_flows(clusters: Clusters, probe_set: ProbeSet) -> Flows:
     """Probe every declared flow. New pods get `budgets.pod_ready` to become known to the policy engines."""
     return FlowProber(clusters, lambda _nodes: probe_set).run(clusters.fleet.plan.budgets.pod_ready)

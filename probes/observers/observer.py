@@ -18,6 +18,7 @@ from meshproof.model.catalogue import CatalogueError, enum_member
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import FactFamily, Gap
 from meshproof.model.fleet import Capability
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.suites import SuiteError, added_suites, suite_modules
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
@@ -47,7 +48,7 @@ class Phase(Enum):
     DEFAULT = auto()
     """After the snapshot, which it would otherwise delay."""
     LAST = auto()
-    """After the other phases. For measurements that other probes would skew."""
+    """After the other phases. For measurements that even light probes would skew, and for the history of the run."""
 
 
 @dataclass(frozen=True)
@@ -58,6 +59,7 @@ class Family:
     kind: type[Any]
     phase: Phase
     after: tuple[str, ...]
+    network: NetworkUse
     cross_region: bool
     needs_database: bool
     needs: frozenset[Capability]
@@ -75,6 +77,7 @@ def observer(
     *,
     phase: Phase = Phase.DEFAULT,
     after: Iterable[str] = (),
+    network: NetworkUse = NetworkUse.LIGHT,
     cross_region: bool = False,
     needs_database: bool = False,
     needs: Iterable[str] = ("probe-pods",),
@@ -91,6 +94,7 @@ def observer(
         name: the name of the family, and of the fixture that provides its facts.
         phase: when it starts.
         after: further families that must be finished first, if the run gathers them at all.
+        network: whether it sends bulk traffic or needs a quiet path. The scheduler keeps the two apart.
         cross_region: it sends many probes between regions, so it is not attempted during a partition.
         needs_database: it waits for a database that has just been started.
         needs: capabilities without which its checks are not tested and its rules are not granted. They set its tier:
@@ -101,8 +105,8 @@ def observer(
             no precondition of an outage, and is empty if a recording lacks it, so all its fields need defaults.
 
     Raises:
-        ValueError: the name is taken, a capability is unknown, the function has no return annotation, or its facts
-            have gaps but are no `FactFamily`.
+        ValueError: the name is taken, a capability or network use is unknown, the function has no return annotation,
+            or its facts have gaps but are no `FactFamily`.
     """
 
     def declare(function: ObserverT) -> ObserverT:
@@ -124,6 +128,7 @@ def observer(
             kind=kind,
             phase=phase,
             after=tuple(after),
+            network=NetworkUse(network),
             cross_region=cross_region,
             needs_database=needs_database,
             needs=capabilities,

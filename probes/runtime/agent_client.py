@@ -209,6 +209,12 @@ def column(batch: BatchResult, name: ColumnName) -> list[Any]:
     return values * batch["count"] if index is None else [values[position] for position in index]
 
 
+def first_try_rtts(batch: BatchResult) -> tuple[int, ...]:
+    """Return the RTTs, in microseconds, of the probes that were answered without a retransmission."""
+    rows = zip(batch["rtt_us"], column(batch, "sends"), strict=True)
+    return tuple(rtt for rtt, sends in rows if rtt and sends == 1)
+
+
 def start_port_listeners(
     cluster: Cluster,
     pod: ProbePod,

@@ -372,8 +372,8 @@ requirements:
       violated: >-
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
         another of its region can; significantly more than `budgets.loss` of the small packets are lost; or the lowest
-        RTT of several connections exceeds the limits of NET-POD-017; or two samples of connections to the Service fail
-        or lose their first SYN.
+        RTT of several connections exceeds the limits of NET-POD-017, also when it is measured again; or two samples of
+        connections to the Service fail or lose their first SYN.
         Or only the large ClientHello fails, twice; four handshakes in a row exceed CockroachDB's dial timeout of 4 s;
         or a pod's own node reports a smaller MTU than the pod uses.
       inconclusive: >-

@@ -15,10 +15,12 @@ from meshproof.analysis.reachability.localization import (
     localize_connections,
 )
 from meshproof.analysis.reachability.performance import (
+    delayed_exchanges,
+    exchange_rtt_limits,
     group_by_regions,
     in_underlay,
     path_layer,
-    rtt_limits,
+    to_microseconds,
     unanswered,
 )
 from meshproof.model.facts import (
@@ -35,7 +37,6 @@ from meshproof.model.facts import (
     PayloadAttempt,
     PayloadExchange,
     RouteLookup,
-    RttSample,
     forwards,
 )
 from meshproof.model.facts.findings import gap_findings
@@ -52,6 +53,9 @@ CONFIDENCE = 0.99
 ECMP_PATHS = 16
 MIN_BLOCKED_PORTS = 16
 """Even if half of all ECMP paths are dead, this many ports in a row hardly ever take them."""
+
+MIN_DELAYED_CONNECTIONS = 2
+"""A single slow connection says nothing about a node or a link."""
 
 VETH_SLACK = 4
 """The bytes by which a packet may exceed the MTU of a veth."""
@@ -406,7 +410,8 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         found = (*_port_violations(plan, port, exchanges), *_failed_dials(port, database_ports.exchanges))
         violations += (replace(each, subject=each.subject + Subject("", Traffic("TCP", port))) for each in found)
     violations += _small_veths(database_ports.exchanges)
-    violations += _delays(plan, database_ports.exchanges)
+    delays, unconfirmed_delays = _delays(plan.budgets, database_ports.exchanges)
+    violations += delays
     failing, warnings = check_samples(plan, database_ports.samples)
     warnings += _learned_mtus(database_ports.exchanges)
     warnings += _small_responses(database_ports.exchanges)
@@ -423,6 +428,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
             *gap_findings(database_ports.gaps),
             *_unfinished_dials(database_ports.exchanges),
             *_unanswered_ports(database_ports.exchanges),
+            *unconfirmed_delays,
         ],
         warnings=warnings,
     )
@@ -576,29 +582,39 @@ def _describe_dials(exchanges: Sequence[PayloadExchange]) -> str:
     return f"{pluralize(len(times), 'TLS handshake')} within {max(times):.2f} s, dial timeout {DIAL_TIMEOUT_S:g} s"
 
 
-def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions."""
-    remote = (each for each in exchanges if each.pair.source != each.pair.target)  # the others cross no link
-    timed = [(each, each.attempts[0].rtt_us) for each in remote if each.attempts[0].sent]
-    limits = rtt_limits(plan.budgets, (RttSample(each.pair, (rtt,)) for each, rtt in timed))
-    budget = plan.budgets.rtt.total_seconds() * 1e6
-    for port in sorted({each.port for each, _ in timed}):
-        rtts = [(each.pair, rtt) for each, rtt in timed if each.port == port]
+def _delays(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple[list[Finding], list[Finding]]:
+    """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions.
+
+    Returns:
+        The delays that were measured again, and as gaps those that were not.
+    """
+    limits = exchange_rtt_limits(budgets, exchanges)
+    delayed = delayed_exchanges(budgets, limits)
+    violations, gaps = [], []
+    for port, timed in sorted(grouped((each.port, each) for each in limits).items()):
         # From client to server: most nodes have no database pod, so an undirected link would be a single connection.
-        for place in localize(count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts)):
-            # Only a repeated delay counts: one connection may meet a passing queue.
-            if place.failures > 1:
-                slowest = max(rtt for pair, rtt in rtts if pair in place.pairs) / 1000
-                observed = f"{place.failures} connections to port {port} have an RTT of up to {slowest:.0f} ms"
-                cause = "a queue or detour on the path to this port or pod"
-                declared = any(
-                    (rtt > budget and plan.budgets.declares("rtt"))
-                    or (rtt > limits[pair.regions] and plan.budgets.declares("rtt_spread"))
-                    for pair, rtt in rtts
-                    if pair in place.pairs
-                )
-                expected = "the RTT of other ports and pods"
-                yield Finding(place.name, expected, observed, cause, Layer.POLICY, advisory=not declared)
+        for place in localize(count_cells((each.pair, each in delayed, 1) for each in timed)):
+            slow = [each for each in delayed.intersection(timed) if each.pair in place.pairs]
+            confirmed = [each for each in slow if each.later_rtts_us]
+            if place.failures < MIN_DELAYED_CONNECTIONS:
+                continue
+            if len(confirmed) < MIN_DELAYED_CONNECTIONS:
+                observed = f"{place.failures} connections to port {port} were slow, and could not be timed again"
+                gaps.append(Finding(place.name, "a second measurement of the RTT", observed))
+                continue
+            slowest = max(each.rtt_us for each in confirmed) / 1000
+            observed = f"{len(confirmed)} connections to port {port} have an RTT of up to {slowest:.0f} ms"
+            cause = "a queue or detour on the path to this port or pod"
+            declared = any(_exceeds_declared_limit(budgets, each.rtt_us, limits[each]) for each in confirmed)
+            expected = "the RTT of other ports and pods"
+            violations.append(Finding(place.name, expected, observed, cause, Layer.POLICY, advisory=not declared))
+    return violations, gaps
+
+
+def _exceeds_declared_limit(budgets: Budgets, rtt_us: int, peer_limit_us: float) -> bool:
+    if budgets.declares("rtt") and rtt_us > to_microseconds(budgets.rtt):
+        return True
+    return budgets.declares("rtt_spread") and rtt_us > peer_limit_us
 
 
 @requirement("NET-POD-023")

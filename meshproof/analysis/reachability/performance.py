@@ -9,7 +9,7 @@ from statistics import median
 from typing import TypeVar
 
 from meshproof.analysis.reachability.localization import Cells, Place, localize
-from meshproof.model.facts import NodePair, RttSample, ThroughputSample
+from meshproof.model.facts import NodePair, PayloadExchange, RttSample, ThroughputSample
 from meshproof.model.formatting import NodeKey, grouped, missing_pair_gaps
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Budgets, Plan
@@ -111,6 +111,20 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
         limit = min(limits[sample.pair.regions], to_microseconds(budgets.rtt), jitter)
         counts.update(sample.pair for rtt in sample.microseconds if rtt > limit)
     return [pair for pair, _ in counts.most_common()]
+
+
+def exchange_rtt_limits(budgets: Budgets, exchanges: Iterable[PayloadExchange]) -> dict[PayloadExchange, float]:
+    """Return the limit in microseconds, relative to its peers, of each exchange that has an RTT across a link."""
+    remote = (each for each in exchanges if each.pair.source != each.pair.target)
+    timed = [each for each in remote if each.attempts[0].sent]
+    limits = rtt_limits(budgets, (RttSample(each.pair, (each.rtt_us,)) for each in timed))
+    return {each: limits[each.pair.regions] for each in timed}
+
+
+def delayed_exchanges(budgets: Budgets, limits: Mapping[PayloadExchange, float]) -> set[PayloadExchange]:
+    """Return the exchanges whose RTT exceeds the budget, or their limit from `exchange_rtt_limits`."""
+    budget = to_microseconds(budgets.rtt)
+    return {each for each, limit in limits.items() if each.rtt_us > min(budget, limit)}
 
 
 def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:

@@ -287,6 +287,13 @@ class PayloadExchange:
     attempts: tuple[PayloadAttempt, ...]
     dials: tuple[DialAttempt, ...] = ()
     """Alternately with a ClientHello as large as Go's and a small one."""
+    later_rtts_us: tuple[int, ...] = ()
+    """Of further handshakes, in microseconds. They follow a connection whose RTT was over its limit."""
+
+    @property
+    def rtt_us(self) -> int:
+        """The lowest RTT of the first connection and of the later handshakes, in microseconds."""
+        return min((self.attempts[0].rtt_us, *self.later_rtts_us))
 
     @property
     def size_dependent(self) -> bool:

@@ -42,6 +42,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.gap import Repetition
 from meshproof.model.fleet import Capability, VantageKind
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.probes.messages import DnsAnswer, Query
 from meshproof.probes.observers.dns.discovery import (
@@ -156,7 +157,7 @@ def _rules(scope: RbacScope) -> list[RbacRule]:
     return [*corefile_rules(scope), logs, *service_rules(scope), *database_exec_rules(scope)]
 
 
-@observer("dns", rbac=_rules)
+@observer("dns", network=NetworkUse.QUIET, rbac=_rules)
 def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = clusters.fleet.plan

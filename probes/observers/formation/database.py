@@ -7,6 +7,7 @@ from dataclasses import replace
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
+from meshproof.model.network_use import NetworkUse
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.observer import Phase, observer
@@ -14,7 +15,15 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
-@observer("database", phase=Phase.IMMEDIATE, needs_database=True, needs=["probe-pods", "database-ca"])
+# Its writes are replicated to the other regions. It lets `loss` go first, for which the port scans wait.
+@observer(
+    "database",
+    phase=Phase.IMMEDIATE,
+    after=["loss"],
+    network=NetworkUse.BULK,
+    needs_database=True,
+    needs=["probe-pods", "database-ca"],
+)
 def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
     """Collect the database's status.
 

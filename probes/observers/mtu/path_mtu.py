@@ -10,6 +10,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from meshproof.model.formatting import grouped
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
@@ -46,8 +47,8 @@ class TransferSpec:
     target: ProbePod
 
 
-# Bulk transfers cause loss of their own.
-@observer("mtu", after=["loss"], cross_region=True, depends_on=Dependency.DATABASE)
+# It lets `loss` go first, for which the port scans wait.
+@observer("mtu", after=["loss"], network=NetworkUse.BULK, cross_region=True, depends_on=Dependency.DATABASE)
 def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))

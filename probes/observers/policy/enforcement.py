@@ -17,6 +17,7 @@ from meshproof.model.changes import Dependency
 from meshproof.model.facts import Enforcement, FlowTrial, Gap, PeerKind, Policies, ProbeOutcome
 from meshproof.model.facts.policy import NODE_PROBES_DISABLED, TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.bypass import probe_node_ports, probe_spoofing
@@ -50,7 +51,14 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 # A port scan occupies source ports of a probe pod, among which `loss` chooses its own.
-@observer("enforcement", after=["loss"], cross_region=True, rbac=_rules, depends_on=Dependency.WORKLOADS)
+@observer(
+    "enforcement",
+    after=["loss"],
+    network=NetworkUse.BULK,
+    cross_region=True,
+    rbac=_rules,
+    depends_on=Dependency.WORKLOADS,
+)
 def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods that existing pods cannot replace, run all probes and delete the pods.
 

@@ -4,12 +4,15 @@ Nothing runs in a database pod and nothing logs in. Probe pods connect as client
 """
 
 import struct
+import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.reachability.performance import delayed_exchanges, exchange_rtt_limits
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.changes import Dependency
@@ -29,14 +32,15 @@ from meshproof.model.facts import (
     ServiceSample,
 )
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan
-from meshproof.probes.messages import DialTarget, PayloadOptions, PayloadTarget
+from meshproof.model.network_use import NetworkUse
+from meshproof.model.plan import CLIENT, DATABASE, Budgets, DatabasePlan, Plan
+from meshproof.probes.messages import BatchSpec, DialTarget, PayloadOptions, PayloadTarget
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, QUEUE_DRAIN_S, PairProber
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.agent_client import first_try_rtts, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
@@ -50,6 +54,9 @@ EXCHANGE_BYTES = 2 * REQUEST_BYTES + 140 * PACKET_BYTES + DIAL_BYTES
 MAX_PODS = 3
 """The database pods of each region that one node is checked against."""
 
+LATER_HANDSHAKES, HANDSHAKE_SPACING_S = 3, 0.3
+"""For a connection whose RTT was over its limit."""
+
 TIMEOUT_S = 3.0
 AGENT_TIMEOUT = timedelta(seconds=60)
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
@@ -57,7 +64,7 @@ SSL_REQUEST = struct.pack("!II", 8, 80877103)
 Node = tuple[str, str]
 
 
-@observer("database_ports", after=["mtu"], cross_region=True, needs_database=True)
+@observer("database_ports", network=NetworkUse.QUIET, cross_region=True, needs_database=True)
 def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabasePorts:
     """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
@@ -75,6 +82,7 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
         return DatabasePorts(gaps=(Gap("", "database ports", "traffic_limit is too low to cover every node"),))
 
     exchanges = _exchange_from_nodes(clusters, prober, targets)
+    exchanges = confirm_delays(plan.budgets, exchanges, partial(_time_handshakes, clusters, prober, members))
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
     sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
     samples, gaps = sample_services(clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober))
@@ -109,6 +117,47 @@ def _exchange_from_nodes(
             exchanges += result
             batch.record(((node, target), each) for target, each in zip(pending[node], result, strict=True))
     return exchanges
+
+
+def confirm_delays(
+    budgets: Budgets,
+    exchanges: list[PayloadExchange],
+    time_again: Callable[[Collection[PayloadExchange]], Mapping[PayloadExchange, tuple[int, ...]]],
+) -> list[PayloadExchange]:
+    """Return the exchanges, with the RTTs in microseconds that `time_again` measures for each delayed one."""
+    tried: set[PayloadExchange] = set()
+    while True:  # lower RTTs lower the limit of their peers, so that further exchanges can exceed it
+        delayed = delayed_exchanges(budgets, exchange_rtt_limits(budgets, exchanges))
+        pending = {each for each in delayed - tried if not each.later_rtts_us}
+        if not pending:
+            return exchanges
+        tried |= pending
+        time.sleep(QUEUE_DRAIN_S)
+        rtts = time_again(pending)
+        exchanges = [replace(each, later_rtts_us=rtts.get(each, each.later_rtts_us)) for each in exchanges]
+
+
+def _time_handshakes(
+    clusters: Clusters, prober: PairProber, members: Sequence[MemberPod], exchanges: Collection[PayloadExchange]
+) -> dict[PayloadExchange, tuple[int, ...]]:
+    """Return the RTTs of new connections to the same ports. If an agent fails, the check reports what is missing."""
+    addresses = {(pod.region, pod.name): str(pod.address) for pod in members}
+    by_node = grouped((each.pair.source, each) for each in exchanges)
+
+    def handshakes(exchange: PayloadExchange) -> BatchSpec:
+        targets = [(addresses[exchange.pair.target[0], exchange.pod], exchange.port, "")] * LATER_HANDSHAKES
+        return BatchSpec(kind="connect", targets=targets, timeout=TIMEOUT_S, window=1, spacing=HANDSHAKE_SPACING_S)
+
+    def send(cluster: Cluster, node: Node) -> list[tuple[int, ...]]:
+        operation = ops.probe(batches=[handshakes(each) for each in by_node[node]])
+        result = run_operation(cluster, prober.pod(node), operation, within=AGENT_TIMEOUT)
+        return [first_try_rtts(batch) for batch in result["batches"]]
+
+    rtts: dict[PayloadExchange, tuple[int, ...]] = {}
+    for node, results in clusters.each(by_node, lambda node: node[0], send):
+        if not isinstance(results, ProbeError):
+            rtts.update(zip(by_node[node], results, strict=True))
+    return rtts
 
 
 def _service_paths(clusters: Clusters, prober: PairProber) -> Iterator[ServicePath]:

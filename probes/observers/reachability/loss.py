@@ -9,6 +9,7 @@ from math import ceil
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
 from meshproof.model.formatting import NodeKey
+from meshproof.model.network_use import NetworkUse
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
@@ -37,7 +38,13 @@ UDP_WINDOW = 18
 """Small enough for the default receive buffer of a listener that all its peers probe while it is not scheduled."""
 
 
-@observer("loss", phase=Phase.IMMEDIATE, cross_region=True, depends_on=Dependency.NETWORK)
+@observer(
+    "loss",
+    phase=Phase.IMMEDIATE,
+    network=NetworkUse.BULK | NetworkUse.QUIET,
+    cross_region=True,
+    depends_on=Dependency.NETWORK,
+)
 def observe_loss(clusters: Clusters, probe_set: ProbeSet) -> PacketLoss:
     """Sample every planned pair, then take a larger sample where anything was lost. Both samples count."""
     prober = PairProber(clusters, probe_set)

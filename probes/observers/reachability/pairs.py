@@ -31,6 +31,9 @@ SHARES = {
 }
 """The part of `traffic_limit` for each measurement. Fixed shares need no coordination between fact families."""
 
+QUEUE_DRAIN_S = 1.0
+"""The pause before a delay is measured again, so that both measurements do not meet the same burst of traffic."""
+
 NODES_PER_LANE = 16
 Results = Sequence[Response]
 

@@ -1,5 +1,6 @@
 """Measure latency and throughput between the pods of every node and, as a baseline, between nodes."""
 
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,13 +19,14 @@ from meshproof.model.facts import (
     TcpEnd,
     ThroughputSample,
 )
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
 from meshproof.probes.messages import BatchSpec, TransferRound
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, QUEUE_DRAIN_S, PairProber
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import column
+from meshproof.probes.runtime.agent_client import first_try_rtts
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -62,7 +64,13 @@ Rtts = Mapping[NodePair, Sequence[int]]
 """Round-trip times in microseconds."""
 
 
-@observer("performance", phase=Phase.LAST, cross_region=True, depends_on=Dependency.NETWORK)
+@observer(
+    "performance",
+    phase=Phase.LAST,
+    network=NetworkUse.BULK | NetworkUse.QUIET,
+    cross_region=True,
+    depends_on=Dependency.NETWORK,
+)
 def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerformance:
     """Measure node pairs that cover every node, and compare a few of each region pair with the host network.
 
@@ -71,11 +79,13 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     """
     prober, budgets = PairProber(clusters, probe_set), clusters.fleet.plan.budgets
     handshake_bytes = HANDSHAKES * 6 * PACKET_BYTES
-    planned = prober.plan("latency", handshake_bytes)
+    planned = prober.plan("latency", 2 * handshake_bytes)  # each may be measured again
     compared = _compared_pairs(planned)
     baseline = [pair for pairs in compared.values() for pair in pairs]
     hosts = prober.between_hosts(baseline)
     rtts = _round_trips(prober, [*planned, *hosts], "tcp")
+    suspects = suspected_delays(budgets, rtts, compared.values())
+    rtts = _measure_again(prober, rtts, suspects)
     delayed = delayed_pairs(budgets, [sample for sample in rtts if not sample.pair.on_host])[:MAX_HOST_PAIRS]
     rtts += _round_trips(prober, prober.between_hosts(pair for pair in delayed if pair not in baseline), "tcp")
     handshakes = {sample.pair: sample.microseconds for sample in rtts}
@@ -87,13 +97,41 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     throughputs = _compare_with_nodes(transfers, [pairs[-1] for pairs in compared.values()], budgets.throughput_ratio)
     errors = {pair: gap.error for gap in prober.gaps for pair in (*baseline, *hosts) if gap.region == pair.source[0]}
     summaries = (summarize(pairs, round_trips, throughputs, errors | transfers.errors) for pairs in compared.values())
-    sent = len(rtts) * handshake_bytes + round(transfers.sent * OVERHEAD)
+    sent = (len(rtts) + len(suspects)) * handshake_bytes + round(transfers.sent * OVERHEAD)
     # The region pairs do not depend on the nodes that lack a probe pod.
     gaps = [replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps]
     absent = set(clusters.regions) - {region for region, _ in prober.nodes()}
     gaps += (Gap.of(region, "latency and throughput", probe_set.absence(region)) for region in sorted(absent))
     payloads = tuple(PayloadComparison(pair, n, transfers.changed[pair]) for pair, n in transfers.compared.items())
     return PathPerformance(tuple(summaries), tuple(gaps), tuple(rtts), tuple(samples), sent, payloads)
+
+
+def suspected_delays(
+    budgets: Budgets, rtts: Sequence[RttSample], compared: Iterable[Sequence[NodePair]]
+) -> list[NodePair]:
+    """Return the pairs to measure again: all between two regions if one of them, or a `compared` group, is too slow.
+
+    The limits follow from a pair's peers and from the host network, so those must be measured at the same time.
+    """
+    between_pods = [sample for sample in rtts if not sample.pair.on_host]
+    slow_regions = {pair.regions for pair in delayed_pairs(budgets, between_pods)}
+    answered = {sample.pair: sample.microseconds for sample in rtts if sample.microseconds}
+    for pairs in compared:
+        overhead = summarize(pairs, answered, {}, {}).rtt_overhead or 0
+        if overhead > budgets.rtt_overhead.total_seconds():
+            slow_regions.add(pairs[0].regions)
+    return [pair for pair in answered if pair.regions in slow_regions]
+
+
+def _measure_again(prober: PairProber, rtts: list[RttSample], pairs: list[NodePair]) -> list[RttSample]:
+    """Replace the samples of these pairs. Keeping the better of the two would hide jitter."""
+    if not pairs:
+        return rtts
+    time.sleep(QUEUE_DRAIN_S)
+    samples = {sample.pair: sample for sample in rtts}
+    samples |= {pair: RttSample(pair, ()) for pair in pairs}  # if the agent fails, the delay is not confirmed
+    samples |= {sample.pair: sample for sample in _round_trips(prober, pairs, "tcp")}
+    return list(samples.values())
 
 
 def _compared_pairs(planned: Iterable[NodePair]) -> dict[tuple[str, str], list[NodePair]]:
@@ -155,9 +193,7 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
         return [ops.probe(batches=batches)]
 
     return [
-        RttSample(
-            pair, tuple(rtt for rtt, n in zip(batch["rtt_us"], column(batch, "sends"), strict=True) if rtt and n == 1)
-        )
+        RttSample(pair, first_try_rtts(batch))
         for pairs, results in prober.run("latency", planned, operations, AGENT_TIMEOUT)
         if not prober.failed("latency", pairs[0], results)
         for pair, batch in zip(pairs, ops.probe.result(results[0])["batches"], strict=True)

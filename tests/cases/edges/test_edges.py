@@ -84,7 +84,9 @@ def quality():
             payloads=tuple(facts.PayloadComparison(pair, 1_000_000, 0) for pair in both),
         ),
         "database_ports": facts.DatabasePorts(
-            tuple(facts.PayloadExchange(pair, f"db-{pair.target[1]}", 26257, attempts, dials) for pair in pairs)
+            tuple(
+                facts.PayloadExchange(pair, f"db-{pair.target[1]}", 26257, attempts, dials, (10**6,)) for pair in pairs
+            )
         ),
         "database_routes": facts.DatabaseRoutes(
             tuple(facts.RouteLookup(pair, "db", address, None, (8080, 26257), "dev tun", "dev tun") for pair in pairs)

@@ -2,11 +2,13 @@
 
 import fcntl
 from datetime import UTC, datetime
-from threading import Barrier, Event
+from itertools import permutations, product
+from threading import Barrier, Event, Thread
 from unittest.mock import Mock
 
 import pytest
 
+from meshproof.gathering import scheduler
 from meshproof.gathering.cache import FactCache, Prefetch, needed_families
 from meshproof.model.bugs import Bug
 from meshproof.model.catalogue import load_catalogue
@@ -74,6 +76,45 @@ def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
     worker.await_families(families)
     assert finished["enforcement"] >= {"routing", "reachability"}
     assert finished["performance"] == set(families) - {"performance"}
+
+
+BULK = ("database", "enforcement", "mtu", "loss", "performance")
+QUIET = ("database_ports", "dns", "flows", "loss", "performance")
+CONFLICTS = sorted({order for pair in product(BULK, QUIET) for order in permutations(set(pair), 2)})
+
+
+@pytest.mark.parametrize(("first", "second"), CONFLICTS)
+def test_bulk_traffic_and_a_measurement_never_overlap(run, monkeypatch, first, second):
+    """The second starts in the middle of the first, as `CREATE DATABASE` did while the ports' RTT was measured."""
+    events, arrived = [], Event()
+    try_to_reserve = scheduler._try_to_reserve
+
+    def notice_waiting(*arguments):
+        if busy := try_to_reserve(*arguments):
+            arrived.set()
+        return busy
+
+    def during(family):
+        if family == first:
+            other.start()
+            assert arrived.wait(TIMEOUT_S)
+        events.append(family)
+        arrived.set()
+
+    monkeypatch.setattr(scheduler, "_try_to_reserve", notice_waiting)
+    monkeypatch.setattr("meshproof.gathering.cache.require_connected_underlay", Mock())
+    other = Thread(target=FactCache(Source(during), run, FLEET).gather, args=[second])
+    FactCache(Source(during), run, FLEET).gather(first)
+    other.join(TIMEOUT_S)
+    assert events == [first, second]
+
+
+@pytest.mark.parametrize("families", [BULK[:3], QUIET[:3], ("loss", "tls")])
+def test_families_that_do_not_disturb_each_other_run_together(run, monkeypatch, families):
+    monkeypatch.setattr("meshproof.gathering.cache.require_connected_underlay", Mock())
+    together = Barrier(len(families), timeout=TIMEOUT_S)
+    _, worker = start(run, families, lambda _family: together.wait())
+    assert [worker.read(family) for family in families] == [EMPTY] * len(families)
 
 
 def test_a_failure_reaches_the_workers_and_spares_other_families(run):

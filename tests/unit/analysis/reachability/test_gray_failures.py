@@ -313,11 +313,13 @@ def test_datagrams_lost_for_only_one_client():
     assert "UDP echoes lost" in test_loss_within_budget(PLAN, facts, IdleConnections()).observed
 
 
-def database_ports(changed, **values):
+def database_ports(changed, later=(16000,), **values):
     """A database pod on each node."""
     attempt = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398, rtt_us=1000)
     attempts = {pair: replace(attempt, **values) if changed(pair) else attempt for pair in PAIRS}
-    return DatabasePorts(tuple(PayloadExchange(p, p.target[1], 26257, (each,)) for p, each in attempts.items()))
+    return DatabasePorts(
+        tuple(PayloadExchange(p, p.target[1], 26257, (each,), (), later) for p, each in attempts.items())
+    )
 
 
 def test_delay_to_one_database_pod():
@@ -332,11 +334,17 @@ def test_delay_to_a_database_pod_fails_only_a_declared_budget(written, advisory)
     assert [(each.advisory, each.refutes) for each in verdict.violations] == [(advisory, ("pods",))]
 
 
+@pytest.mark.parametrize(("later", "outcome"), [((64000, 1000), MET), ((64000, 16000), VIOLATED), ((), INCONCLUSIVE)])
+def test_delay_counts_only_if_it_is_measured_again(later, outcome):
+    facts = database_ports(lambda p: p.target == Y, later, rtt_us=64000)
+    assert test_database_ports_carry_full_size_segments(PLAN, facts).outcome is outcome
+
+
 def test_delay_to_the_only_database_pod_of_a_region():
     nodes = [(region, f"{region}-n{number}") for region in sorted({p.source[0] for p in PAIRS}) for number in (1, 2)]
     attempt, slow = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398), nodes[-1]
     exchanges = (
-        PayloadExchange(NodePair(client, server), server[1], port, (replace(attempt, rtt_us=rtt),))
+        PayloadExchange(NodePair(client, server), server[1], port, (replace(attempt, rtt_us=rtt),), (), (rtt,))
         for client in nodes
         for server in nodes[1::2]
         for port, rtt in ((8080, 400), (26257, 16000 if server == slow != client else 400))

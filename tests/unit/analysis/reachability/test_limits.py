@@ -182,7 +182,8 @@ def test_loss(change, expected, reported):
     ],
 )
 def test_database_ports(pair, change, expected):
-    exchanges = tuple(facts.PayloadExchange(pair, pod, 26257, (replace(ANSWERED, **change),)) for pod in "ab")
+    attempt = replace(ANSWERED, **change)
+    exchanges = tuple(facts.PayloadExchange(pair, pod, 26257, (attempt,), (), (attempt.rtt_us,)) for pod in "ab")
     assert result(gray.test_database_ports_carry_full_size_segments(PLAN, facts.DatabasePorts(exchanges))) == expected
 
 
