@@ -847,7 +847,7 @@ class OutageSettings(Section):
     """How outages are injected. All require --allow-disruption."""
 
     partition_image: Word | None = setting(
-        "an image with sh, sleep and nft; opts in to partitioning a region with a privileged DaemonSet",
+        "an image with sh, sleep, grep and nft; opts in to partitioning a region with a privileged DaemonSet",
         default=None,
         example="registry.example.net/nftables:1.1",
     )

@@ -10,7 +10,7 @@ from typing import Callable
 from meshproof.probes.agent.background import Daemon, start_daemon
 from meshproof.probes.agent.linux import SO_TIMESTAMPNS
 from meshproof.probes.agent.netlink import lookup_route
-from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
+from meshproof.probes.agent.sockets import BUFFER, CONTROL_TIMEOUT, require_protocol
 from meshproof.probes.messages import BpfProgram, CaptureRequest, CaptureState, SendRequest, SendResult
 
 ETH_P_ALL = 3
@@ -42,6 +42,7 @@ class PacketCapture(Daemon):
 
     def open(self, interface: str, program: BpfProgram, read: Callable[[socket.socket], None]) -> socket.socket:
         """Open a packet socket on an interface, or on all for "". It yields nothing that the filter has not seen."""
+        require_protocol("PACKET")
         protocol = 0 if interface else socket.htons(ETH_P_ALL)  # Python cannot bind to all interfaces later
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, protocol)
         discard_queued(sock)

@@ -9,7 +9,7 @@ from meshproof.probes.agent.background import query_daemon, start_daemon
 from meshproof.probes.agent.datagrams import TOKEN
 from meshproof.probes.agent.linux import SCTP
 from meshproof.probes.agent.listeners import BACKLOG, MAX_ECHO, Listeners
-from meshproof.probes.agent.sockets import BUFFER, family_of
+from meshproof.probes.agent.sockets import BUFFER, family_of, require_protocol
 from meshproof.probes.messages import DaemonRequest, ListenRequest, PortListenerState
 
 
@@ -27,6 +27,8 @@ class PortListeners(Listeners):
         """Listen on the port and return it; 0 on failure."""
         kind = "sctp" if protocol else "tcp" if socket_type == socket.SOCK_STREAM else "udp"
         try:
+            if protocol == SCTP:
+                require_protocol("SCTP")
             sock = socket.socket(family_of(address), socket_type | socket.SOCK_NONBLOCK, protocol)
             if socket_type == socket.SOCK_STREAM:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

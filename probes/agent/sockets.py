@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 
 from meshproof.probes.agent.linux import IP_RECVERR, IPV6_RECVERR, SO_TXREHASH
@@ -9,6 +10,17 @@ from meshproof.probes.agent.linux import IP_RECVERR, IPV6_RECVERR, SO_TXREHASH
 CONTROL_TIMEOUT = 2.0
 BUFFER = 1 << 16
 MAX_MSS = 32767  # the limit of TCP_MAXSEG
+PROTOCOLS = "/proc/net/protocols"
+
+
+def require_protocol(name: str) -> None:
+    """Raise OSError unless the kernel already has a protocol that can be a module: "SCTP" or "PACKET".
+
+    socket(2) would load the module, even for an unprivileged process, and nothing would unload it.
+    """
+    with open(PROTOCOLS, encoding="ascii") as rows:
+        if not any(row.startswith(name + " ") for row in rows):
+            raise OSError(errno.EPROTONOSUPPORT, "the node's kernel has not loaded the protocol %s" % name)
 
 
 def family_of(address: str) -> int:

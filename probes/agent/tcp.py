@@ -31,8 +31,6 @@ TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tc
 class TcpBatch(Batch):
     """Probes with one connection each. Only the kernel retransmits, so `tries` has no effect."""
 
-    protocol = 0  # the default for SOCK_STREAM
-
     def __init__(self, spec: BatchSpec, exchange: Exchange) -> None:
         super().__init__(spec)
         self.exchange = exchange
@@ -61,12 +59,16 @@ class TcpBatch(Batch):
             return max(now, self.next_launch)
         return next(iter(self.in_flight.values()))[2] + self.timeout
 
+    def create_socket(self, family: int) -> socket.socket:
+        """Return a non-blocking socket. Raises OSError."""
+        return socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
     def launch(self, index: int) -> bool:
         """Start a connection. Return False if it must wait for a free file descriptor."""
         target = self.targets[index]
         family = family_of(target[0])
         try:
-            sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
+            sock = self.create_socket(family)
         except OSError as error:
             if self.in_flight:
                 return False

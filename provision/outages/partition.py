@@ -15,6 +15,7 @@ from typing import ClassVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import KubeObject
+from meshproof.kube.kernel_modules import HAS_NFTABLES
 from meshproof.kube.nodes import list_nodes, supported_nodes_affinity
 from meshproof.model.facts.outage import PodTermination
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT, ClusterHandle, Fleet, OutageMode
@@ -25,6 +26,8 @@ from meshproof.provision.outages.guard import OutageSteps
 
 CONTAINER = "partition"
 
+_NO_MODULE = "the node has not loaded nf_tables, and a run loads no module; run modprobe nf_tables there"
+_CHECK = f"{HAS_NFTABLES} || {{ echo '{_NO_MODULE}' >&2; exit 1; }}; sleep 0 && nft list tables"
 _IDLE = "trap 'nft delete table ip \"$0\"; exit 0' TERM; while :; do sleep 3600 & wait; done"
 _RUN_NFT = 'printf "%s\\n" "$0" | nft -f -'
 
@@ -123,7 +126,9 @@ def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeOb
         }
         api.create(f"/apis/apps/v1/namespaces/{namespace}/daemonsets", daemon_set)
         nodes = list_nodes(api)
-        remedy = "outages.partition_image needs sh, sleep and nft; the namespace must admit hostNetwork and NET_ADMIN"
+        remedy = (
+            "outages.partition_image needs sh, sleep, grep and nft; the namespace must admit hostNetwork and NET_ADMIN"
+        )
         return jobs.wait_for_pods(api, namespace, name, len(nodes), remedy=remedy, image_key="outages.partition_image")
 
 
@@ -146,7 +151,7 @@ def partition_template(fleet: Fleet, name: str) -> KubeObject:
         affinity=supported_nodes_affinity(),
         automountServiceAccountToken=False,
         tolerations=[{"operator": "Exists"}],
-        initContainers=[container | {"name": "check", "command": ["sh", "-c", "sleep 0 && nft list tables"]}],
+        initContainers=[container | {"name": "check", "command": ["sh", "-c", _CHECK]}],
         containers=[container | {"name": CONTAINER, "command": ["sh", "-c", _IDLE, name]}],
     )
 

@@ -188,7 +188,7 @@ def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow
 
 def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
     if regions := [gap.region for gap in enforcement.gaps_naming("sctp")]:
-        yield f"SCTP to pods of {format_list(regions)} was not probed: no SCTP socket could be opened on their nodes"
+        yield f"SCTP was not probed on nodes of {format_list(regions)} that lack it: a run loads no kernel module"
 
 
 def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:

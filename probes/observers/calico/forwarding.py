@@ -9,6 +9,7 @@ from typing import Any
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.kernel_modules import HAS_IPSET, HAS_NFTABLES
 from meshproof.logs import log_unparsed
 from meshproof.model.facts import FilterSet, Forwarding, Gap
 from meshproof.model.facts.routing import CALICO_BPF_HOSTS
@@ -25,7 +26,8 @@ BPF_DUMP = "{ calico-node -bpf routes dump || calico component node bpf routes d
 """From 3.33, the image has only the program `calico`."""
 
 _BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && {BPF_DUMP}'
-_SETS = f'{{ ipset save; nft -j list sets; {_BPF_ROUTES}; }} 2>/dev/null | reduce "$known0"'
+_NETFILTER_SETS = f"{HAS_IPSET} && ipset save; {HAS_NFTABLES} && nft -j list sets"
+_SETS = f'{{ {_NETFILTER_SETS}; {_BPF_ROUTES}; }} 2>/dev/null | reduce "$known0"'
 """Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
 
 

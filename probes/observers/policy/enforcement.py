@@ -17,6 +17,7 @@ from meshproof.model.changes import Dependency
 from meshproof.model.facts import Enforcement, FlowTrial, Gap, PeerKind, Policies, ProbeOutcome
 from meshproof.model.facts.policy import NODE_PROBES_DISABLED, TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
@@ -25,7 +26,7 @@ from meshproof.probes.observers.policy.endpoints import discover_endpoints, list
 from meshproof.probes.observers.policy.existing_pods import ExistingPods, use_existing_pods
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, await_flows, probe_flows, unsent
 from meshproof.probes.observers.policy.ingress_scan import no_role_sources, probe_pod_sources, scan_ingress
-from meshproof.probes.observers.policy.matrix import FlowMatrix
+from meshproof.probes.observers.policy.matrix import FlowMatrix, nodes_with_sctp
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.observers.policy.pods import PolicyPod, deployed_test_pods, listen_in_new_pod
 from meshproof.probes.observers.policy.port_scan import SweepResults, sweep_ports
@@ -171,10 +172,10 @@ def _untested(clusters: Clusters, facts: Enforcement) -> Iterator[Gap]:
     """Yield a gap for the probes that the tier or the kernel rules out."""
     if missing := missing_capability_verdict(clusters.fleet, frozenset({Capability.NODE_PROBES})):
         yield Gap("", "ingress from nodes and through NodePorts", missing.observed, (NODE_PROBES_DISABLED,))
-    with_sctp = {pod.region for pod in facts.participants if any(protocol == "SCTP" for protocol, _ in pod.listening)}
-    for region in clusters.regions:
-        if region not in with_sctp:
-            yield Gap(region, "flows over SCTP", "no test pod could open an SCTP listener", ("sctp",))
+    listening = {(pod.region, pod.node) for pod in facts.participants if pod.listening}
+    without_sctp = sorted(listening - nodes_with_sctp(facts.participants))
+    for region, nodes in grouped(without_sctp).items():
+        yield Gap(region, "flows over SCTP", f"no SCTP listener could start on {format_list(nodes)}", ("sctp",))
 
 
 def _policies(clusters: Clusters) -> Policies:

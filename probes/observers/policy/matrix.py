@@ -7,7 +7,7 @@ from itertools import permutations, product
 
 from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.model.facts import Participant, PeerKind, ProbeMode
-from meshproof.model.formatting import grouped
+from meshproof.model.formatting import NodeKey, grouped
 from meshproof.model.plan import CLIENT, DATABASE, PolicyPlan
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec
@@ -82,6 +82,10 @@ class FlowMatrix:
     @cached_property
     def _groups(self) -> dict[tuple[str, PeerKind, str], list[Peer]]:
         return grouped(((peer.region, peer.participant.kind, peer.participant.role), peer) for peer in self.peers)
+
+    @cached_property
+    def _sctp_nodes(self) -> set[NodeKey]:
+        return nodes_with_sctp(self.participants())
 
     def extended(self, endpoints: Iterable[FlowEndpoint]) -> "FlowMatrix":
         """Return a matrix with further endpoints. The indexes of the present ones stay valid."""
@@ -168,6 +172,8 @@ class FlowMatrix:
         if source == target:
             return
         ports = list(target.participant.listening)
+        if (source.region, source.participant.node) not in self._sctp_nodes:
+            ports = [(protocol, port) for protocol, port in ports if protocol != "SCTP"]
         if target.participant.kind is PeerKind.MEMBER:
             ports += (("TCP", port) for port in ports_to_probe(self.policy))
             ports += (("UDP", port) for port in unprivileged_ports(self.policy))
@@ -308,6 +314,11 @@ class FlowMatrix:
     def _basic_ports(self) -> list[int]:
         """The database's ports, and one that no flow declares."""
         return [*self._declared_ports(DATABASE), undeclared_port(self.policy)]
+
+
+def nodes_with_sctp(participants: Iterable[Participant]) -> set[NodeKey]:
+    """Return the nodes on which an SCTP listener has started. The agent loads no kernel module for one."""
+    return {(each.region, each.node) for each in participants if "SCTP" in dict(each.listening)}
 
 
 def by_region(peers: Iterable[Peer]) -> list[list[Peer]]:

@@ -225,3 +225,14 @@ def test_controls_of_a_client_with_an_egress_policy_are_declared_flows(real, fie
     target = matrix.select(PeerKind.MEMBER, "database", "west")[0]
     outbound, inbound = matrix.controls(matrix.peers[0], target)
     assert (outbound.source, outbound.must_pass, inbound.target, inbound.must_pass) == (0, True, target.index, True)
+
+
+def test_sctp_is_probed_only_between_nodes_that_have_it():
+    with_sctp = (*LISTENERS, ("SCTP", 26257))
+    endpoints = (
+        make_endpoint("east", PeerKind.ROLE, "database", listeners=with_sctp),
+        make_endpoint("west", PeerKind.ROLE, "database", listeners=with_sctp),
+        make_endpoint("north", PeerKind.ROLE, "database"),
+    )
+    flows = FlowMatrix(POLICY, services_routed=True, endpoints=endpoints).flows()
+    assert {(flow.source, flow.target) for flow in flows if flow.kind == "sctp"} == {(0, 1), (1, 0)}
