@@ -55,11 +55,6 @@ missing_packages() {
     done
 }
 
-# Debian packages venv separately.
-missing_venv() {
-    has_venv || can_make_venvs "$PYTHON_FOUND" || echo python3-venv
-}
-
 has_venv() {
     [ -x .venv/bin/python ] && .venv/bin/python -c '' 2>/dev/null
 }
@@ -83,6 +78,7 @@ require_programs() {
 
 make_venv() {
     ! has_venv || return 0
+    can_make_venvs "$PYTHON_FOUND" || install_packages python3-venv # Debian and Ubuntu package it separately
     if ! can_make_venvs "$PYTHON_FOUND"; then
         log "$PYTHON_FOUND cannot create virtual environments. On Debian, as root: apt-get install python3-venv"
         log "Or select another: make setup PYTHON=/path/to/python3"
@@ -162,7 +158,7 @@ fi
 case ${1-} in
 '')
     check_machine
-    install_packages "$(missing_packages lab && missing_venv)"
+    install_packages "$(missing_packages lab)"
     require_programs lab
     make_venv
     install_requirements requirements.txt
@@ -173,12 +169,11 @@ case ${1-} in
     install_without_lab
     ;;
 --dev)
-    install_packages "$(missing_venv)"
     make_venv
     install_requirements requirements.txt requirements-dev.txt
     ;;
 --kernel)
-    install_packages "$(missing_packages kernel && missing_venv)"
+    install_packages "$(missing_packages kernel)"
     require_programs kernel
     make_venv
     install_requirements requirements.txt requirements-dev.txt
@@ -188,7 +183,7 @@ case ${1-} in
     if [ "$1" != --test ] && check_machine; then
         users='lab test test-lab'
     fi
-    install_packages "$(missing_packages "$users" && missing_venv)"
+    install_packages "$(missing_packages "$users")"
     # Separately: Ubuntu has no such package, and that must not keep the others from being installed.
     install_packages "$(missing_packages browser)"
     [ "$1" != --bench ] || install_packages "$(missing_packages bench)"

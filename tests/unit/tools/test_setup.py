@@ -102,6 +102,17 @@ def test_installs_nothing_for_a_lab_that_cannot_start(checkout: Path, obstacle: 
     assert installed(checkout) == set()
 
 
+@pytest.mark.parametrize("mode", ["", "--no-lab", "--dev", "--test"])
+def test_every_mode_installs_the_venv_module(checkout: Path, mode: str) -> None:
+    (checkout / ".venv").rename(checkout / "new-venv")
+    python = checkout / "bin/stock-python"
+    python.write_text(
+        '#!/bin/sh\ncase "$*" in *ensurepip*) test -e bin/python3-venv;; "-m venv"*) mv new-venv .venv;; esac\n'
+    )
+    python.chmod(0o755)
+    assert run(checkout, "env", f"PYTHON={python}", ".ci/setup.sh", mode)[0] == 0
+
+
 def test_make_test_needs_neither_root_nor_the_node_image(checkout: Path) -> None:
     run_setup(checkout, "--test")
     (checkout / "privileged").unlink()
