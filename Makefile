@@ -10,8 +10,7 @@ AS_ROOT := .ci/as-root.sh
 LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
-# One more than there are cores, because some tests wait for the kernel's timers.
-WORKERS ?= $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1))
+WORKERS ?= auto
 # Always cache bytecode: otherwise every run recompiles all its imports.
 unexport PYTHONDONTWRITEBYTECODE
 

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from meshproof.fixtures.workers import usable_cpus, usable_memory
 from tests.fork_server import fork_server
 
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab", "tests.snapshot_plugin"]
@@ -19,6 +20,14 @@ collect_ignore = ["clouds"]  # make test-clouds
 
 MAX_SLEEP = 5
 """Seconds."""
+
+MAX_WORKERS = 8
+"""Each worker collects all tests, so that further ones would save less than they cost."""
+
+WORKER_BYTES = 1 << 30
+"""The memory of a worker and of the programs that its tests start."""
+
+os.umask(0o022)  # under a stricter one, the tests of file modes would fail, or pass for the wrong reason
 
 settings.register_profile(
     "deterministic", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
@@ -29,6 +38,12 @@ if "HYPOTHESIS_PROFILE" not in os.environ:
     # Hypothesis also draws constants from the source of all imported modules, and has no setting for that. It takes
     # seconds, and makes the examples depend on which other tests were collected.
     providers._get_local_constants = lambda: providers._local_constants
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers():
+    """One more than there are CPUs, because some tests wait for the kernel's timers."""
+    return min(usable_cpus() + 1, usable_memory() // WORKER_BYTES, MAX_WORKERS)
 
 
 def pytest_configure(config):
