@@ -1,6 +1,6 @@
 """Run agent operations over node pairs, within a share of the traffic limit."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -48,6 +48,7 @@ class PairProber:
         self.measurements = clusters.measurements
         self.generation = probe_set.generation
         self.gaps = list(probe_set.gaps)
+        self._spent = Counter[str]()
 
     def nodes(self, *, on_host: bool = False) -> list[tuple[str, str]]:
         """Return the nodes that have a probe pod of that kind."""
@@ -64,7 +65,12 @@ class PairProber:
 
     def affordable(self, purpose: str, cost: float) -> int:
         """Return how many probes of `cost` bytes fit in the purpose's share of the traffic limit."""
-        return int(self._clusters.fleet.plan.traffic_limit * SHARES[purpose] / cost)
+        share = self._clusters.fleet.plan.traffic_limit * SHARES[purpose]
+        return int(max(0, share - self._spent[purpose]) / cost)
+
+    def spend(self, purpose: str, size: int) -> None:
+        """Take some bytes from a share, for a measurement that has none of its own."""
+        self._spent[purpose] += size
 
     def plan(self, purpose: str, cost: float) -> list[NodePair]:
         """Return as many pairs as the traffic limit allows. If they cannot cover every node, record a gap instead."""

@@ -79,13 +79,15 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     """
     prober, budgets = PairProber(clusters, probe_set), clusters.fleet.plan.budgets
     handshake_bytes = HANDSHAKES * 6 * PACKET_BYTES
-    planned = prober.plan("latency", 2 * handshake_bytes)  # each may be measured again
+    planned = prober.plan("latency", handshake_bytes)
     compared = _compared_pairs(planned)
     baseline = [pair for pairs in compared.values() for pair in pairs]
     hosts = prober.between_hosts(baseline)
     rtts = _round_trips(prober, [*planned, *hosts], "tcp")
     suspects = suspected_delays(budgets, rtts, compared.values())
-    rtts = _measure_again(prober, rtts, suspects)
+    repeated = _measure_again(prober, rtts, suspects)
+    prober.spend("throughput repeats", len(repeated) * handshake_bytes)
+    rtts = combine_rounds(rtts, repeated, suspects)
     delayed = delayed_pairs(budgets, [sample for sample in rtts if not sample.pair.on_host])[:MAX_HOST_PAIRS]
     rtts += _round_trips(prober, prober.between_hosts(pair for pair in delayed if pair not in baseline), "tcp")
     handshakes = {sample.pair: sample.microseconds for sample in rtts}
@@ -97,7 +99,7 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     throughputs = _compare_with_nodes(transfers, [pairs[-1] for pairs in compared.values()], budgets.throughput_ratio)
     errors = {pair: gap.error for gap in prober.gaps for pair in (*baseline, *hosts) if gap.region == pair.source[0]}
     summaries = (summarize(pairs, round_trips, throughputs, errors | transfers.errors) for pairs in compared.values())
-    sent = (len(rtts) + len(suspects)) * handshake_bytes + round(transfers.sent * OVERHEAD)
+    sent = (len(rtts) + len(repeated)) * handshake_bytes + round(transfers.sent * OVERHEAD)
     # The region pairs do not depend on the nodes that lack a probe pod.
     gaps = [replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps]
     absent = set(clusters.regions) - {region for region, _ in prober.nodes()}
@@ -108,30 +110,39 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
 
 def suspected_delays(
     budgets: Budgets, rtts: Sequence[RttSample], compared: Iterable[Sequence[NodePair]]
-) -> list[NodePair]:
-    """Return the pairs to measure again: all between two regions if one of them, or a `compared` group, is too slow.
-
-    The limits follow from a pair's peers and from the host network, so those must be measured at the same time.
-    """
-    between_pods = [sample for sample in rtts if not sample.pair.on_host]
-    slow_regions = {pair.regions for pair in delayed_pairs(budgets, between_pods)}
-    answered = {sample.pair: sample.microseconds for sample in rtts if sample.microseconds}
+) -> set[NodePair]:
+    """Return the pairs of pods with an RTT over a limit, and the `compared` groups that are slower than their nodes."""
+    suspects = set(delayed_pairs(budgets, [sample for sample in rtts if not sample.pair.on_host]))
+    by_pair = {sample.pair: sample.microseconds for sample in rtts}
     for pairs in compared:
-        overhead = summarize(pairs, answered, {}, {}).rtt_overhead or 0
+        overhead = summarize(pairs, by_pair, {}, {}).rtt_overhead or 0
         if overhead > budgets.rtt_overhead.total_seconds():
-            slow_regions.add(pairs[0].regions)
-    return [pair for pair in answered if pair.regions in slow_regions]
+            suspects.update(pairs)
+    return suspects
 
 
-def _measure_again(prober: PairProber, rtts: list[RttSample], pairs: list[NodePair]) -> list[RttSample]:
-    """Replace the samples of these pairs. Keeping the better of the two would hide jitter."""
-    if not pairs:
-        return rtts
+def _measure_again(prober: PairProber, rtts: Sequence[RttSample], suspects: set[NodePair]) -> Rtts:
+    """Measure all pairs between the regions of the suspects, whose limits follow from their peers and their nodes."""
+    if not suspects:
+        return {}
     time.sleep(QUEUE_DRAIN_S)
-    samples = {sample.pair: sample for sample in rtts}
-    samples |= {pair: RttSample(pair, ()) for pair in pairs}  # if the agent fails, the delay is not confirmed
-    samples |= {sample.pair: sample for sample in _round_trips(prober, pairs, "tcp")}
-    return list(samples.values())
+    regions = {pair.regions for pair in suspects}
+    pairs = [sample.pair for sample in rtts if sample.microseconds and sample.pair.regions in regions]
+    return {sample.pair: sample.microseconds for sample in _round_trips(prober, pairs, "tcp")}
+
+
+def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodePair]) -> list[RttSample]:
+    """Return one sample for each pair, such that only a delay of both rounds remains.
+
+    A suspect gets its second sample, even an empty one: the better of the two would hide jitter.
+    """
+    combined = []
+    for sample in first:
+        again = tuple(second.get(sample.pair, ()))
+        is_suspect = replace(sample.pair, on_host=False) in suspects
+        is_faster = bool(again) and max(again) < max(sample.microseconds)
+        combined.append(RttSample(sample.pair, again) if is_suspect or is_faster else sample)
+    return combined
 
 
 def _compared_pairs(planned: Iterable[NodePair]) -> dict[tuple[str, str], list[NodePair]]:

@@ -49,16 +49,26 @@ def samples(slow: list[NodePair]):
     ("slow", "suspects"),
     [
         pytest.param([], [], id="no delay"),
-        pytest.param(PAIRS[:1], PAIRS + HOSTS, id="one pair, with the peers that set its limit"),
-        pytest.param(PAIRS, PAIRS + HOSTS, id="all pods, but not their nodes"),
+        pytest.param(PAIRS[:1], PAIRS[:1], id="one pair"),
+        pytest.param(PAIRS, PAIRS, id="all pods, but not their nodes"),
     ],
 )
 def test_pairs_of_probe_pods(slow, suspects):
-    assert performance.suspected_delays(Budgets(), samples(slow), [PAIRS]) == suspects
+    assert performance.suspected_delays(Budgets(), samples(slow), [PAIRS]) == set(suspects)
 
 
-@pytest.mark.parametrize(("second", "kept"), [([RttSample(PAIRS[0], (900,))], (900,)), ([], ())])
-def test_first_sample_of_a_delay_is_never_kept(monkeypatch, second, kept):
-    monkeypatch.setattr(performance, "_round_trips", lambda *_: second)
-    first = samples(PAIRS[:1])
-    assert performance._measure_again(None, first, PAIRS[:1]) == [RttSample(PAIRS[0], kept), *first[1:]]
+@pytest.mark.parametrize(
+    ("suspect", "second", "kept"),
+    [
+        (True, (1,), (1,)),
+        (True, (9,), (9,)),
+        (True, (), ()),
+        (False, (1,), (1,)),
+        (False, (9,), (5,)),
+        (False, (), (5,)),
+    ],
+)
+def test_only_a_delay_of_both_rounds_remains(suspect, second, kept):
+    pair = PAIRS[0]
+    combined = performance.combine_rounds([RttSample(pair, (5,))], {pair: second}, {pair} if suspect else set())
+    assert combined == [RttSample(pair, kept)]
