@@ -12,11 +12,14 @@ from meshproof.provision.incluster.api import request
 
 
 def restore(path: str, replicas: int, uid: str, generation: int) -> None:
-    """Scale to `replicas` if the workload is as the outage left it. Raises OSError, also for a conflict."""
+    """Scale to `replicas` if the same workload is at zero, and log an edit. Raises OSError, also for a conflict."""
     scale = request("GET", f"{path}/scale")  # first, so that its resourceVersion also protects the next request
     metadata = request("GET", path)["metadata"]
-    if not scale["spec"].get("replicas") and (metadata["uid"], metadata["generation"]) == (uid, generation):
-        request("PUT", f"{path}/scale", {**scale, "spec": {"replicas": replicas}})
+    if scale["spec"].get("replicas") or metadata["uid"] != uid:
+        return
+    request("PUT", f"{path}/scale", {**scale, "spec": {"replicas": replicas}})
+    if metadata["generation"] != generation:
+        sys.stderr.write(f"{path}: scaled back to {replicas}; it was edited during the outage\n")
 
 
 def dry_run(path: str) -> None:

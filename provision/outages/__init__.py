@@ -30,6 +30,12 @@ class OutageRequest:
         return f"{self.mode.value} of {', '.join(self.regions)}"
 
 
+class RollbackRemark(str):
+    """The line of a rollback that found an edit by somebody else. Unlike other lines, it belongs in the report."""
+
+    __slots__ = ()
+
+
 class Outages(Protocol):
     """Injects outages into one environment, one at a time."""
 

@@ -14,6 +14,7 @@ from typing import Protocol, Self
 from meshproof.analysis.formation.members import database_of
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.database import list_database_pods
+from meshproof.logs import ignore_errors
 from meshproof.model.fleet import ClusterHandle, Fleet, OutageMode
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
@@ -36,6 +37,9 @@ BOOT_TIMEOUT = timedelta(minutes=5)
 
 READY_TIMEOUT = timedelta(minutes=5)
 """The wait for all the pods that the rollbacks have brought back."""
+
+MAX_RECORD_AGE = timedelta(hours=1)
+"""After this time, a workload that is at zero and has been edited is taken to be at zero on purpose."""
 
 CLOUD_KINDS = {
     "aws-instances": OutageMode.POWER,
@@ -218,6 +222,8 @@ class Recovery:
         # The other kinds act only on objects that have the label, annotation or tag of their outage.
         if self._fleet and isinstance(rollback, RestoreReplicas):
             require_named_by_file(self._fleet, rollback)
+        if isinstance(rollback, RestoreReplicas) and _is_old(rollback):
+            rollback.require_unedited()
         self._add_line(_preview(rollback) if self._dry_run else apply_rollback(rollback))
 
     def _add_line(self, line: str) -> None:
@@ -232,6 +238,15 @@ class Recovery:
                 if isinstance(record.rollback, RestoreReplicas):
                     wait_until_ready(record.rollback, timedelta(seconds=max(0, deadline - time.monotonic())))
                 record.forget()
+
+
+def _is_old(rollback: RestoreReplicas) -> bool:
+    """A journal also keeps a record that another machine has applied. Only the Lease shows that."""
+    if time.time() - rollback.planned_at > MAX_RECORD_AGE.total_seconds():
+        return True
+    with ignore_errors("looking for a record in the Lease", OutageError):
+        return rollback not in rollbacks_in(read_lease(rollback.handle), rollback.handle)
+    return True
 
 
 def _preview(rollback: Rollback) -> str:

@@ -1,5 +1,6 @@
 """Scale Deployments and StatefulSets to zero and restore their replica counts."""
 
+import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -13,6 +14,7 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.objects import uid_of
 from meshproof.kube.reconcilers import require_no_reconciler
+from meshproof.logs import log
 from meshproof.model.disruption import CONTROL_PLANES, TIGERA_OPERATOR
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.plan import DatabasePlan
@@ -20,7 +22,7 @@ from meshproof.model.preconditions import Established
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.incluster import python_container
-from meshproof.provision.outages import OutageError, establishing, jobs
+from meshproof.provision.outages import OutageError, RollbackRemark, establishing, jobs
 
 T = TypeVar("T")
 
@@ -41,6 +43,7 @@ class RestoreReplicas:
         uid: the workload's metadata.uid.
         generation: its metadata.generation before the outage. Scaling it to zero adds one.
         timer: the Job, in `timer_namespace`, that restores the replicas if the runner is lost; "" for none.
+        planned_at: when the outage was planned, in seconds since the Unix epoch.
     """
 
     kind: ClassVar[str] = "replicas"
@@ -56,6 +59,7 @@ class RestoreReplicas:
     generation: int
     timer: str = ""
     timer_namespace: str = ""
+    planned_at: int = 0
 
     @property
     def path(self) -> str:
@@ -74,38 +78,59 @@ class RestoreReplicas:
     def preview(self) -> str:
         """Describe what `apply` would do, or raise its OutageError. Nothing is changed."""
         with connected(self.handle, OutageError) as api:
-            actual = self._read(api)["spec"]["replicas"]
-        state = f"has {actual} replicas" if actual else f"would be scaled back to {self.replicas}"
-        return f"{self.region}: {self} {state}"
+            return self._describe(self._read(api), "would be scaled back")
 
     def apply(self) -> str:
-        """Restore the replicas if the workload is as the outage left it, and delete the timer. Raises OutageError."""
+        """Restore the replicas if the same workload is at zero, and delete the timer. Raises OutageError.
 
-        def restore() -> str:
+        An edit does not prevent that: `kubectl rollout restart` is a natural response to the outage's alerts.
+        """
+
+        def restore() -> KubeObject:
             current = self._read(api)
-            if actual := current["spec"]["replicas"]:
-                return f"has {actual} replicas"
-            _scale(api, self.path, current, self.replicas)
-            return f"scaled back to {self.replicas}"
+            if not current["spec"]["replicas"]:
+                _scale(api, self.path, current, self.replicas)
+            return current
 
         with connected(self.handle, OutageError) as api:
-            state = _despite_conflicts(restore)
+            line = self._describe(_despite_conflicts(restore), "scaled back")
+            if isinstance(line, RollbackRemark):
+                log.warning("%s", line)
             if self.timer:
                 jobs.delete_job(api, self.timer_namespace, self.timer)
-        return f"{self.region}: {self} {state}"
+        return line
+
+    def require_unedited(self) -> None:
+        """Raise OutageError if the workload is at zero and has been edited, so that it may be at zero on purpose."""
+        with connected(self.handle, OutageError) as api:
+            current = self._read(api)
+        if not current["spec"]["replicas"] and (change := self.change_of(current, scaled_down=True)):
+            raise self._not_restored("the record is old, and the workload is not as the outage left it", change)
+
+    def _describe(self, current: KubeObject, action: str) -> str:
+        if replicas := current["spec"]["replicas"]:
+            line, own_changes = f"{self.region}: {self} has {replicas} replicas", 2
+        else:
+            line, own_changes = f"{self.region}: {self} {action} to {self.replicas}", 1
+        if current["metadata"]["generation"] <= self.generation + own_changes:
+            return line
+        return RollbackRemark(f"{line}; it was edited during the outage, and its pods start from its current template")
 
     def _read(self, api: Cluster) -> KubeObject:
-        """Return the workload. Raises OutageError if it is gone, or is at zero by anything but this outage."""
+        """Return the workload. Raises OutageError if it is gone, or another one of its name is at zero."""
         change = "it has been deleted"
         with suppress_status(HTTPStatus.NOT_FOUND):
             current = api.get(self.path)
-            change = self.change_of(current, scaled_down=True)
-            if current["spec"]["replicas"] or not change:
+            if current["spec"]["replicas"] or current["metadata"]["uid"] == self.uid:
                 return current
-        raise OutageError(
-            "the workload is not as the outage left it, so it was not scaled back",
+            change = self.change_of(current, scaled_down=True)
+        raise self._not_restored("the workload of the outage no longer exists", change)
+
+    def _not_restored(self, reason: str, observed: str) -> OutageError:
+        return OutageError(
+            f"{reason}, so it was not scaled back",
             where=f"{self.region}: {self}",
-            observed=change,
+            observed=observed,
             remedy=f"if it should run: kubectl --context {self.context} -n {self.namespace} "
             f"scale {self.resource} {self.name} --replicas={self.replicas}",
         )
@@ -210,6 +235,7 @@ def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name
         replicas=replicas,
         uid=uid,
         generation=generation,
+        planned_at=int(time.time()),
     )
     if not replicas:
         raise OutageError(

@@ -225,7 +225,7 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
     relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.SHUTDOWN))
     violations: list[Finding] = []
     gaps: list[Finding] = []
-    warnings: list[str] = []
+    warnings = [f"{outage.name}: {edit}" for outage in relevant for edit in outage.edits]
     times: list[float] = []
     for outage in complete_outages(relevant, gaps, "operations"):
         (healed, ended), recovered = outage.times(Milestone.HEALED, Milestone.ENDED), outage.at(Milestone.RECOVERED)

@@ -237,6 +237,7 @@ class Outage(FactFamily):
         after: the database pods at the end.
         seconds: the duration of the experiment.
         remarks: notes shown below the timeline.
+        edits: what the rollback found that others had edited during the outage.
         impact: the prediction made just before the fault; None in older recordings.
         canaries: the history of the queries in `database.canaries`.
         watched: nothing was injected. The mode and the milestones are inferred, and `regions` may be empty.
@@ -269,6 +270,7 @@ class Outage(FactFamily):
     impact: Impact | None = None
     ranges: tuple[RangeSample, ...] = ()
     canaries: tuple[Operation, ...] = ()
+    edits: tuple[str, ...] = ()
     watched: bool = False
     checked: CheckedHistory | None = None
     pods: tuple[PodSample, ...] | None = None

@@ -44,7 +44,7 @@ from meshproof.probes.database.interface import (
     DatabaseSession,
     SessionError,
 )
-from meshproof.provision.outages import OutageRequest, Outages
+from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
 from meshproof.scenarios.preconditions import LAST_CHECK, require_healthy, require_survival
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority
 from meshproof.scenarios.survival.history import HistoryRecorder
@@ -208,6 +208,7 @@ class _ExperimentRun:
         self._events: list[OutageEvent] = []
         self._gaps: list[Gap] = []
         self._remarks = list(remarks)
+        self._edits: list[str] = []
         self._earlier = earlier
         self._health_error = ""
         self._terminations: tuple[PodTermination, ...] = ()
@@ -270,6 +271,7 @@ class _ExperimentRun:
             ends=self._terminations,
             seconds=round(time.monotonic() - started, 3),
             remarks=(*self._remarks, *samples.remarks),
+            edits=tuple(self._edits),
             gaps=(*samples.gaps, *self._gaps),
             impact=self._impact,
             ranges=tuple(samples.ranges),
@@ -389,8 +391,11 @@ class _ExperimentRun:
                 if self._events[-1].milestone not in (Milestone.HEALING, Milestone.HEALING_REMAINDER):
                     self._mark(Milestone.HEALING)
                 self._report(f"restoring {format_list(targets)}")
-                self._context.outages.heal()
+                self._note_edits(self._context.outages.heal())
                 self._mark(Milestone.HEALED)
+
+    def _note_edits(self, rolled_back: Iterable[str]) -> None:
+        self._edits += (str(line) for line in rolled_back if isinstance(line, RollbackRemark))
 
     @contextmanager
     def _watchdog(self, degradation: Callable[[], str]) -> Iterator[None]:
@@ -543,7 +548,7 @@ class _ExperimentRun:
         available = [name for name in self._regions if name not in targets[1:]]
         since = self._mark(Milestone.HEALING)
         self._report(f"restoring {targets[0]}, and with it the quorum")
-        self._context.outages.restore_region(targets[0])
+        self._note_edits(self._context.outages.restore_region(targets[0]))
         history.wait(
             lambda: history.min_acknowledged(available, since) >= self._context.timing.min_acks,
             self._context.plan.budgets.rejoin,

@@ -72,12 +72,29 @@ def test_does_not_need_the_credentials_of_the_killed_run(servers, east, heal):
         (lambda east: east.remove(NAME), "has been deleted"),
     ],
 )
-def test_reports_a_workload_that_is_not_as_the_run_left_it(east, heal, options, change, message):
+def test_an_old_record_needs_the_workload_as_the_run_left_it(east, heal, clock, options, change, message):
+    clock.sleep(recovery.MAX_RECORD_AGE.total_seconds() + 1)
     change(east)
     code, text = heal(*options)
     assert (code, east.log) == (4, [])
     assert message in text
     assert f"to drop the record instead: kubectl --context {EAST} -n kube-system delete lease" in text
+
+
+@pytest.mark.usefixtures("record")
+@pytest.mark.parametrize(("machine", "target"), [("laptop", "prod.yaml"), ("first", "prod.yaml"), ("first", PLAN.name)])
+def test_restores_and_reports_a_workload_that_was_edited(servers, east, heal, machine, target):
+    servers.unreachable.clear()
+    east.edit(template="restarted")
+    code, text = heal(machine=machine, target=target)
+    assert (code, east.log) == (0, [f"{NAME} at 3"])
+    assert "it was edited during the outage" in text
+
+
+@pytest.mark.usefixtures("record")
+def test_an_old_record_restores_an_unchanged_workload(east, heal, clock):
+    clock.sleep(86400)
+    assert (heal()[0], east.log) == (0, [f"{NAME} at 3"])
 
 
 @pytest.mark.usefixtures("record")

@@ -24,6 +24,15 @@ def test_kills_pods_before_scaling_to_zero(east, outages):
     assert east.replicas() == 3
 
 
+@pytest.mark.parametrize("edit", [{"template": "restarted"}, {"revisionHistoryLimit": 3}])
+def test_an_edit_does_not_keep_the_region_down(east, outages, clock, edit):
+    outages.begin()
+    east.edit(**edit)
+    clock.sleep(86400)  # a run's own record never gets old
+    assert "scaled back to 3; it was edited during the outage" in outages.guard.heal()[-1]
+    assert east.pods_of(NAME) == PODS
+
+
 def test_kills_then_deletes_one_pod(east, outages):
     assert outages.begin(OutageMode.POD_EACH) == ()
     assert east.log == [KILLED[0], f"deleted {PODS[0]}"]

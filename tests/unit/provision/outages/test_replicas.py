@@ -11,7 +11,7 @@ from meshproof.kube.errors import ApiError
 from meshproof.kube.transport import USER_AGENT
 from meshproof.model.disruption import TIGERA_OPERATOR
 from meshproof.provision.incluster import scale_timer
-from meshproof.provision.outages import OutageError, jobs
+from meshproof.provision.outages import OutageError, RollbackRemark, jobs
 from meshproof.provision.outages.components import plan_scale_down
 from meshproof.provision.outages.journal import journal_of
 from tests.guards import applied
@@ -84,6 +84,17 @@ def test_heals_an_abandoned_outage_before_it_reads_the_replicas(east, fleet):
     assert east.log == [f"{TYPHA} at 2", f"{TYPHA} at 0", f"{TYPHA} at 2"]
 
 
+@pytest.mark.parametrize("edited", [TYPHA, "tigera-operator"])
+def test_restores_and_reports_a_workload_that_was_edited(east, fleet, edited):
+    east.add_workload("deployments", *TIGERA_OPERATOR, 1)
+    with without_typha(fleet, TIGERA_OPERATOR):
+        east[edited]["metadata"]["generation"] += 1  # an annotation of a Deployment does that
+        lines = journal_of(fleet).heal()
+    assert (east.replicas(TYPHA), east.replicas("tigera-operator")) == (2, 1)
+    (remark,) = (line for line in lines if isinstance(line, RollbackRemark))
+    assert f"deployments/{edited}" in remark
+
+
 def test_preserves_concurrent_scale_up(east, fleet):
     with without_typha(fleet):
         east.edit(TYPHA, replicas=3)
@@ -134,7 +145,7 @@ def test_rejects_a_rollback_that_would_be_denied(servers, east, fleet):
     [
         (lambda _: None, 2),
         (lambda east: east.edit(TYPHA, replicas=5), 5),
-        (lambda east: east.edit(TYPHA, template="another"), 0),
+        (lambda east: east.edit(TYPHA, template="another"), 2),
         (lambda east: east[TYPHA]["metadata"].update(uid="another"), 0),
         (lambda east: east.remove(TYPHA), 0),
     ],

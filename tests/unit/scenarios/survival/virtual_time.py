@@ -15,7 +15,7 @@ import pytest
 import tenacity
 
 from meshproof.probes.database.cockroachdb import adapter
-from meshproof.provision.outages import guard, lease, recovery
+from meshproof.provision.outages import guard, lease, recovery, replicas
 from meshproof.scenarios.survival import history, runner, workload
 
 
@@ -142,7 +142,7 @@ def virtual_time():
         Condition=lambda: Condition(clock), Event=lambda: Event(clock), Thread=lambda **keys: Thread(clock, **keys)
     )
     with pytest.MonkeyPatch.context() as patch:
-        for module in (adapter, guard, history, recovery, runner, workload, tenacity, tenacity.nap):
+        for module in (adapter, guard, history, recovery, replicas, runner, workload, tenacity, tenacity.nap):
             patch.setattr(module, "time", time)
         for module in (lease, runner, workload):
             patch.setattr(module, "threading", threads)
