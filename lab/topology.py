@@ -134,6 +134,8 @@ _ENCAPSULATIONS = {
 DATABASE_REPLICAS = {COCKROACHDB: 3, POSTGRESQL: 1}
 """Pods per region, by engine."""
 
+MAX_DATABASE_PODS = 3
+
 
 @dataclass(frozen=True)
 class LabNode:
@@ -250,6 +252,7 @@ class LabTopology:
         policy_peers: how Calico policies identify remote pods.
         real_cni: whether the add-on stage installs Calico or Cilium instead of its stand-in.
         wide_area: whether the peerings have delay and several paths, and AWS nodes jumbo frames.
+        database_pods: the stand-in's members in each region, if not the default of one.
     """
 
     profile: str
@@ -263,6 +266,16 @@ class LabTopology:
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION
     real_cni: bool = False
     wide_area: bool = False
+    database_pods: int | None = None
+
+    def __post_init__(self) -> None:
+        """Raise ValueError for a number of database pods that the lab cannot run."""
+        if self.database_pods is None:
+            return
+        if self.engine != POSTGRESQL or self.profile == KUBEADM_OPERATOR:
+            raise ValueError(f"the number of database pods is fixed for CockroachDB, and in {KUBEADM_OPERATOR}")
+        if not 1 <= self.database_pods <= MAX_DATABASE_PODS:
+            raise ValueError(f"a region has 1 to {MAX_DATABASE_PODS} database pods, not {self.database_pods}")
 
     @property
     def node_mtu(self) -> int:
@@ -337,6 +350,7 @@ class LabTopology:
             "policy_peers": self.policy_peers.value,
             "real_cni": self.real_cni,
             "wide_area": self.wide_area,
+            "database_pods": self.database_pods,
         }
 
     @property
@@ -344,7 +358,7 @@ class LabTopology:
         """The plan against which the lab is verified."""
         operator = OPERATOR if self.profile == KUBEADM_OPERATOR else None
         # The add-on gives each pod a node of its own.
-        replicas = min(DATABASE_REPLICAS[self.engine], len(self.regions[0].nodes))
+        replicas = self.database_pods or min(DATABASE_REPLICAS[self.engine], len(self.regions[0].nodes))
         lacks_redundancy = self.simulated_cni and not self.has_addon_design
         return Plan(
             name=self.name,
@@ -368,7 +382,7 @@ class LabTopology:
                 namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),
                 operator=operator,
                 replicas=replicas,
-                cpu=_DATABASE_CPU,
+                cpu=_DATABASE_CPU // (self.database_pods or 1),  # they may share one worker
                 memory=_DATABASE_MEMORY,
                 storage=_DATABASE_STORAGE,
                 # One of two regions is not a quorum.
@@ -539,7 +553,7 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
         engine=spec["engine"],
         policy_peers=PolicyPeers(spec["policy_peers"]),
     )
-    topology = replace(topology, wide_area=bool(spec.get("wide_area")))
+    topology = replace(topology, wide_area=bool(spec.get("wide_area")), database_pods=spec.get("database_pods"))
     return with_real_cni(topology) if spec.get("real_cni") else topology
 
 

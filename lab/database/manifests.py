@@ -114,12 +114,11 @@ def _patroni_objects(
     topology: LabTopology, region: LabRegion, plan: DatabasePlan, dcs_node: LabNode
 ) -> list[KubeObject]:
     namespace = plan.namespace(region.name)
-    member = standin.configuration(
-        plan,
-        region.name,
-        host=f"{plan.service}-0.{plan.service}.{plan.zone(region.name)}",
-        dcs_endpoint=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
-    )
+    dcs_endpoint = f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}"
+    files = {}
+    for ordinal in range(plan.replicas):
+        name = f"{plan.service}-{ordinal}.yaml" if ordinal else standin.CONFIGURATION.name
+        files[name] = yaml.safe_dump(standin.configuration(plan, region.name, ordinal, dcs_endpoint), sort_keys=False)
     budget = {
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
@@ -129,7 +128,7 @@ def _patroni_objects(
     return [
         service_account(namespace, plan.service_account),
         budget,
-        config_map(namespace, plan.service, {standin.CONFIGURATION.name: yaml.safe_dump(member, sort_keys=False)}),
+        config_map(namespace, plan.service, files),
         *dcs.objects(topology, region, plan, dcs_node),
     ]
 

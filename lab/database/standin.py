@@ -13,6 +13,7 @@ UID = 1000
 """PostgreSQL refuses to run as root."""
 
 CONFIGURATION = PurePosixPath("/etc/patroni/patroni.yaml")
+"""That of a region's first member. Beside it, each further member has POD.yaml."""
 DCS_CERTIFICATES = PurePosixPath("/etc/database-store")
 RUN = PurePosixPath("/run/cockroachdb")
 """An in-memory emptyDir."""
@@ -60,20 +61,25 @@ chmod -R u=rwX,go= {_PRIVATE}
 export HOME={_PRIVATE} PYTHONPATH={_PACKAGES} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
 python3 -c {wait_for_etcd} "${ETCD_VARIABLE}" {_DCS_KEYS}
 chown -R {UID} {_PRIVATE}
-exec setpriv --reuid={UID} --regid={UID} --clear-groups python3 -m patroni {CONFIGURATION}
+file={CONFIGURATION.parent}/$(uname -n).yaml
+[ -e "$file" ] || file={CONFIGURATION}
+exec setpriv --reuid={UID} --regid={UID} --clear-groups python3 -m patroni "$file"
 """
     return ("sh", "-c", script)
 
 
-def configuration(plan: DatabasePlan, region: str, host: str, dcs_endpoint: str) -> dict[str, Any]:
-    """Return the content of patroni.yaml for the member with FQDN `host`.
+def configuration(plan: DatabasePlan, region: str, ordinal: int, dcs_endpoint: str) -> dict[str, Any]:
+    """Return Patroni's configuration for one pod of a region.
 
     `dcs_endpoint` is host:port of the region's etcd member, the only one that it uses.
     """
+    host = f"{plan.service}-{ordinal}.{plan.service}.{plan.zone(region)}"
+    # Patroni knows no regions. With one candidate in each, the synchronous standby is never in the primary's.
+    standby_only = {"nofailover": True, "nosync": True} if ordinal else {}
     return {
         "scope": plan.service,
         "name": f"{host.partition('.')[0]}.{region}",
-        "tags": {"region": region},
+        "tags": {"region": region, **standby_only},
         "restapi": {
             "listen": f"0.0.0.0:{plan.console_port}",
             "connect_address": f"{host}:{plan.console_port}",
@@ -98,7 +104,7 @@ def configuration(plan: DatabasePlan, region: str, host: str, dcs_endpoint: str)
             "key": f"{_DCS_KEYS}/client.key",
         },
         "bootstrap": {
-            "dcs": _dynamic_configuration(),
+            "dcs": _dynamic_configuration(plan.replicas),
             "initdb": [
                 {"username": SUPERUSER},
                 {"auth": "reject"},
@@ -124,7 +130,7 @@ def configuration(plan: DatabasePlan, region: str, host: str, dcs_endpoint: str)
     }
 
 
-def _dynamic_configuration() -> dict[str, Any]:
+def _dynamic_configuration(pods_per_region: int) -> dict[str, Any]:
     """Return the cluster-wide configuration that bootstrap writes to the DCS."""
     return {
         **_TIMERS,
@@ -143,8 +149,8 @@ def _dynamic_configuration() -> dict[str, Any]:
             "use_slots": True,
             "parameters": {
                 "max_connections": 100,
-                "max_wal_senders": 8,
-                "max_replication_slots": 8,
+                "max_wal_senders": 8 * pods_per_region,
+                "max_replication_slots": 8 * pods_per_region,
                 "max_worker_processes": 4,
                 "wal_log_hints": "off",
                 "wal_keep_size": "16MB",

@@ -55,6 +55,7 @@ def lab() -> None:
 @click.option("--nodes", default=2, help="Nodes per region, 2 to 8.")
 @click.option("--pods", default=1, help="Sample pods per node.")
 @click.option("--database", is_flag=True, help="Run the database instead of placeholder pods.")
+@click.option("--database-pods", type=int, metavar="N", help="PostgreSQL pods per region, 1 (the default) to 3.")
 @click.option("--wide-area", is_flag=True, help="Give the regions an RTT of 60 ms on several paths.")
 @click.option(
     "--policy-peers",
@@ -233,7 +234,8 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
         )
         if options["pull"]:
             _pull(build())
-        return select_cni(replace(build(engine=database_engine(profile)), wide_area=options["wide_area"]))
+        topology = build(engine=database_engine(profile))
+        return select_cni(replace(topology, wide_area=options["wide_area"], database_pods=options["database_pods"]))
     except ValueError as error:
         raise ProvisionError(str(error), where=f"lab up {spec}") from None
 

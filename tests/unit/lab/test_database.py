@@ -1,11 +1,14 @@
 """The lab database's manifests and Patroni configuration."""
 
 import os
+from dataclasses import replace
 
+import pytest
 import yaml
 
 from meshproof.lab import database
-from meshproof.lab.topology import aws_calico
+from meshproof.lab.topology import aws_calico, topology_from_spec
+from meshproof.lab.topology import aws_calico as aws_calico_lab
 from meshproof.model.plan import DatabasePlan
 
 LAB = aws_calico("unit")
@@ -118,3 +121,15 @@ def test_dcs_spans_all_regions():
         "us-west-1",
     ]
     assert "--peer-client-cert-auth" in container_of(dcs)["args"]
+
+
+def test_only_the_first_of_three_pods_can_lead_or_be_synchronous():
+    lab = topology_from_spec(replace(aws_calico_lab("three", database=True), database_pods=3).to_spec())
+    region = lab.regions[0]
+    (files,) = (x["data"] for x in database.objects(lab, region, lab.plan.database) if x["kind"] == "ConfigMap")
+    members = {name: yaml.safe_load(text) for name, text in files.items()}
+    assert list(members) == ["patroni.yaml", "cockroachdb-1.yaml", "cockroachdb-2.yaml"]
+    assert [each["name"] for each in members.values()] == [f"cockroachdb-{n}.{region.name}" for n in range(3)]
+    assert [{"nofailover", "nosync"} <= each["tags"].keys() for each in members.values()] == [False, True, True]
+    with pytest.raises(ValueError, match="1 to 3 database pods"):
+        replace(lab, database_pods=4)
