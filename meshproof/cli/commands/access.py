@@ -23,6 +23,7 @@ from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.model.formatting import format_list
 from meshproof.model.section import adapter
 from meshproof.model.tier import Tier
 from meshproof.model.values import Duration
@@ -37,7 +38,7 @@ from meshproof.probes.runtime.network_policy import Destination, network_policie
 from meshproof.probes.runtime.permissions import VERIFIER_ACCOUNT, DatabaseNames
 from meshproof.provision.connection import connected
 from meshproof.provision.environment.file import load_environment
-from meshproof.provision.errors import ProvisionError
+from meshproof.provision.errors import CompoundError, ProvisionError
 from meshproof.provision.files import write_secret
 from meshproof.provision.outages.lease import lease_in_use
 from meshproof.provision.provider import allow_disruption
@@ -196,12 +197,16 @@ def rbac(
     _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy, consent=override_deny)
 
 
+class _ActiveOutageError(ProvisionError):
+    """A Lease has a holder or a rollback."""
+
+
 def _require_no_outage(handles: Sequence[ClusterHandle]) -> None:
     """Any change of a role or policy could be one that a rollback depends on. A Lease that is unread raises, too."""
     for handle in handles:
         with administrator(handle) as cluster:
             if observed := lease_in_use(cluster):
-                raise ProvisionError(
+                raise _ActiveOutageError(
                     "an outage may be in effect, and its rollback needs the current permissions",
                     observed=observed,
                     remedy="wait for that run to end; if it was killed, run `meshproof heal FILE`",
@@ -214,8 +219,23 @@ def _revoke(handles: Sequence[ClusterHandle], account: manifest.Account) -> None
             deleted = manifest.revoke(cluster, account.namespace)
         click.echo(f"{handle.region}: deleted {len(deleted)} objects of {account.namespace}/{account.name}")
 
-    _require_no_outage(handles)
-    map_concurrently(revoke_in, handles)
+    # A run holds the Lease in every cluster, so those that answer show an outage of one that does not.
+    readable, errors = [], []
+    for handle in handles:
+        try:
+            _require_no_outage([handle])
+            readable.append(handle)
+        except _ActiveOutageError:
+            raise
+        except ProvisionError as error:
+            errors.append((handle, error))
+    errors += (
+        (handle, error) for handle, error in map_concurrently(revoke_in, readable, catch=ProvisionError) if error
+    )
+    if errors:
+        regions = format_list(handle.region for handle, _ in errors)
+        what = f"{account.namespace}/{account.name} keeps its access to {regions}; repeat this command later"
+        raise CompoundError(what, [error for _, error in errors])
 
 
 def _timer_traffic(fleet: Fleet) -> set[tuple[str, Direction]] | None:

@@ -290,16 +290,34 @@ def test_outages_are_restricted_to_the_databases_objects(kind, scaled, killed):
     assert {each.name for each in rules if each.verb == "delete" or each.resource == "pods/exec"} == killed
 
 
-@pytest.mark.parametrize("options", ["--apply", "--revoke", "--disruption --apply", "--disruption --revoke"])
+APPLY, REVOKE = ("--apply", "--disruption --apply"), ("--revoke", "--disruption --revoke")
+LEASES_IN_USE = [
+    {"spec": {"holderIdentity": "run"}},
+    {"metadata": {"annotations": {lease.ROLLBACKS: '[{"kind": "replicas"}]'}}},
+    {"metadata": {"annotations": {lease.ROLLBACKS: "garbled"}}},
+]
+UNREAD = [ApiError("last", "GET", status, "unread") for status in (0, 403, 500)]
+
+
+@pytest.mark.parametrize("options", REVOKE)
+@pytest.mark.parametrize("error", UNREAD, ids=str)
+@pytest.mark.parametrize("answer", [{}, LEASES_IN_USE[0]], ids=str)
+def test_revokes_where_it_can_unless_the_others_show_an_outage(monkeypatch, capsys, options, error, answer):
+    file = ROOT / "examples/environments/minimal.yaml"
+    down, *others = (region.name for region in load_environment(file, kubeconfigs=False).regions)
+
+    def connect(handle, **_):
+        return Mock(region=handle.region, get=Mock(side_effect=[error if handle.region == down else answer]))
+
+    monkeypatch.setattr("meshproof.provision.connection.Cluster", connect)
+    monkeypatch.setattr(access.manifest, "revoke", revoke := Mock(return_value=[]))
+    assert main(["rbac", str(file), *options.split()]) == 4
+    assert {call.args[0].region for call in revoke.call_args_list} == (set() if answer else set(others))
+    assert ("an outage may be in effect" if answer else f"keeps its access to {down}") in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
-    "answer",
-    [
-        {"spec": {"holderIdentity": "run"}},
-        {"metadata": {"annotations": {lease.ROLLBACKS: '[{"kind": "replicas"}]'}}},
-        {"metadata": {"annotations": {lease.ROLLBACKS: "garbled"}}},
-        *(ApiError("last", "GET", status, "unread") for status in (0, 403, 500)),
-    ],
-    ids=str,
+    ("options", "answer"), [*product(APPLY + REVOKE, LEASES_IN_USE), *product(APPLY, UNREAD)], ids=str
 )
 def test_no_cluster_is_changed_while_the_last_may_have_an_outage(monkeypatch, options, answer):
     file = ROOT / "examples/environments/minimal.yaml"
