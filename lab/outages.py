@@ -25,7 +25,7 @@ from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError, OutageRequest
 from meshproof.provision.outages.guard import OutagePlanner, OutageSteps
-from meshproof.provision.outages.kubernetes import KubernetesOutages
+from meshproof.provision.outages.kubernetes import KubernetesOutages, with_verified_pods
 
 TABLE = "inet outage"
 """The nftables table that holds an outage's rules in each affected namespace."""
@@ -81,7 +81,7 @@ class LabOutages:
     def __init__(self, lab: Lab, fleet: Fleet) -> None:
         self._lab = lab
         self._topology = LabAccess(lab).topology
-        self._kubernetes = KubernetesOutages(fleet)
+        self._fleet = fleet
         self._plan = database_of(fleet.plan)
 
     @property
@@ -94,10 +94,10 @@ class LabOutages:
             OutageMode.HANG: self._hang,
             OutageMode.CONTROL_PLANE: self._control_plane,
         }
-        return {
-            **self._kubernetes.planners,
-            **{mode: partial(self._with_timer, plan=plan) for mode, plan in lab_modes.items()},
-        }
+        planners = KubernetesOutages(self._fleet).planners
+        for mode, plan in lab_modes.items():
+            planners[mode] = with_verified_pods(self._fleet, partial(self._with_timer, plan=plan))
+        return planners
 
     def _with_timer(self, request: OutageRequest, *, plan: Callable[[Sequence[LabRegion]], OutageSteps]) -> OutageSteps:
         """Add a dead-man timer, which starts before the injection and is cancelled after all other rollbacks."""

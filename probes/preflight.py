@@ -11,6 +11,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of, list_database_pods
 from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.kube.mounted_secrets import required_secrets
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
@@ -77,8 +78,8 @@ def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
     owners = set(map(controller_of, pods))
     stateful_sets = tuple(sorted(name for kind, name in owners if kind == STATEFUL_SET))
     if len(stateful_sets) < len(owners):
-        return DatabaseNames(stateful_sets)
-    return DatabaseNames(stateful_sets, tuple(pod["metadata"]["name"] for pod in pods))
+        return DatabaseNames(stateful_sets, secrets=required_secrets(pods))
+    return DatabaseNames(stateful_sets, tuple(pod["metadata"]["name"] for pod in pods), required_secrets(pods))
 
 
 def check(clusters: Clusters) -> None:

@@ -126,12 +126,12 @@ def certificate_folder(container: KubeObject, database: DatabasePlan) -> str:
     return folder.rstrip("/") if folder.startswith("/") and "$" not in folder else database.certificate_folder
 
 
-def volume_secrets(volume: KubeObject) -> Iterator[str]:
-    """Yield the names of the Secrets in a `secret` or `projected` volume."""
-    if "secret" in volume:
-        yield volume["secret"]["secretName"]
-    sources = (volume.get("projected") or {}).get("sources") or ()
-    yield from (source["secret"]["name"] for source in sources if "secret" in source)
+def volume_secrets(volume: KubeObject, *, required: bool = False) -> Iterator[str]:
+    """Yield the names of the Secrets in a `secret` or `projected` volume; with `required`, not the optional ones."""
+    sources = [volume, *((volume.get("projected") or {}).get("sources") or ())]
+    for secret in (source["secret"] for source in sources if "secret" in source):
+        if not (required and secret.get("optional")):
+            yield secret.get("secretName") or secret["name"]
 
 
 def pod_secrets(pod: KubeObject) -> set[str]:

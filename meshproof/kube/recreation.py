@@ -1,4 +1,4 @@
-"""Establish that deleted pods would be recreated unchanged and with their data. Read-only.
+"""Establish that deleted pods would be recreated unchanged and with their data, and that others stay. Read-only.
 
 Every function raises PreconditionError if that is false or unknown, and ApiError if an object cannot be read.
 Source: "StatefulSets", "DaemonSet" and "Assigning Pods to Nodes" in the Kubernetes manual.
@@ -50,6 +50,24 @@ def require_recreation(
         text = f"{cluster.region}/{name}: by {kind} {controller}, with {image}; its node {node_name} is schedulable"
         successors.append(Established("Recreated", text))
     return stores + successors
+
+
+def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject]) -> Established:
+    """Establish that no rollout, scale-down or drain is about to take one of the pods that must survive an outage."""
+    stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
+    nodes = cluster.items("/api/v1/nodes")
+    for pod in pods:
+        name = pod["metadata"]["name"]
+        with reading(f"the state of pod {name}"):
+            kind, controller = controller_of(pod)
+            try:
+                _require_uncordoned(pod, _by_name(nodes)[pod["spec"]["nodeName"]])
+                if kind == STATEFUL_SET:
+                    _require_same_replica(pod, _by_name(stateful_sets)[controller], scale_down=False)
+            except PreconditionError as error:
+                what = f"pod {name} must survive the outage, but may stop during it"
+                raise PreconditionError(what, observed=error.observed, remedy=error.remedy) from None
+    return Established("Survivors", f"{cluster.region}: no rollout is pending, and no database node is cordoned")
 
 
 def require_stateless_recreation(cluster: Cluster, pods: Iterable[KubeObject]) -> list[Established]:
@@ -113,13 +131,17 @@ def _require_same_replica(pod: KubeObject, stateful_set: KubeObject, *, scale_do
         raise PreconditionError(_CHANGED, observed=observed, remedy=_FINISH_ROLLOUT)
 
 
+def _require_uncordoned(pod: KubeObject, node: KubeObject) -> None:
+    if is_cordoned(node):
+        observed = f"node {node['metadata']['name']} of pod {pod['metadata']['name']} is cordoned or is being removed"
+        raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="uncordon the node, or finish draining it")
+
+
 def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
     """Return the node's name. A local volume, anti-affinity or a lack of room can rule out every other node."""
     name = str(node["metadata"]["name"])
     subject = f"node {name} of pod {pod['metadata']['name']}"
-    if is_cordoned(node):
-        observed = f"{subject} is cordoned or is being removed"
-        raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="uncordon the node, or finish draining it")
+    _require_uncordoned(pod, node)
     conditions = {each["type"]: each["status"] for each in node["status"]["conditions"]}
     for condition, healthy in _HEALTHY_NODE.items():
         if conditions[condition] != healthy:

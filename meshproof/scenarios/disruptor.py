@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 
@@ -24,6 +24,7 @@ from meshproof.scenarios.preconditions import (
     require_healthy,
     require_survival,
 )
+from meshproof.scenarios.restarts import RestartHistory
 
 RECOVERY_TIMEOUT = timedelta(seconds=60)
 """The wait for a database that is still recovering from the previous disruption."""
@@ -44,6 +45,7 @@ class Disruptor:
     declared: Disruption | None
     database: Callable[[], DatabaseAdapter]
     accepted: Collection[str] = ()
+    restarts: RestartHistory = field(default_factory=RestartHistory)
 
     @contextmanager
     def applied(
@@ -106,6 +108,7 @@ class Disruptor:
             accepted=self.accepted,
             within=RECOVERY_TIMEOUT,
             client_problem=canary,
+            restarts=self.restarts,
         )
 
     def _pods(self) -> list[DatabasePod]:

@@ -24,6 +24,7 @@ from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.polling import poll
 from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, DatabaseError, SessionError
+from meshproof.scenarios.restarts import RestartHistory
 
 LAST_CHECK = timedelta(seconds=10)
 """The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
@@ -91,7 +92,7 @@ def require_healthy(
 
     if reason := poll(problem, until=lambda reason: not reason, within=within):
         raise PreconditionError(
-            f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s: {reason}"
+            f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s", observed=reason
         )
     pods = sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
     state = ", their nodes are live, and all data is fully replicated and has a leader" if database else ""
@@ -119,12 +120,13 @@ def require_survival(
     accepted: Collection[str],
     within: timedelta,
     client_problem: Callable[[], str],
+    restarts: RestartHistory,
 ) -> Impact:
-    """Establish quorum, health and headroom for an outage, log them, and return its predicted impact.
+    """Establish quorum, health, headroom and uptime for an outage, log them, and return its predicted impact.
 
     Raises:
         QuorumLossError: a database that is not `accepted` would lose its quorum, or the placement is unknown.
-        PreconditionError: see `require_healthy` and `require_headroom`.
+        PreconditionError: see `require_healthy`, `require_headroom` and `RestartHistory`.
     """
     with reading("the placement of the ranges"):
         placement = replace(database.read_placement(), pods=tuple((pod.region, pod.name) for pod in list_pods()))
@@ -137,6 +139,9 @@ def require_survival(
     # After the placement, because listing the ranges can take minutes.
     health = require_healthy(plan, database, list_pods, within, client_problem)
     headroom = require_headroom(plan, read_load(database), mode, regions)
-    for topic, text in (Established("Impact", describe_impact(impact)), health, headroom):
+    pods = list_pods()
+    uptime = restarts.require_uptime(plan, pods, mode, regions)
+    restarts.expect_restarts(pods, mode, regions)
+    for topic, text in (Established("Impact", describe_impact(impact)), health, headroom, uptime):
         log.info("precondition %s: %s", topic, text)
     return impact

@@ -99,10 +99,14 @@ class FeatureRole:
 
 @dataclass(frozen=True)
 class DatabaseNames:
-    """The names of a cluster's database objects, to which outages are restricted. None stands for any name."""
+    """The names of a cluster's database objects, to which outages are restricted. None stands for any name.
+
+    `secrets` are those that the pods mount. If they are not known, the two of the environment file are assumed.
+    """
 
     stateful_sets: tuple[str | None, ...] = (None,)
     pods: tuple[str | None, ...] = (None,)
+    secrets: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True)
@@ -240,15 +244,29 @@ def _database_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
         return
     namespace, may_inject = scope.database_namespace, partial(scope.fleet.may_inject, scope.region)
     for pod in scope.names.pods:
-        if may_inject(OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN):
+        if may_inject(OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN, OutageMode.POWER):
             yield RbacRule("delete", "", "pods", namespace, "to recreate a database pod", pod)
         if may_inject(OutageMode.PODS, OutageMode.POD_EACH):
             yield from _exec_rules(namespace, "to kill the processes of a database pod", pod)
+    if may_inject(OutageMode.PODS, OutageMode.POD_EACH):
+        yield from _mounted_secret_rules(scope)
+    if may_inject(OutageMode.PODS, OutageMode.POWER):
+        yield RbacRule("list", "", "events", namespace, "to say why a restarted pod does not return", optional=True)
     if may_inject(OutageMode.PODS):
         for name in scope.names.stateful_sets:
             yield from _scale_rules("statefulsets", namespace, name)
         if operator := database_of(scope.fleet.plan).operator_in(scope.region):
             yield from _scale_rules("deployments", *operator)
+
+
+def _mounted_secret_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    """Yield access to the Secrets that exec shows anyway. Without it, the outage is refused and says why."""
+    if scope.has(Capability.SECRETS):  # that tier lists them all
+        return
+    database, names = database_of(scope.fleet.plan), scope.names.secrets
+    purpose = "to confirm that a killed pod can start again"
+    for name in (database.node_secret, database.client_secret) if names is None else names:
+        yield RbacRule("list", "", "secrets", scope.database_namespace, purpose, name, optional=True)
 
 
 def _shared_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:

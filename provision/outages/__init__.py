@@ -59,6 +59,13 @@ class Outages(Protocol):
             OutageError: the outage was refused, or the injection failed and was rolled back.
         """
 
+    def try_restart(self, request: OutageRequest, region: str, precondition: Callable[[], None]) -> None:
+        """Restart one database pod of a region that the outage will kill, and wait until it is Ready.
+
+        Raises:
+            OutageError: `begin` would refuse the outage, so nothing was restarted; or the pod did not return.
+        """
+
     def abort(self) -> None:
         """Try to roll back while another thread is still in `begin`. That thread must call `heal` afterwards."""
 

@@ -15,6 +15,7 @@ from meshproof.provision.outages.pods import (
     delete_targets,
     find_database_pods,
     require_recreation,
+    require_rest,
     require_stateless_recreation,
 )
 from meshproof.provision.outages.replicas import (
@@ -93,4 +94,4 @@ def plan_database_pod_deletion(fleet: Fleet, region: str) -> OutageSteps:
 
     if fleet.has_idle_database_pods:
         return OutageSteps((), inject, verify_targets=partial(require_stateless_recreation, target.handle, target.pods))
-    return OutageSteps((), inject, verify_targets=partial(require_recreation, [target]))
+    return OutageSteps((), inject, verify_targets=lambda: [*require_recreation([target]), *require_rest(fleet)])

@@ -39,6 +39,7 @@ class OutageSteps:
         prepare: slow steps that precede it, such as starting timers. The preconditions are checked again after each.
         verify_rollback: establishes, without a change, that the rollbacks are permitted and stay so until a given time.
         settle: waits until the rollbacks have taken effect.
+        restart_pod: restarts one database pod of a region gracefully, and waits until it is Ready.
     """
 
     rollbacks: tuple[Rollback, ...]
@@ -47,6 +48,7 @@ class OutageSteps:
     verify_rollback: Callable[[datetime], object] = lambda _until: None
     settle: Callable[[], None] = lambda: None
     verify_targets: Callable[[], Sequence[Established]] = tuple
+    restart_pod: Callable[[str], None] | None = None
 
 
 OutagePlanner = Callable[[OutageRequest], OutageSteps]
@@ -73,7 +75,7 @@ class Guard:
         self.fleet = fleet
         self._lease = lease
         self._refusal = refusal
-        self._stop = stop
+        self.stop = stop
         self._journal = journal_of(fleet)
         self._steps: OutageSteps | None = None
         self._signal_handlers = ExitStack()
@@ -113,7 +115,7 @@ class Guard:
                 return steps.inject()
         except Exception:
             # A part of the fault may have taken effect, and no check is going to look for a lost write.
-            self._stop(f"an injection failed midway ({description})")
+            self.stop(f"an injection failed midway ({description})")
             raise
 
     def heal(self) -> tuple[str, ...]:
@@ -126,7 +128,7 @@ class Guard:
                     self._lease.forget(steps.rollbacks)
                     steps.settle()
             except OutageError as error:
-                self._stop(f"a rollback did not succeed: {error.what}")
+                self.stop(f"a rollback did not succeed: {error.what}")
                 raise
             return lines
 
@@ -208,6 +210,28 @@ class GuardedOutages:
     ) -> tuple[PodTermination, ...]:
         """Inject the outage through the guard."""
         return self._guard.begin(str(request), partial(self._plan, request), ttl=request.ttl, precondition=precondition)
+
+    def try_restart(self, request: OutageRequest, region: str, precondition: Callable[[], None]) -> None:
+        """Restart one pod through the guard, unless that would refuse the outage itself."""
+
+        def plan() -> OutageSteps:
+            outage = self._plan(request)
+
+            def restart() -> tuple[()]:
+                assert outage.restart_pod, "the planner of an outage that kills a region must provide the restart"
+                try:
+                    outage.restart_pod(region)
+                except OutageError as error:
+                    self._guard.stop(f"{error.where}: {error.what}")
+                    raise
+                return ()
+
+            return OutageSteps(
+                (), restart, verify_targets=outage.verify_targets, verify_rollback=outage.verify_rollback
+            )
+
+        with self._guard.applied(f"trial restart in {region}", plan, ttl=request.ttl, precondition=precondition):
+            pass
 
     def heal(self) -> tuple[str, ...]:
         """Roll back the outage."""

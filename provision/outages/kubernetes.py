@@ -26,6 +26,8 @@ from meshproof.provision.outages.pods import (
     kill_all,
     kill_restarted,
     require_recreation,
+    require_rest,
+    require_secrets,
     require_stateless_recreation,
     wait_for_termination,
 )
@@ -42,6 +44,7 @@ from meshproof.provision.outages.replicas import (
     verify_scaling,
     with_timer,
 )
+from meshproof.provision.outages.trial_restart import restart_last_pod
 
 OPERATOR_DELAY = timedelta(seconds=30)
 """An operator's timer fires this much later, so that it finds its StatefulSet as it left it."""
@@ -64,7 +67,7 @@ class KubernetesOutages:
         """The planner of each supported mode."""
         partitions = PARTITION_MODES if self._fleet.partition_image else ()
         return {
-            **dict.fromkeys(partitions, partial(plan_partition, self._fleet)),
+            **dict.fromkeys(partitions, with_verified_pods(self._fleet, partial(plan_partition, self._fleet))),
             OutageMode.PODS: self._all_pods,
             OutageMode.POD_EACH: partial(self._first_pods, killed=True),
             OutageMode.SHUTDOWN: partial(self._first_pods, killed=False),
@@ -87,6 +90,8 @@ class KubernetesOutages:
                 *(require_undisturbed(self._fleet, each, operator_paused=bool(operators)) for each in stateful_sets),
                 *(require_undisturbed(self._fleet, each, scaled_down=each in paused) for each in operators),
                 *require_recreation(targets, scale_down=True),
+                *require_secrets(self._fleet, targets),
+                *require_rest(self._fleet, lost=request.regions),
             ]
 
         def start_timers() -> None:
@@ -120,6 +125,7 @@ class KubernetesOutages:
             prepare=tuple(prepare),
             verify_targets=verify_targets,
             verify_rollback=lambda _until: verify_scaling(self._fleet, rollbacks),
+            restart_pod=partial(restart_last_pod, self._fleet),
         )
 
     def _controllers(self, region: str) -> list[RestoreReplicas]:
@@ -148,7 +154,9 @@ class KubernetesOutages:
 
         def verify_targets() -> list[Established]:
             targets[:] = (self._pods(region, limit=1) for region in request.regions)
-            return require_recreation(targets)
+            recreation = require_recreation(targets)
+            secrets = require_secrets(self._fleet, targets) if killed else []  # a shutdown has no access to the keys
+            return [*recreation, *secrets, *require_rest(self._fleet)]
 
         def inject() -> tuple[PodTermination, ...]:
             if killed:
@@ -183,15 +191,23 @@ class KubernetesOutages:
 
 
 def with_verified_pods(fleet: Fleet, planner: OutagePlanner) -> OutagePlanner:
-    """Extend the planner of a power loss. Kubernetes restarts or replaces the database pods, as after a deletion."""
+    """Extend the planner of a power loss or a partition, which knows nothing of the database's pods.
+
+    After a power loss, Kubernetes restarts or replaces them, as after a deletion.
+    """
 
     def verify_targets(request: OutageRequest) -> list[Established]:
-        database = database_of(fleet.plan)
-        return require_recreation(find_database_pods(fleet.cluster(region), database) for region in request.regions)
+        restarted = request.regions if request.mode is OutageMode.POWER else ()
+        targets = (find_database_pods(fleet.cluster(region), database_of(fleet.plan)) for region in restarted)
+        return [*require_recreation(targets), *require_rest(fleet, lost=request.regions)]
+
+    def plan(request: OutageRequest) -> OutageSteps:
+        restart_pod = partial(restart_last_pod, fleet)
+        return replace(planner(request), verify_targets=partial(verify_targets, request), restart_pod=restart_pod)
 
     if fleet.database is None:  # a run injects no outage then
         return planner
-    return lambda request: replace(planner(request), verify_targets=partial(verify_targets, request))
+    return plan
 
 
 def routing_pods(fleet: Fleet, region: str) -> TargetPods:

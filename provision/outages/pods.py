@@ -6,21 +6,22 @@ therefore a SIGKILL from inside the containers.
 """
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from http import HTTPStatus
 
-from meshproof.kube import recreation
+from meshproof.analysis.formation.members import database_of
+from meshproof.kube import mounted_secrets, recreation
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.database import database_container, select_database_pods
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.logs import ignore_errors
 from meshproof.model.facts.outage import PodTermination
-from meshproof.model.fleet import ClusterHandle
+from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.plan import DatabasePlan
 from meshproof.model.preconditions import Established
 from meshproof.polling import poll
@@ -125,6 +126,27 @@ def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = Fals
     for each in targets:
         with connected(each.handle, OutageError) as api, establishing(f"{each.handle.region}: {each.namespace}"):
             established += recreation.require_recreation(api, each.database, each.pods, scale_down=scale_down)
+    return established
+
+
+def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Established]:
+    """Establish that database pods could start with the Secrets as they are now. Raises OutageError."""
+    established: list[Established] = []
+    ca_file = fleet.database.ca_file if fleet.database else None
+    for each in targets:
+        with connected(each.handle, OutageError) as api, establishing(f"{each.handle.region}: {each.namespace}"):
+            established += mounted_secrets.require_secrets(api, each.database, each.pods, ca_file)
+    return established
+
+
+def require_rest(fleet: Fleet, *, lost: Collection[str] = ()) -> list[Established]:
+    """Establish that no maintenance concerns the database pods outside the `lost` regions. Raises OutageError."""
+    established = []
+    for handle in fleet.clusters:
+        if handle.region not in lost:
+            members = find_database_pods(handle, database_of(fleet.plan))
+            with connected(handle, OutageError) as api, establishing(f"{handle.region}: {members.namespace}"):
+                established.append(recreation.require_rest(api, members.database, members.pods))
     return established
 
 

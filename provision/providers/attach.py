@@ -201,8 +201,7 @@ def cloud_planners(fleet: Fleet) -> dict[OutageMode, OutagePlanner]:
     if (account := fleet.cloud_account) is None:
         return {}
     planners = cloud_outages(fleet).planners
-    planners[OutageMode.POWER] = with_verified_pods(fleet, planners[OutageMode.POWER])
-    return {mode: planners[mode] for mode in account.outage_modes}
+    return {mode: with_verified_pods(fleet, planners[mode]) for mode in account.outage_modes}
 
 
 def format_versions(versions: Mapping[str, str]) -> str:

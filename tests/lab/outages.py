@@ -1,11 +1,18 @@
 """Observe the outages of an aws-calico lab."""
 
 import subprocess
+from datetime import timedelta
 
 from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
+from meshproof.kube.database import is_member
 from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.topology import aws_calico
+from meshproof.model.fleet import OutageMode
+from meshproof.model.preconditions import PreconditionError
+from meshproof.polling import poll
+from meshproof.probes.observers.formation.workloads import read_pod
+from meshproof.scenarios.restarts import RestartHistory
 
 LOST, OTHER = "us-east-1", "us-east-2"
 LIST_LEFTOVERS = """
@@ -37,3 +44,18 @@ def pings(at, location, target):
 def address(region, number=1):
     """Return a node's InternalIP."""
     return str(aws_calico("any").region(region).nodes[number - 1].address)
+
+
+def await_uptime(control, *, lost=""):
+    """Wait until a run on attached clusters no longer refuses an outage for the restarts of earlier tests."""
+
+    def require_uptime():
+        pods = [
+            read_pod(region.name, pod, control.plan.database)
+            for region in control.plan.regions
+            for pod in control.get(region.name, f"/api/v1/namespaces/{region.name}/pods")["items"]
+            if is_member(pod, control.plan.database, region.name)
+        ]
+        return RestartHistory().require_uptime(control.plan, pods, OutageMode.PODS, [lost])
+
+    poll(require_uptime, within=timedelta(minutes=3), transient=lambda error: isinstance(error, PreconditionError))

@@ -44,12 +44,14 @@ from meshproof.provision.outages.lease import DisruptionLease
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.reporting.html.outages import TITLES
 from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy
+from meshproof.scenarios.restarts import RestartHistory
 from meshproof.scenarios.survival.experiments import (
     Experiment,
     FaultDurations,
     OutageSelection,
     TargetRegions,
     experiments_for,
+    trial_regions,
 )
 
 _ROLLBACKS = {
@@ -136,6 +138,7 @@ class DatabaseState:
     placement: Database
     health: Established | PreconditionError
     loads: Sequence[NodeLoad] = ()
+    pods: Sequence[DatabasePod] = ()
 
 
 class PlanWriter:
@@ -197,12 +200,14 @@ class PlanWriter:
         guard = Guard(self._fleet, DisruptionLease(self._fleet.clusters, "plan"), refusal=lambda: "this is only a plan")
         return self._establish(lambda: self._provider.outages(guard).dry_run(request))
 
-    def _health(self, mode: OutageMode, candidates: Iterable[Sequence[str]]) -> Iterator[str]:
+    def _health(self, mode: OutageMode, candidates: Collection[Sequence[str]]) -> Iterator[str]:
         def establish() -> Iterator[Established]:
             if isinstance(self._state.health, PreconditionError):
                 raise self._state.health
             yield self._state.health
             yield from dict.fromkeys(require_headroom(self._fleet.plan, self._state.loads, mode, x) for x in candidates)
+            uptime = partial(RestartHistory.of(self._fleet).require_uptime, self._fleet.plan, self._state.pods, mode)
+            yield from dict.fromkeys(map(uptime, candidates))
 
         return self._establish(establish)
 
@@ -235,6 +240,8 @@ def describe(
     plan, mode, durations = fleet.plan, experiment.mode, FaultDurations.of(fleet.plan, experiment)
     relative = {TargetRegions.PRIMARY: "the primary region", TargetRegions.OTHERS: "two non-primary regions"}
     yield f"   Fault:     {TITLES[mode].format(relative.get(experiment.targets) or format_list(min(impacts)))}"
+    if any(trial_regions(plan, mode, regions) for regions in impacts):
+        yield "   First:     the region's last database pod is restarted gracefully, and must rejoin as the same node"
     longest = f"at most {durations.longest.total_seconds():g} s once in effect"
     held = f"{durations.hold.total_seconds():g} s, " if durations.hold else ""
     yield f"   Duration:  {held}{longest}; then up to {plan.budgets.rejoin.total_seconds():g} s to rejoin"
@@ -277,6 +284,6 @@ def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequ
         placement = database.read_placement()
     try:
         health = require_healthy(plan, database, list_pods, LAST_CHECK, partial(failing_canary, plan, database))
-        return DatabaseState(placement, health, read_load(database))
+        return DatabaseState(placement, health, read_load(database), list_pods())
     except PreconditionError as error:
         return DatabaseState(placement, error)

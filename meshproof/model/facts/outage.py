@@ -146,6 +146,7 @@ class PodState:
     uid: str
     ready: bool
     restarts: int
+    terminating: bool = False
 
 
 @dataclass(frozen=True)
@@ -160,7 +161,8 @@ class PodSample:
     def of(cls, at: float, region: str, pods: Iterable[DatabasePod]) -> "PodSample":
         """Sample those of the pods that are in the region. One that is terminating does not count as Ready."""
         own = (pod for pod in pods if pod.region == region)
-        return cls(at, region, tuple(PodState(x.name, x.uid, x.ready and not x.terminating, x.restarts) for x in own))
+        states = (PodState(x.name, x.uid, x.ready and not x.terminating, x.restarts, x.terminating) for x in own)
+        return cls(at, region, tuple(states))
 
     @property
     def ready(self) -> int:

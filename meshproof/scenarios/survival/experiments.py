@@ -36,7 +36,7 @@ INJECTION = timedelta(minutes=2)
 """An allowance for a fault to take effect."""
 
 PREPARATION = timedelta(minutes=45)
-"""An allowance for each outage's waits for a healthy database, for a late recovery and for the final reads."""
+"""An allowance for each outage's trial restart, its waits for health and a late recovery, and the final reads."""
 
 
 class TargetRegions(Enum):
@@ -265,6 +265,13 @@ def takes_majority(plan: Plan, experiment: Experiment) -> bool:
     targets = len(experiment.regions(plan, primary=""))
     loses_regions = experiment.mode in REGION_LOSS_MODES and (experiment.mode is not OutageMode.PODS or targets > 1)
     return loses_regions and 2 * targets >= len(plan.regions)
+
+
+def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[str]:
+    """Return the targets in which one pod is restarted first. Restarting a region's only pod would spare none."""
+    if mode not in (OutageMode.PODS, OutageMode.POWER):
+        return []
+    return [region for region in targets if database_of(plan).replicas_in(region) > 1]
 
 
 def longest_series(plan: Plan, experiments: Iterable[Experiment]) -> timedelta:

@@ -25,8 +25,10 @@ from meshproof.analysis.survival.availability import (
     longest_stall,
     select_operations,
 )
-from meshproof.analysis.survival.impact import spared_canaries
+from meshproof.analysis.survival.impact import SYSTEM, spared_canaries
 from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S, STABLE_S
+from meshproof.analysis.survival.outages import REGION_LOSS_MODES
+from meshproof.analysis.survival.survivors import lost_survivor
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
@@ -45,8 +47,9 @@ from meshproof.probes.database.interface import (
     SessionError,
 )
 from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
-from meshproof.scenarios.preconditions import LAST_CHECK, require_healthy, require_survival
-from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority
+from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy, require_survival
+from meshproof.scenarios.restarts import RestartHistory
+from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority, trial_regions
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
 from meshproof.scenarios.survival.workload import Request, SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
@@ -125,6 +128,7 @@ class ExperimentContext:
     accepted: frozenset[str] = frozenset()
     stop: Callable[[str], None] = lambda _reason: None
     progress: Callable[[str, str], None] = lambda _name, _state: None
+    restarts: RestartHistory = field(default_factory=RestartHistory)
 
 
 class OutageRunner:
@@ -218,11 +222,13 @@ class _ExperimentRun:
         self._multi_active = context.database.engine == COCKROACHDB
         self._impact = Impact()
         self._first_action: float | None = None
+        self._survivors: list[DatabasePod] = []
         self._aborted = False
         self._state = ""
 
     def run(self) -> Outage:
         context, experiment = self._context, self._experiment
+        tried = self._try_restarts()
         started, wall = time.monotonic(), time.time()
         with self._recording() as history:
             self._report("recording the baseline")
@@ -231,7 +237,8 @@ class _ExperimentRun:
             self._workload.start(self._keys, history)
             self._record_baseline(history)
             before, primary = context.monitor.pods(), context.database.primary_region()
-            targets = experiment.regions(context.plan, primary)
+            targets = tried or experiment.regions(context.plan, primary)
+            self._survivors = [pod for pod in before if pod.region not in targets]
             history.wait(lambda: all(any_ready(samples, region) for region in targets), context.timing.min_fault)
             self._report(f"injecting the fault in {format_list(targets)}")
             self._inject_and_heal(history, samples, targets)
@@ -279,10 +286,24 @@ class _ExperimentRun:
             canaries=tuple(operation for operation in operations if operation.is_canary),
         )
 
-    def _require_safe(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
-        """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
+    def _try_restarts(self) -> tuple[str, ...]:
+        """Restart one pod in each region that will be killed. Return the targets if that has fixed them, or ()."""
+        context, mode = self._context, self._experiment.mode
+        if not trial_regions(context.plan, mode, self._regions):
+            return ()
+        targets = self._experiment.regions(context.plan, context.database.primary_region())
+        request = OutageRequest(mode, targets, ttl=self._durations.ttl)
+        precondition = partial(self._require_survival, targets, partial(failing_canary, context.plan, context.database))
+        for region in trial_regions(context.plan, mode, targets):
+            self._report(f"restarting one pod of {region} as a trial")
+            nodes = _live_nodes(context.database)
+            context.outages.try_restart(request, region, precondition)
+            _require_rejoin(context, region, nodes)
+            self._remarks.append(f"before the outage, one pod of {region} was restarted and rejoined")
+        return targets
+
+    def _require_survival(self, targets: Sequence[str], client_problem: Callable[[], str]) -> None:
         context = self._context
-        self._first_action = None
         self._impact = require_survival(
             context.plan,
             context.database,
@@ -291,8 +312,14 @@ class _ExperimentRun:
             regions=targets,
             accepted=context.accepted,
             within=LAST_CHECK,
-            client_problem=partial(self._unserved_client, history),
+            client_problem=client_problem,
+            restarts=context.restarts,
         )
+
+    def _require_safe(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
+        """Establish that the survivors can carry the database. The injection starts after the guard's last call."""
+        self._first_action = None
+        self._require_survival(targets, partial(self._unserved_client, history))
         if self._events[-1].milestone is Milestone.INJECTING:
             self._events.pop()
         self._first_action = self._mark(Milestone.INJECTING)
@@ -373,11 +400,12 @@ class _ExperimentRun:
         order = OutageRequest(self._experiment.mode, tuple(targets), ttl=self._durations.ttl)
         survivors = [name for name in self._regions if name not in targets]
         minority = survivors if self._takes_majority else targets if order.mode is OutageMode.ISOLATION else ()
+        degradation = partial(self._degradation, history, samples, targets, self._durations.unconfirmed)
         with ExitStack() as stack:
             sessions = self._open_minority_sessions(minority, stack)
             self._workload.local = False
             try:
-                with self._watchdog(partial(self._degradation, history, samples, targets, self._durations.unconfirmed)):
+                with self._watchdog(lambda: degradation() or self._lost_survivor(samples)):
                     precondition = partial(self._require_safe, history, targets)
                     self._terminations = self._context.outages.begin(order, precondition)
                 if self._aborted:
@@ -385,8 +413,8 @@ class _ExperimentRun:
                 since = self._mark(Milestone.EFFECTIVE)
                 writers = self._start_minority_requests(history, sessions, stack)
                 self._observe(history, samples, targets, since, writers)
-                if self._takes_majority:
-                    self._restore_quorum(history, targets)
+                if self._takes_majority and not self._aborted:
+                    self._restore_quorum(history, samples, targets)
             finally:
                 if self._events[-1].milestone not in (Milestone.HEALING, Milestone.HEALING_REMAINDER):
                     self._mark(Milestone.HEALING)
@@ -427,6 +455,24 @@ class _ExperimentRun:
             self._context.stop(reason)
         finally:
             self._context.outages.abort()
+
+    def _lost_survivor(self, samples: MonitorSamples) -> str:
+        """Describe a pod of another region that has gone since the first action, or return ""."""
+        since = self._first_action
+        if since is None or self._experiment.mode not in REGION_LOSS_MODES:
+            return ""
+        # A standby of the stand-in may restart to follow a new primary, and no node is ready without the system ranges.
+        keeps_quorum = not self._takes_majority and SYSTEM not in self._impact.databases
+        recent = [sample for sample in list(samples.pods) if sample.at >= since]
+        return lost_survivor(self._survivors, recent, must_be_ready=self._multi_active and keeps_quorum)
+
+    def _end_if_survivor_is_lost(self, samples: MonitorSamples) -> bool:
+        """Return whether the outage must be rolled back now. It then shows nothing about the loss of one region."""
+        if not self._aborted and (loss := self._lost_survivor(samples)):
+            self._aborted = True
+            self._gaps.append(Gap("", "the whole outage", f"it was rolled back early, because {loss}", ("events",)))
+            self._context.stop(f"{loss} during the outage {self._experiment.name}")
+        return self._aborted
 
     def _last_acks(self, history: HistoryRecorder, survivors: Sequence[str]) -> list[Operation]:
         spared = spared_canaries(self._context.plan, self._impact)
@@ -504,7 +550,9 @@ class _ExperimentRun:
 
         def exceeded() -> bool:
             self._report(self._describe_fault(history, targets, since))
-            return not self._takes_majority and bool(self._degradation(history, samples, targets, durations.timeout))
+            if not self._takes_majority and self._degradation(history, samples, targets, durations.timeout):
+                return True
+            return self._end_if_survivor_is_lost(samples)
 
         for _ in range(_HOLD_STEPS):
             if history.wait(exceeded, durations.hold / _HOLD_STEPS):
@@ -543,16 +591,17 @@ class _ExperimentRun:
             self._state = state
             self._context.progress(self._experiment.name, state)
 
-    def _restore_quorum(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
+    def _restore_quorum(self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str]) -> None:
         """Restore one region, which restores quorum, and wait for service before the others are restored."""
         available = [name for name in self._regions if name not in targets[1:]]
         since = self._mark(Milestone.HEALING)
         self._report(f"restoring {targets[0]}, and with it the quorum")
         self._note_edits(self._context.outages.restore_region(targets[0]))
-        history.wait(
-            lambda: history.min_acknowledged(available, since) >= self._context.timing.min_acks,
-            self._context.plan.budgets.rejoin,
-        )
+
+        def is_served() -> bool:
+            return history.min_acknowledged(available, since) >= self._context.timing.min_acks
+
+        history.wait(lambda: is_served() or self._end_if_survivor_is_lost(samples), self._context.plan.budgets.rejoin)
         self._mark(Milestone.HEALING_REMAINDER)
 
     def _has_stopped(
@@ -683,6 +732,31 @@ def save_logs(context: ExperimentContext, name: str) -> list[str]:
 
 def _require_healthy(context: ExperimentContext, within: timedelta) -> None:
     require_healthy(context.plan, context.database, context.monitor.pods, within)
+
+
+def _live_nodes(database: DatabaseAdapter) -> set[str]:
+    """Return the IDs of the live nodes; none for the stand-in, whose members are known by the names of their pods."""
+    return {load.node for load in read_load(database)}
+
+
+def _require_rejoin(context: ExperimentContext, region: str, nodes: set[str]) -> None:
+    """Wait until the database is healthy with the same nodes as before a trial restart. Raises PreconditionError."""
+    database, problem = context.database, ""
+    remedy = "read that pod's log, and restart no other pod until it has rejoined"
+    try:
+        _require_healthy(context, context.plan.budgets.rejoin)
+    except PreconditionError as error:
+        problem = error.observed
+    try:
+        if new := _live_nodes(database) - nodes:
+            problem = f"it joined as the new node {format_list(sorted(new))}, so it has lost its store"
+            remedy = "put the stores on persistent volumes, and decommission the old node when its ranges have moved"
+    except PreconditionError as error:
+        problem = problem or error.observed
+    if problem:
+        what = f"the last database pod of {region} did not rejoin after a trial restart; no other pod was stopped"
+        context.stop(what)
+        raise PreconditionError(what, observed=problem, remedy=remedy)
 
 
 def any_ready(samples: MonitorSamples, region: str) -> bool:

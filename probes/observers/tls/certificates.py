@@ -13,13 +13,13 @@ from ipaddress import IPv4Address, ip_address
 from typing import TypeVar
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from meshproof.certificates import certificate_pem, key_pem, named, new_key
+from meshproof.certificates import certificate_pem, is_signed_by, key_pem, named, new_key
 from meshproof.model.facts import Certificate, DatastoreCertificate
 from meshproof.probes.messages import Handshake, HandshakesResult
 from meshproof.probes.runtime import ops
@@ -201,15 +201,6 @@ def _may_issue(ca: x509.Certificate, intermediates_below: int) -> bool:
     if (constraints := _extension(ca, x509.BasicConstraints)) is None:
         return False
     return constraints.ca and (constraints.path_length is None or constraints.path_length >= intermediates_below)
-
-
-def is_signed_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
-    """Return whether issuer name and signature match. Validity and constraints are not checked."""
-    try:
-        certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
-        return False
-    return True
 
 
 def _hostname_error(names: tuple[str, ...], name: str) -> str:

@@ -21,10 +21,13 @@ from meshproof.model.fleet import ClusterHandle
 from meshproof.polling import poll
 from meshproof.probes.runtime import rbac
 from tests.lab.access import refusal
+from tests.lab.outages import await_uptime
 from tests.lab.polling import eventually
 from tests.paths import ROOT
 
 EAST = "us-east-1"
+STATEFUL_SET = "/apis/apps/v1/namespaces/us-west-1/statefulsets/cockroachdb"
+ROLLOUT_RESTART = {"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}}}}}
 
 
 def rights_of(kubeconfig, admins):
@@ -46,7 +49,7 @@ def rights_of(kubeconfig, admins):
 
 
 @pytest.mark.changes_lab
-def test_commands_of_the_readme(lab, fleet, admins, tmp_path, capsys):
+def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
     """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
     section = (ROOT / "README.md").read_text().split("\n## Verify your own clusters\n")[1].split("\n## ")[0]
     first_run, region_kill = re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
@@ -86,8 +89,7 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path, capsys):
         return [pod["status"]["containerStatuses"][0]["containerID"] for pod in pods]
 
     def is_down():
-        stateful_set = admins["us-west-1"].get("/apis/apps/v1/namespaces/us-west-1/statefulsets/cockroachdb")
-        return stateful_set["spec"]["replicas"] == 0
+        return admins["us-west-1"].get(STATEFUL_SET)["spec"]["replicas"] == 0
 
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     before = database_containers()
@@ -96,10 +98,12 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path, capsys):
         assert (verdicts["DB-FORM-001"], verdicts["DB-SURV-001"]) == ("met", "not-tested")
         assert database_containers() == before
         rights = rights_of(clone / "verifier.kubeconfig", admins)
+        await_uptime(control, lost="us-west-1")
         with ThreadPoolExecutor() as pool:
             outage = pool.submit(verdicts_of, region_kill, "meshproof-outages:disruptor")
             poll(lambda: outage.done() or is_down(), wait=0.5)
             assert not outage.done(), outage.result()
+            admins["us-west-1"].patch(STATEFUL_SET, ROLLOUT_RESTART)
             assert rights_of(clone / "verifier.kubeconfig", admins) == rights
             for options in (["--apply"], ["--disruption", "--revoke"]):
                 assert (
@@ -120,4 +124,5 @@ def test_commands_of_the_readme(lab, fleet, admins, tmp_path, capsys):
         log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
         assert "demoting self" not in log, "the probes caused a failover"
     assert {verdicts[each] for each in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
+    assert "it was edited during the outage" in (report / "compliance.json").read_text()
     assert verdicts["NET-ROUTE-008"] == "not-tested", "an outage does not raise the tier"

@@ -15,7 +15,7 @@ from meshproof.model.fleet import ClusterHandle
 from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import lease
-from tests.lab.outages import LOST
+from tests.lab.outages import LOST, await_uptime
 from tests.paths import ROOT
 
 pytestmark = pytest.mark.changes_lab
@@ -68,6 +68,7 @@ def workload_pods(control):
 def test_a_run_changes_exactly_what_the_plan_lists(lab, control, meshproof, attached, tmp_path):
     file = attached(shared=["dns", "nodes"])
     options = [f"--requirement={each}" for each in ("NET-DNS-011", "NET-DNS-015", "NET-ROUTE-017", "MESH-CP-010")]
+    await_uptime(control)
     before = workload_pods(control)
     nodes = {region.name: control.get(region.name, "/api/v1/nodes") for region in control.plan.regions}
 
@@ -91,6 +92,7 @@ def test_another_machine_is_refused_and_heals_after_a_kill(lab, control, meshpro
     run = ["run", file, f"--allow-disruption={lab.state.name}", f"--outage=pods-{LOST}", "--requirement=DB-SURV-001"]
     run += ["-n0", f"--reports={tmp_path}"]
     other = machine(tmp_path / "second")
+    await_uptime(control, lost=LOST)
     before = replicas()
     with psutil.Popen([sys.executable, "-m", "meshproof", *run], cwd=ROOT, env=machine(tmp_path / "first")) as first:
         try:

@@ -26,6 +26,7 @@ from meshproof.provision.outages import OutageRequest
 from meshproof.provision.outages.guard import GuardedOutages
 from meshproof.provision.outages.kubernetes import KubernetesOutages
 from meshproof.scenarios.preconditions import require_survival
+from meshproof.scenarios.restarts import RestartHistory
 from tests.guards import local_guard
 from tests.unit.probes.database.cockroachdb.cluster_double import ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import SqlError
@@ -38,7 +39,7 @@ ABSENT = object()
 OPTIONAL_FIELDS = {
     "spec.nodeSelector",  # a pod without one fits its node
     "spec.containers.0.name",  # the sidecar's
-    "status.containerStatuses.0.state.running.startedAt",  # any time will do
+    "status.containerStatuses.0.state.running.startedAt",  # any time will do for a pod that is killed
 }
 UNUSED_METRICS = {
     "clock_offset_meannanos",
@@ -128,6 +129,7 @@ class NineNodes:
             accepted=(),
             within=timedelta(0),
             client_problem=str,
+            restarts=RestartHistory(),
         )
         plan = KubernetesOutages(fleet).planners[request.mode]
         planners = {request.mode: lambda _: replace(plan(request), rollbacks=(), inject=lambda: injected.append(1))}
@@ -166,7 +168,8 @@ def test_any_field(servers, model, region, name):
             respond_with(partial(altered, path=path, value=value))
             if not model.refusal():
                 injected.add(".".join(map(str, path)))
-    assert injected == OPTIONAL_FIELDS & {".".join(map(str, path)) for path in paths}
+    optional = OPTIONAL_FIELDS if region == EAST else set()
+    assert injected == optional & {".".join(map(str, path)) for path in paths}
 
 
 @pytest.mark.parametrize("value", [None, "", "NaN", "+Inf", "-1", "none"])

@@ -15,7 +15,7 @@ from collections import Counter, defaultdict
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 from meshproof.kube.errors import ProbeError
@@ -51,7 +51,7 @@ from meshproof.scenarios.survival.monitor import MonitorSamples
 from meshproof.scenarios.survival.runner import ExperimentContext, OutageRunner
 from meshproof.scenarios.survival.workload import WorkloadRate
 from tests.topologies import aws_calico
-from tests.unit.scenarios.survival.virtual_time import Condition, Event, Thread, virtual_time
+from tests.unit.scenarios.survival.virtual_time import EPOCH, Condition, Event, Thread, virtual_time
 
 PLAN = replace(
     aws_calico("model", engine=COCKROACHDB).plan,
@@ -92,6 +92,8 @@ class Model(CockroachDB):
         self.dead, self.isolated, self.unpowered = set(), set(), set()
         self.unready = set()
         self.restarts = dict.fromkeys(NODES, 0)
+        self.started = dict.fromkeys(NODES, "2026-01-01T00:00:00Z")
+        self.ids = {node: str(node) for node in NODES}
         self.crashes = dict.fromkeys(NODES, 0)
         self.extra_latency, self.cut_clients, self.gauges = 0.0, set(), {}
         self.lost_at = self.healed_at = None
@@ -112,7 +114,7 @@ class Model(CockroachDB):
             self.isolated |= set(regions)
         else:
             self.dead |= nodes
-            self.restarts |= {node: self.restarts[node] + 1 for node in nodes}
+            self.restart(*nodes)
             self.unpowered |= set(regions) if mode is OutageMode.POWER else set()
         ledgers = [table for key, table in self.tables.items() if key.startswith("ledger") and table]
         if "lost write" in self.defects:
@@ -120,6 +122,11 @@ class Model(CockroachDB):
         if "lost old write" in self.defects and len(ledgers) > 1:
             del ledgers[0][0]
         self.changed.notify_all()
+
+    def restart(self, *nodes):
+        for node in nodes:
+            self.restarts[node] += 1
+            self.started[node] = datetime.fromtimestamp(EPOCH + self.clock.now, UTC).isoformat()
 
     def restore(self, *regions):
         regions = set(regions or REGIONS)
@@ -196,7 +203,7 @@ class Model(CockroachDB):
 
     def read_load(self):
         cpu = 0.92 if "busy" in self.defects else 0.2
-        return [NodeLoad(str(node), region, cpu=cpu, free_disk=0.6) for node, region in NODES.items()]
+        return [NodeLoad(self.ids[node], region, cpu=cpu, free_disk=0.6) for node, region in NODES.items()]
 
     def primary_region(self):
         return EAST
@@ -334,6 +341,17 @@ class ModelOutages:
 
     def __init__(self, model):
         self.model, self.broken, self.log, self.ttl = model, None, [], timedelta(0)
+        self.trials = []
+
+    def try_restart(self, _order, region, precondition):
+        precondition()
+        self.trials.append(region)
+        last = max(node for node, at in NODES.items() if at == region)
+        self.model.restart(last)
+        if "cannot join" in self.model.defects:
+            self.model.dead.add(last)
+        if "empty store" in self.model.defects:
+            self.model.ids[last] = "10"
 
     def begin(self, order, precondition):
         precondition()
@@ -397,7 +415,7 @@ class ModelMonitor:
                 n not in self._model.unready | self._model.dead,
                 self._model.crashes[n],
                 "image",
-                started="2026-01-01T00:00:00Z",
+                started=self._model.started[n],
             )
             for n, at in NODES.items()
         )

@@ -42,7 +42,7 @@ def guarded(run, monkeypatch):
                 model.clock.sleep(seconds)
                 return ()
 
-            return OutageSteps((Mock(apply=model.restore),), inject)
+            return OutageSteps((Mock(apply=model.restore),), inject, restart_pod=Mock())
 
         handles = tuple(Mock(region=region.name) for region in PLAN.regions)
         fleet = Fleet(PLAN, "model", handles, frozenset({Capability.DISRUPTION}), outage_modes=frozenset(OutageMode))

@@ -16,7 +16,11 @@ import tenacity
 
 from meshproof.probes.database.cockroachdb import adapter
 from meshproof.provision.outages import guard, lease, recovery, replicas
+from meshproof.scenarios import restarts
 from meshproof.scenarios.survival import history, runner, workload
+
+EPOCH = 1.8e9
+"""The Unix time at which the monotonic clock is zero."""
 
 
 class Clock:
@@ -137,12 +141,12 @@ class Thread:
 def virtual_time():
     """Put the outage runner, its workload, the guard and the CockroachDB adapter on a new `Clock`, and yield it."""
     clock = Clock()
-    time = SimpleNamespace(monotonic=lambda: clock.now, time=lambda: 1.8e9 + clock.now, sleep=clock.sleep)
+    time = SimpleNamespace(monotonic=lambda: clock.now, time=lambda: EPOCH + clock.now, sleep=clock.sleep)
     threads = SimpleNamespace(
         Condition=lambda: Condition(clock), Event=lambda: Event(clock), Thread=lambda **keys: Thread(clock, **keys)
     )
     with pytest.MonkeyPatch.context() as patch:
-        for module in (adapter, guard, history, recovery, replicas, runner, workload, tenacity, tenacity.nap):
+        for module in (adapter, guard, history, recovery, replicas, restarts, runner, workload, tenacity, tenacity.nap):
             patch.setattr(module, "time", time)
         for module in (lease, runner, workload):
             patch.setattr(module, "threading", threads)

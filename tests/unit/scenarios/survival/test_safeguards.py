@@ -1,0 +1,166 @@
+"""The trial restart, the survivors' uptime and their loss during an outage, on the model of CockroachDB."""
+
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from meshproof.analysis.survival.survivors import lost_survivor
+from meshproof.model.facts import Milestone, PodSample
+from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.plan import OutageSettings
+from meshproof.model.preconditions import PreconditionError
+from meshproof.model.verdict import Outcome
+from meshproof.provision.outages import RollbackRemark
+from meshproof.scenarios.preconditions import QuorumLossError
+from meshproof.scenarios.restarts import RestartHistory
+from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, trial_regions
+from meshproof.suites.survival.test_failover import test_regions_rejoin_automatically as check_rejoin
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, modelled, run_series
+from tests.unit.scenarios.survival.virtual_time import Thread
+
+KILL = Experiment("pods-west", OutageMode.PODS, region=WEST)
+SURVIVOR = 5
+
+
+@pytest.fixture
+def context(tmp_path):
+    with modelled(tmp_path) as context:
+        yield replace(context, stop=Mock())
+
+
+@pytest.mark.parametrize("mode", OutageMode)
+def test_only_a_kill_of_several_pods_has_a_trial(mode):
+    one_pod = replace(PLAN, database=replace(PLAN.database, replicas=1))
+    assert trial_regions(PLAN, mode, [WEST]) == [WEST] * (mode in (OutageMode.PODS, OutageMode.POWER))
+    assert trial_regions(one_pod, mode, [WEST]) == []
+
+
+def test_each_kill_follows_a_trial_and_own_restarts_refuse_none(context):
+    run_series(context, KILL, *(Experiment(x, OutageMode.PODS, region=x) for x in (EAST, CENTRE)))
+    assert context.outages.trials == [WEST, EAST, CENTRE]
+    context.stop.assert_not_called()
+
+
+def test_an_outage_that_would_be_refused_restarts_no_pod(context):
+    context.database.voters["shop.orders"] = (7, 8, 9)
+    with pytest.raises(QuorumLossError):
+        run_series(context, KILL)
+    assert context.outages.trials == []
+
+
+@pytest.mark.parametrize(
+    ("defects", "reason"),
+    [
+        ({"cannot join"}, "nodes are live"),
+        ({"empty store"}, "joined as the new node 10"),
+        ({"empty store", "cannot join"}, "joined as the new node 10"),
+    ],
+)
+def test_no_region_is_killed_unless_its_pod_rejoins_as_the_same_node(context, defects, reason):
+    context.database.defects = defects
+    with pytest.raises(PreconditionError, match=f"did not rejoin after a trial restart.*{reason}"):
+        run_series(context, KILL)
+    assert context.outages.log == []
+    context.stop.assert_called_once()
+
+
+@pytest.mark.parametrize("mode", [OutageMode.PODS, OutageMode.ISOLATION, OutageMode.SHUTDOWN])
+def test_the_pause_of_a_rolling_restart_is_not_taken_for_health(context, mode):
+    model = context.database
+
+    def restart():
+        model.clock.sleep(30)
+        model.dead.clear()
+        model.restart(SURVIVOR)
+
+    model.dead.add(SURVIVOR)
+    Thread(model.clock, restart).start()
+    with pytest.raises(PreconditionError, match=rf"pod {CENTRE}/cockroachdb-1 started \d+ s ago; try again in"):
+        run_series(context, replace(KILL, mode=mode))
+    assert context.outages.log == context.outages.trials == []
+
+
+@pytest.mark.parametrize(
+    ("provider", "node", "seconds", "mode", "accepted"),
+    [
+        ("attach", SURVIVOR, 299, OutageMode.PODS, False),
+        ("attach", SURVIVOR, 300, OutageMode.PODS, True),
+        ("attach", SURVIVOR, 0, OutageMode.ROUTING, True),
+        ("attach", 9, 0, OutageMode.PODS, True),
+        ("attach", 9, 0, OutageMode.SHUTDOWN, False),
+        ("lab", SURVIVOR, 0, OutageMode.PODS, True),
+    ],
+)
+def test_uptime(context, provider, node, seconds, mode, accepted):
+    context.database.restart(node)
+    context.database.clock.sleep(seconds)
+    assert is_at_rest(RestartHistory.of(Fleet(PLAN, provider, (), frozenset())), context, mode) is accepted
+
+
+def is_at_rest(history, context, mode=OutageMode.PODS):
+    try:
+        history.require_uptime(PLAN, context.monitor.pods(), mode, [WEST])
+    except PreconditionError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("provider", ["attach", "lab"])
+def test_workers_share_the_own_restarts_of_a_run(context, tmp_path, provider):
+    def worker():
+        return RestartHistory.of(Fleet(PLAN, provider, (), frozenset()), SimpleNamespace(folder=tmp_path))
+
+    worker().expect_restarts(context.monitor.pods(), OutageMode.SHUTDOWN, [EAST])
+    context.database.restart(1)
+    assert is_at_rest(worker(), context)
+    context.database.restart(SURVIVOR)
+    assert not is_at_rest(worker(), context)
+
+
+@pytest.mark.parametrize(
+    ("experiment", "node", "loss"),
+    [
+        (KILL, SURVIVOR, "was deleted"),
+        (KILL, SURVIVOR, "is not Ready"),
+        (replace(KILL, mode=OutageMode.ISOLATION), SURVIVOR, "was deleted"),
+        (Experiment("two", OutageMode.PODS, TargetRegions.OTHERS), 1, "was deleted"),
+    ],
+)
+def test_the_outage_ends_at_the_first_poll_without_a_survivor(tmp_path, experiment, node, loss):
+    plan = replace(PLAN, outages=OutageSettings(hold=timedelta(minutes=1)))
+    with modelled(tmp_path, plan=plan, accepted=["all"]) as context:
+        model, stop, lost = context.database, Mock(), []
+
+        def lose_survivor():
+            while not model.lost_for(2):
+                model.clock.sleep(0.5)
+            lost.append(model.clock.now)
+            (model.restart if loss == "was deleted" else model.unready.add)(node)
+            model.clock.sleep(10)
+            model.unready.clear()
+
+        Thread(model.clock, lose_survivor).start()
+        (outage,) = run_series(replace(context, stop=stop), experiment)
+    assert outage.at(Milestone.HEALED) - lost[0] <= 4  # virtual seconds: the pods are polled every three
+    assert loss in stop.call_args_list[0].args[0]
+    assert any(loss in gap.error for gap in outage.gaps_in("events"))
+
+
+@pytest.mark.parametrize(
+    ("change", "loss"),
+    [({"terminating": True}, "was deleted"), ({"restarts": 1}, "has restarted"), ({"ready": False}, "")],
+)
+def test_a_survivor_that_need_not_be_ready(context, change, loss):
+    pod = context.monitor.pods()[0]
+    found = lost_survivor([pod], [PodSample.of(1, EAST, [replace(pod, **change)])], must_be_ready=False)
+    assert found.removeprefix(f"the surviving pod {EAST}/{pod.name} ") == loss
+
+
+def test_an_edit_during_the_outage_is_a_remark(context, monkeypatch):
+    heal = context.outages.heal
+    monkeypatch.setattr(context.outages, "heal", lambda: (*heal(), "scaled back", RollbackRemark("it was edited")))
+    verdict = check_rejoin(PLAN, run_series(context, KILL))
+    assert (verdict.outcome, verdict.warnings[0]) == (Outcome.MET, "pods-west: it was edited")
