@@ -10,6 +10,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from meshproof.certificates import is_signed_by
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -19,6 +20,7 @@ from meshproof.model.plan import DatabasePlan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 
 _NO_REJOIN = "database pods could not rejoin"
+_RESTORE = "restore the Secret, or finish the rotation of the certificates"
 
 
 def required_secrets(pods: Iterable[KubeObject]) -> tuple[str, ...]:
@@ -40,13 +42,17 @@ def require_secrets(
     for name in required_secrets(pods):
         subject = f"Secret {namespace}/{name}"
         entries = _read_entries(cluster, namespace, name)
+        if not entries:
+            raise PreconditionError(_NO_REJOIN, observed=f"{subject} is empty", remedy=_RESTORE)
         # Other Secrets with a tls.crt are those of clients or of the DB Console, which can have their own CA.
-        keys = ("node.crt", "tls.crt") if name == database.node_secret else ("node.crt",)
-        for key in keys:
-            if ca_file and key in entries:
-                with reading(f"{key} of {subject}"):
-                    _require_valid(f"{key} of {subject}", entries[key], entries.get("ca.crt"), Path(ca_file))
-        yield Established("Secret", f"{cluster.region}: {subject} can be mounted again")
+        stems = ("node", "tls") if name == database.node_secret else ("node",)
+        for stem in stems:
+            if ca_file and f"{stem}.crt" in entries:
+                with reading(subject):
+                    problem = _certificate_problem(stem, entries, Path(ca_file))
+                if problem:
+                    raise PreconditionError(_NO_REJOIN, observed=f"{stem}.crt of {subject} {problem}", remedy=_RESTORE)
+        yield Established("Secret", f"{cluster.region}: {subject} exists")
 
 
 def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]:
@@ -63,17 +69,27 @@ def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]
     )
 
 
-def _require_valid(subject: str, chain: str, bundle: str | None, ca_file: Path) -> None:
-    """`chain` and `bundle` are PEM in base64. Raises ValueError for a malformed one."""
-    leaf, *issuers = x509.load_pem_x509_certificates(b64decode(chain))
-    if bundle:
-        issuers += x509.load_pem_x509_certificates(b64decode(bundle))
-    remedy = "restore the Secret, or finish the rotation of the certificates"
+def _certificate_problem(stem: str, entries: dict[str, str], ca_file: Path) -> str:
+    """Say what is wrong with STEM.crt, or return "". The entries are PEM in base64; a malformed one raises ValueError."""
+    leaf, *issuers = x509.load_pem_x509_certificates(b64decode(entries[f"{stem}.crt"]))
+    own_cas = x509.load_pem_x509_certificates(b64decode(entries["ca.crt"])) if entries.get("ca.crt") else []
+    running_cas = x509.load_pem_x509_certificates(ca_file.read_bytes())
     if not leaf.not_valid_before_utc <= datetime.now(UTC) <= leaf.not_valid_after_utc:
-        raise PreconditionError(_NO_REJOIN, observed=f"{subject} is not valid now", remedy=remedy)
-    if not _is_trusted(leaf, issuers, x509.load_pem_x509_certificates(ca_file.read_bytes())):
-        observed = f"{subject} is not signed by the CA of the running nodes (database.access.ca_file)"
-        raise PreconditionError(_NO_REJOIN, observed=observed, remedy=remedy)
+        return "is not valid now"
+    if not _is_trusted(leaf, issuers + own_cas, running_cas):
+        return "is not signed by the CA of the running nodes (database.access.ca_file)"
+    if own_cas and not _is_trusted(leaf, issuers + running_cas, own_cas):
+        return "is not signed by the Secret's own ca.crt, so the node would not trust its peers"
+    if (key := entries.get(f"{stem}.key")) and not _is_key_of(leaf, key):
+        return f"does not match {stem}.key"
+    return ""
+
+
+def _is_key_of(certificate: x509.Certificate, key: str) -> bool:
+    try:
+        return load_pem_private_key(b64decode(key), password=None).public_key() == certificate.public_key()
+    except (TypeError, ValueError):  # the message might contain key material
+        return False
 
 
 def _is_trusted(

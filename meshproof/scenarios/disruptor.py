@@ -24,7 +24,7 @@ from meshproof.scenarios.preconditions import (
     require_healthy,
     require_survival,
 )
-from meshproof.scenarios.restarts import RestartHistory
+from meshproof.scenarios.restarts import RestartHistory, target_pods
 
 RECOVERY_TIMEOUT = timedelta(seconds=60)
 """The wait for a database that is still recovering from the previous disruption."""
@@ -65,12 +65,15 @@ class Disruptor:
         if disruption is not self.declared or tuple(regions) != disruption.regions(fleet.plan):
             raise RequirementInconclusive(f"the check does not declare this {description}; nothing was changed")
 
+        stopped: list[DatabasePod] = []
+
         def require_safe() -> None:
             precondition()
-            self._require_safe(disruption, regions)
+            stopped[:] = self._require_safe(disruption, regions)
 
         try:
             with self.guard.applied(description, plan, ttl=component_ttl(fleet.plan), precondition=require_safe):
+                self.restarts.record(stopped)
                 yield
         except (OutageError, PreconditionError, QuorumLossError) as error:
             details = (" ".join(line.split()) for line in str(error).splitlines())
@@ -87,16 +90,17 @@ class Disruptor:
         with self.applied(disruption, regions, plan, precondition):
             pass
 
-    def _require_safe(self, disruption: Disruption, regions: Sequence[str]) -> None:
+    def _require_safe(self, disruption: Disruption, regions: Sequence[str]) -> list[DatabasePod]:
+        """Return the database pods that the disruption will stop."""
         plan = self.guard.fleet.plan
         capabilities = self.guard.fleet.effective_capabilities
         if Capability.DATABASE_WORKLOAD not in capabilities:
-            return
+            return []
         database = self.database() if Capability.DATABASE in capabilities else None
         canary = partial(failing_canary, plan, database) if database else lambda: ""
         require_healthy(plan, database, self._pods, RECOVERY_TIMEOUT, canary)
         if disruption is not DELETE_DATABASE_POD:
-            return
+            return []
         if database is None:
             raise PreconditionError("no fault was injected: without database.access, the placement is unknown")
         require_survival(
@@ -110,6 +114,7 @@ class Disruptor:
             client_problem=canary,
             restarts=self.restarts,
         )
+        return target_pods(self._pods(), OutageMode.SHUTDOWN, regions)
 
     def _pods(self) -> list[DatabasePod]:
         return all_database_pods(self.clusters)

@@ -139,9 +139,7 @@ def require_survival(
     # After the placement, because listing the ranges can take minutes.
     health = require_healthy(plan, database, list_pods, within, client_problem)
     headroom = require_headroom(plan, read_load(database), mode, regions)
-    pods = list_pods()
-    uptime = restarts.require_uptime(plan, pods, mode, regions)
-    restarts.expect_restarts(pods, mode, regions)
+    uptime = restarts.require_uptime(plan, list_pods(), mode, regions)
     for topic, text in (Established("Impact", describe_impact(impact)), health, headroom, uptime):
         log.info("precondition %s: %s", topic, text)
     return impact

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from math import ceil
 from pathlib import Path
@@ -10,9 +10,10 @@ from typing import Self
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.survival.availability import HITLESS_MODES
-from meshproof.analysis.survival.outages import REGION_LOSS_MODES
+from meshproof.analysis.survival.impact import SINGLE_POD_MODES
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, DatabasePod
 from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.storage.files import write_text
@@ -25,13 +26,31 @@ MIN_UPTIME = {COCKROACHDB: timedelta(minutes=5), POSTGRESQL: timedelta(minutes=1
 
 @dataclass(frozen=True)
 class _OwnRestarts:
-    """The containers, as (pod UID, start time), that ran before the last outage, and the regions that it hit."""
+    """What meshproof has restarted.
 
-    containers: tuple[tuple[str, str], ...]
-    regions: tuple[str, ...]
+    Attributes:
+        containers: (pod UID, start time) of the containers that it has caused to start.
+        stopped: the pods, as they were before, whose successors have not been seen yet.
+        all_pods: it has created the environment, and has not seen its pods yet.
+    """
 
-    def explains(self, pod: DatabasePod) -> bool:
-        return pod.region in self.regions or (pod.uid, pod.started) in self.containers
+    containers: tuple[tuple[str, str], ...] = ()
+    stopped: tuple[DatabasePod, ...] = ()
+    all_pods: bool = False
+
+    def with_successors(self, pods: Sequence[DatabasePod]) -> "_OwnRestarts":
+        """Add the containers that have replaced the stopped ones, given the pods of a healthy database."""
+        successors = [pod for pod in pods if self.all_pods or self._is_successor(pod, pods)]
+        return _OwnRestarts((*self.containers, *map(_container, successors)))
+
+    def _is_successor(self, pod: DatabasePod, pods: Sequence[DatabasePod]) -> bool:
+        stopped = {each.name: each for each in self.stopped if each.region == pod.region}
+        if pod.name in stopped:
+            return _container(pod) != _container(stopped[pod.name])
+        # An operator can give a successor another name. It is then among the newest pods.
+        regional = sorted((each for each in pods if each.region == pod.region), key=_start, reverse=True)
+        renamed = stopped.keys() - {each.name for each in regional}
+        return pod in regional[: len(renamed)]
 
 
 class RestartHistory:
@@ -39,18 +58,17 @@ class RestartHistory:
 
     Args:
         file: shares the history between the processes of a run.
-        started_regions: the regions whose pods meshproof may have started before the first outage.
+        own_environment: meshproof has started the pods that run before the first outage.
     """
 
-    def __init__(self, file: Path | None = None, started_regions: Sequence[str] = ()) -> None:
+    def __init__(self, file: Path | None = None, *, own_environment: bool = False) -> None:
         self._file = file
-        self._own = _OwnRestarts((), tuple(started_regions))
+        self._own = _OwnRestarts(all_pods=own_environment)
 
     @classmethod
     def of(cls, fleet: Fleet, run: Run | None = None) -> Self:
         """Return the history of a run, or of a plan. In a lab or a provisioned environment, all pods may be new."""
-        regions = [] if fleet.provider == "attach" else [region.name for region in fleet.plan.regions]
-        return cls(run.folder / ".restarts.json" if run else None, regions)
+        return cls(run.folder / ".restarts.json" if run else None, own_environment=fleet.provider != "attach")
 
     def require_uptime(
         self, plan: Plan, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str]
@@ -58,22 +76,45 @@ class RestartHistory:
         """Establish that nobody else has lately restarted a pod that must survive. Raises PreconditionError."""
         if mode in HITLESS_MODES:
             return Established("Uptime", "does not matter, because the outage stops no database pod")
-        if self._file and self._file.exists():
-            self._own = from_json(_OwnRestarts, self._file.read_text(encoding="utf-8"))
-        lost = regions if mode in REGION_LOSS_MODES else ()
+        self._store(self._load().with_successors(pods))
+        targets = target_pods(pods, mode, regions)
         minimum = MIN_UPTIME[database_of(plan).engine].total_seconds()
-        for pod in sorted(pods, key=lambda pod: str(pod.started), reverse=True):
-            if pod.region not in lost and not self._own.explains(pod):
+        for pod in sorted(pods, key=_start, reverse=True):
+            if pod not in targets and _container(pod) not in self._own.containers:
                 _require_uptime(pod, minimum)
         return Established("Uptime", f"no surviving pod was restarted in the last {minimum:g} s, unless by meshproof")
 
-    def expect_restarts(self, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str]) -> None:
-        """Record that these pods have passed `require_uptime`, and that the outage follows."""
-        if mode in HITLESS_MODES:
-            return
-        self._own = _OwnRestarts(tuple((pod.uid, pod.started) for pod in pods), tuple(regions))
+    def record(self, stopped: Sequence[DatabasePod]) -> None:
+        """Record that a fault has hit these pods, which were listed before it."""
+        own = self._load()
+        self._store(replace(own, stopped=(*own.stopped, *(replace(pod, command=(), variables=()) for pod in stopped))))
+
+    def _load(self) -> _OwnRestarts:
+        if self._file and self._file.exists():
+            return from_json(_OwnRestarts, self._file.read_text(encoding="utf-8"))
+        return self._own
+
+    def _store(self, own: _OwnRestarts) -> None:
+        self._own = own
         if self._file:
-            write_text(self._file, to_json(self._own))
+            write_text(self._file, to_json(own))
+
+
+def target_pods(pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str]) -> list[DatabasePod]:
+    """Return the pods that an outage stops or cuts off, ordered by name within each region."""
+    if mode in HITLESS_MODES:
+        return []
+    limit = 1 if mode in SINGLE_POD_MODES else None
+    by_region = grouped((pod.region, pod) for pod in sorted(pods, key=lambda pod: pod.name))
+    return [pod for region in regions for pod in by_region[region][:limit]]
+
+
+def _container(pod: DatabasePod) -> tuple[str, str]:
+    return pod.uid, pod.started
+
+
+def _start(pod: DatabasePod) -> str:
+    return str(pod.started)  # in UTC, so that the text sorts by time
 
 
 def _require_uptime(pod: DatabasePod, minimum: float) -> None:

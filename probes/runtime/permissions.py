@@ -250,7 +250,7 @@ def _database_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
             yield from _exec_rules(namespace, "to kill the processes of a database pod", pod)
     if may_inject(OutageMode.PODS, OutageMode.POD_EACH):
         yield from _mounted_secret_rules(scope)
-    if may_inject(OutageMode.PODS, OutageMode.POWER):
+    if may_inject(OutageMode.PODS, OutageMode.POD_EACH, OutageMode.POWER):
         yield RbacRule("list", "", "events", namespace, "to say why a restarted pod does not return", optional=True)
     if may_inject(OutageMode.PODS):
         for name in scope.names.stateful_sets:

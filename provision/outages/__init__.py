@@ -63,7 +63,7 @@ class Outages(Protocol):
         """Restart one database pod of a region that the outage will kill, and wait until it is Ready.
 
         Raises:
-            OutageError: `begin` would refuse the outage, so nothing was restarted; or the pod did not return.
+            OutageError: a precondition of the outage fails, so nothing was restarted; or the pod did not return.
         """
 
     def abort(self) -> None:

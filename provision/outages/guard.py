@@ -212,7 +212,7 @@ class GuardedOutages:
         return self._guard.begin(str(request), partial(self._plan, request), ttl=request.ttl, precondition=precondition)
 
     def try_restart(self, request: OutageRequest, region: str, precondition: Callable[[], None]) -> None:
-        """Restart one pod through the guard, unless that would refuse the outage itself."""
+        """Restart one pod through the guard, with the preconditions of the outage itself."""
 
         def plan() -> OutageSteps:
             outage = self._plan(request)

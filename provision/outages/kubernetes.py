@@ -1,6 +1,6 @@
 """Inject outages through the Kubernetes API: kill or delete pods, scale to zero, or partition a region."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -28,6 +28,7 @@ from meshproof.provision.outages.pods import (
     require_recreation,
     require_rest,
     require_secrets,
+    require_shells,
     require_stateless_recreation,
     wait_for_termination,
 )
@@ -125,7 +126,7 @@ class KubernetesOutages:
             prepare=tuple(prepare),
             verify_targets=verify_targets,
             verify_rollback=lambda _until: verify_scaling(self._fleet, rollbacks),
-            restart_pod=partial(restart_last_pod, self._fleet),
+            restart_pod=partial(self._restart_before_kill, targets),
         )
 
     def _controllers(self, region: str) -> list[RestoreReplicas]:
@@ -168,7 +169,12 @@ class KubernetesOutages:
             terminations = wait_for_termination(targets)
             return () if killed else terminations
 
-        return OutageSteps((), inject, verify_targets=verify_targets)
+        restart_pod = partial(self._restart_before_kill, targets)
+        return OutageSteps((), inject, verify_targets=verify_targets, restart_pod=restart_pod)
+
+    def _restart_before_kill(self, targets: Sequence[TargetPods], region: str) -> None:
+        require_shells(targets)
+        restart_last_pod(self._fleet, region)
 
     def _routing(self, request: OutageRequest) -> OutageSteps:
         """Delete the mesh control plane's pods; their controllers recreate them."""

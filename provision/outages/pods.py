@@ -231,6 +231,14 @@ def _grace_period(pod: KubeObject) -> float:
     return float(pod["spec"].get("terminationGracePeriodSeconds", DEFAULT_GRACE_S))
 
 
+def require_shells(targets: Iterable[TargetPods]) -> None:
+    """Raise the OutageError of `kill_all` for a pod that has no shell or uses hostPID. Nothing is killed."""
+    for each in targets:
+        for pod in each.pods:
+            with _shell(each.handle, pod, each.container(pod)):
+                pass
+
+
 def kill_all(targets: Iterable[TargetPods]) -> None:
     """Kill the database container of every pod at once. The kubelets restart them.
 

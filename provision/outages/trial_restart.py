@@ -24,7 +24,7 @@ CREATION_TIMEOUT = timedelta(seconds=60)
 
 
 def restart_last_pod(fleet: Fleet, region: str) -> None:
-    """Delete a region's last database pod gracefully, as a rollout would, and wait until its successor is Ready.
+    """Delete a region's last database pod by name gracefully, and wait until its successor is Ready.
 
     Raises:
         OutageError: it was not created, or was not Ready within `budgets.rejoin`. The remedy says how to get it back.

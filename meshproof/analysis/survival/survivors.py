@@ -1,12 +1,36 @@
 """Notice that a pod of a surviving region goes away during an outage. One more loss can cost the quorum."""
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum
 
 from meshproof.model.facts import DatabasePod, PodSample
 
 
-def lost_survivor(survivors: Iterable[DatabasePod], samples: Sequence[PodSample], *, must_be_ready: bool) -> str:
-    """Describe the first of the pods that its region's latest sample shows as gone, or return "".
+class SurvivorState(Enum):
+    """How a surviving pod has gone. The value continues "the pod ..."."""
+
+    DELETED = "was deleted"
+    RESTARTED = "has restarted"
+    UNREADY = "is not Ready"
+
+
+@dataclass(frozen=True)
+class SurvivorLoss:
+    """A surviving pod that has gone."""
+
+    pod: DatabasePod
+    state: SurvivorState
+
+    def __str__(self) -> str:
+        """Format as "the surviving pod us-east-2/cockroachdb-1 was deleted"."""
+        return f"the surviving pod {self.pod.region}/{self.pod.name} {self.state.value}"
+
+
+def lost_survivor(
+    survivors: Iterable[DatabasePod], samples: Sequence[PodSample], *, must_be_ready: bool
+) -> SurvivorLoss | None:
+    """Return the first of the pods that its region's latest sample shows as gone, if there is one.
 
     Args:
         survivors: the pods that the outage leaves, as they were before it.
@@ -17,12 +41,11 @@ def lost_survivor(survivors: Iterable[DatabasePod], samples: Sequence[PodSample]
     for before in survivors:
         if before.region not in latest:
             continue
-        subject = f"the surviving pod {before.region}/{before.name}"
         now = next((pod for pod in latest[before.region].pods if pod.uid == before.uid), None)
         if now is None or now.terminating:
-            return f"{subject} was deleted"
+            return SurvivorLoss(before, SurvivorState.DELETED)
         if now.restarts > before.restarts:
-            return f"{subject} has restarted"
+            return SurvivorLoss(before, SurvivorState.RESTARTED)
         if must_be_ready and not now.ready:
-            return f"{subject} is not Ready"
-    return ""
+            return SurvivorLoss(before, SurvivorState.UNREADY)
+    return None

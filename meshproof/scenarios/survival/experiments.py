@@ -269,7 +269,7 @@ def takes_majority(plan: Plan, experiment: Experiment) -> bool:
 
 def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[str]:
     """Return the targets in which one pod is restarted first. Restarting a region's only pod would spare none."""
-    if mode not in (OutageMode.PODS, OutageMode.POWER):
+    if mode not in (OutageMode.PODS, OutageMode.POD_EACH, OutageMode.POWER):
         return []
     return [region for region in targets if database_of(plan).replicas_in(region) > 1]
 

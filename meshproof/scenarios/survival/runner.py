@@ -28,7 +28,7 @@ from meshproof.analysis.survival.availability import (
 from meshproof.analysis.survival.impact import SYSTEM, spared_canaries
 from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S, STABLE_S
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
-from meshproof.analysis.survival.survivors import lost_survivor
+from meshproof.analysis.survival.survivors import SurvivorLoss, SurvivorState, lost_survivor
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
@@ -48,7 +48,7 @@ from meshproof.probes.database.interface import (
 )
 from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
 from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy, require_survival
-from meshproof.scenarios.restarts import RestartHistory
+from meshproof.scenarios.restarts import RestartHistory, target_pods
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority, trial_regions
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
@@ -242,6 +242,7 @@ class _ExperimentRun:
             history.wait(lambda: all(any_ready(samples, region) for region in targets), context.timing.min_fault)
             self._report(f"injecting the fault in {format_list(targets)}")
             self._inject_and_heal(history, samples, targets)
+            context.restarts.record(target_pods(before, experiment.mode, targets))
             self._report(f"{format_list(targets)} restored; waiting for full replication")
             self._wait_for_recovery(history, samples)
             self._report("verifying the data")
@@ -297,9 +298,11 @@ class _ExperimentRun:
         for region in trial_regions(context.plan, mode, targets):
             self._report(f"restarting one pod of {region} as a trial")
             nodes = _live_nodes(context.database)
+            pod = target_pods(context.monitor.pods(), OutageMode.PODS, [region])[-1]
             context.outages.try_restart(request, region, precondition)
-            _require_rejoin(context, region, nodes)
-            self._remarks.append(f"before the outage, one pod of {region} was restarted and rejoined")
+            context.restarts.record([pod])
+            _require_rejoin(context, pod, nodes)
+            self._remarks.append(f"before the outage, pod {region}/{pod.name} was restarted and rejoined")
         return targets
 
     def _require_survival(self, targets: Sequence[str], client_problem: Callable[[], str]) -> None:
@@ -405,7 +408,7 @@ class _ExperimentRun:
             sessions = self._open_minority_sessions(minority, stack)
             self._workload.local = False
             try:
-                with self._watchdog(lambda: degradation() or self._lost_survivor(samples)):
+                with self._watchdog(lambda: degradation() or str(self._lost_survivor(samples) or "")):
                     precondition = partial(self._require_safe, history, targets)
                     self._terminations = self._context.outages.begin(order, precondition)
                 if self._aborted:
@@ -456,21 +459,28 @@ class _ExperimentRun:
         finally:
             self._context.outages.abort()
 
-    def _lost_survivor(self, samples: MonitorSamples) -> str:
-        """Describe a pod of another region that has gone since the first action, or return ""."""
+    def _lost_survivor(self, samples: MonitorSamples) -> SurvivorLoss | None:
+        """Return a pod of another region that has gone since the first action, if there is one."""
         since = self._first_action
         if since is None or self._experiment.mode not in REGION_LOSS_MODES:
-            return ""
-        # A standby of the stand-in may restart to follow a new primary, and no node is ready without the system ranges.
-        keeps_quorum = not self._takes_majority and SYSTEM not in self._impact.databases
+            return None
         recent = [sample for sample in list(samples.pods) if sample.at >= since]
-        return lost_survivor(self._survivors, recent, must_be_ready=self._multi_active and keeps_quorum)
+        return lost_survivor(self._survivors, recent, must_be_ready=self._survivors_must_be_ready())
+
+    def _survivors_must_be_ready(self) -> bool:
+        """A node is unready without the system ranges, and can be so during a failover, for which the RTO allows."""
+        if self._takes_majority or SYSTEM in self._impact.databases:
+            return False
+        last = self._events[-1]
+        elapsed = timedelta(seconds=time.monotonic() - last.at)
+        return last.milestone is Milestone.EFFECTIVE and elapsed > self._durations.longest_downtime
 
     def _end_if_survivor_is_lost(self, samples: MonitorSamples) -> bool:
         """Return whether the outage must be rolled back now. It then shows nothing about the loss of one region."""
         if not self._aborted and (loss := self._lost_survivor(samples)):
             self._aborted = True
-            self._gaps.append(Gap("", "the whole outage", f"it was rolled back early, because {loss}", ("events",)))
+            if loss.state is not SurvivorState.RESTARTED:  # that is a violation, which a gap would hide
+                self._gaps.append(Gap("", "the whole outage", f"it was rolled back early, because {loss}", ("events",)))
             self._context.stop(f"{loss} during the outage {self._experiment.name}")
         return self._aborted
 
@@ -739,10 +749,10 @@ def _live_nodes(database: DatabaseAdapter) -> set[str]:
     return {load.node for load in read_load(database)}
 
 
-def _require_rejoin(context: ExperimentContext, region: str, nodes: set[str]) -> None:
+def _require_rejoin(context: ExperimentContext, pod: DatabasePod, nodes: set[str]) -> None:
     """Wait until the database is healthy with the same nodes as before a trial restart. Raises PreconditionError."""
     database, problem = context.database, ""
-    remedy = "read that pod's log, and restart no other pod until it has rejoined"
+    remedy = "no other pod was stopped; read that pod's log, and restart none until the database is healthy"
     try:
         _require_healthy(context, context.plan.budgets.rejoin)
     except PreconditionError as error:
@@ -754,7 +764,7 @@ def _require_rejoin(context: ExperimentContext, region: str, nodes: set[str]) ->
     except PreconditionError as error:
         problem = problem or error.observed
     if problem:
-        what = f"the last database pod of {region} did not rejoin after a trial restart; no other pod was stopped"
+        what = f"the trial restart of pod {pod.region}/{pod.name} left the database changed or unhealthy"
         context.stop(what)
         raise PreconditionError(what, observed=problem, remedy=remedy)
 

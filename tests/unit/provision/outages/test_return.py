@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.certificates import HOUR, certificate_pem, named, new_key
+from meshproof.certificates import HOUR, certificate_pem, key_pem, named, new_key
 from meshproof.kube.errors import ApiError
 from meshproof.model.fleet import DatabaseAccess, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest
@@ -59,6 +59,7 @@ def test_a_pod_that_does_not_start_is_the_only_loss(east, try_restart):
         lambda servers: servers[EAST].remove("data-0"),
         lambda servers: servers[WEST]["node-1"]["spec"].update(unschedulable=True),
         lambda servers: vars(servers).update(denies_scale_up=True),
+        lambda servers: servers[EAST].shell_output.update({PODS[0]: ""}),
     ],
 )
 def test_what_refuses_the_outage_refuses_the_trial(servers, east, try_restart, obstacle):
@@ -120,8 +121,26 @@ def test_a_secret_that_no_longer_holds_what_the_pods_loaded(east, outages, key, 
 @pytest.mark.usefixtures("volume")
 @pytest.mark.parametrize("issuer", ["ca", "intermediate"])
 def test_a_valid_secret(east, outages, issuer):
-    store(east, {"node.crt": issued("node", issuer) + issued("intermediate", "ca"), "ui.crt": issued("node", "other")})
+    store(
+        east,
+        {
+            "node.crt": issued("node", issuer) + issued("intermediate", "ca"),
+            "node.key": key_pem(KEYS["node"]),
+            "ca.crt": issued("ca", "ca"),
+            "ui.crt": issued("node", "other"),
+        },
+    )
     assert "Secret" in dict(outages.dry_run())
+
+
+@pytest.mark.usefixtures("volume")
+def test_a_secret_of_which_one_entry_was_replaced(east, outages):
+    store(east, {"node.crt": issued("node", "ca"), "ca.crt": issued("other", "other")})
+    outages.assert_refused("would not trust its peers")
+    store(east, {"node.crt": issued("node", "ca"), "node.key": key_pem(KEYS["other"])})
+    outages.assert_refused("does not match node.key")
+    store(east, {})
+    outages.assert_refused("is empty")
 
 
 def test_a_missing_secret(outages, volume):

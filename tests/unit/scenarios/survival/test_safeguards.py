@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.analysis.survival.survivors import lost_survivor
+from meshproof.fixtures.checks import all_checks, call_check
 from meshproof.model.facts import Milestone, PodSample
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.plan import OutageSettings
@@ -34,7 +35,7 @@ def context(tmp_path):
 @pytest.mark.parametrize("mode", OutageMode)
 def test_only_a_kill_of_several_pods_has_a_trial(mode):
     one_pod = replace(PLAN, database=replace(PLAN.database, replicas=1))
-    assert trial_regions(PLAN, mode, [WEST]) == [WEST] * (mode in (OutageMode.PODS, OutageMode.POWER))
+    assert trial_regions(PLAN, mode, [WEST]) == [WEST] * (mode.value in ("pods", "pod-each", "power"))
     assert trial_regions(one_pod, mode, [WEST]) == []
 
 
@@ -61,7 +62,7 @@ def test_an_outage_that_would_be_refused_restarts_no_pod(context):
 )
 def test_no_region_is_killed_unless_its_pod_rejoins_as_the_same_node(context, defects, reason):
     context.database.defects = defects
-    with pytest.raises(PreconditionError, match=f"did not rejoin after a trial restart.*{reason}"):
+    with pytest.raises(PreconditionError, match=f"trial restart of pod {WEST}/cockroachdb-2.*{reason}"):
         run_series(context, KILL)
     assert context.outages.log == []
     context.stop.assert_called_once()
@@ -109,15 +110,33 @@ def is_at_rest(history, context, mode=OutageMode.PODS):
 
 
 @pytest.mark.parametrize("provider", ["attach", "lab"])
-def test_workers_share_the_own_restarts_of_a_run(context, tmp_path, provider):
+@pytest.mark.parametrize("node", [1, 2, SURVIVOR])
+def test_workers_share_the_own_restarts_of_a_run(context, tmp_path, provider, node):
     def worker():
         return RestartHistory.of(Fleet(PLAN, provider, (), frozenset()), SimpleNamespace(folder=tmp_path))
 
-    worker().expect_restarts(context.monitor.pods(), OutageMode.SHUTDOWN, [EAST])
+    assert is_at_rest(worker(), context)
+    worker().record(context.monitor.pods()[:1])
     context.database.restart(1)
     assert is_at_rest(worker(), context)
-    context.database.restart(SURVIVOR)
+    context.database.restart(node)
     assert not is_at_rest(worker(), context)
+
+
+@pytest.mark.parametrize("stopped", [0, 1])
+def test_an_outage_excuses_no_pod_that_it_has_not_restarted(context, stopped):
+    history = RestartHistory()
+    context.database.restart(2)
+    history.require_uptime(PLAN, context.monitor.pods(), OutageMode.ISOLATION, [EAST])
+    history.record([context.monitor.pods()[stopped]])
+    assert not is_at_rest(history, context)
+
+
+def test_a_successor_of_another_name_is_an_own_restart(context):
+    history = RestartHistory()
+    history.record([replace(context.monitor.pods()[0], name="x7k2p")])
+    context.database.restart(1)
+    assert is_at_rest(history, context)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +154,7 @@ def test_the_outage_ends_at_the_first_poll_without_a_survivor(tmp_path, experime
         model, stop, lost = context.database, Mock(), []
 
         def lose_survivor():
-            while not model.lost_for(2):
+            while not model.lost_for(30 if loss == "is not Ready" else 2):
                 model.clock.sleep(0.5)
             lost.append(model.clock.now)
             (model.restart if loss == "was deleted" else model.unready.add)(node)
@@ -156,7 +175,37 @@ def test_the_outage_ends_at_the_first_poll_without_a_survivor(tmp_path, experime
 def test_a_survivor_that_need_not_be_ready(context, change, loss):
     pod = context.monitor.pods()[0]
     found = lost_survivor([pod], [PodSample.of(1, EAST, [replace(pod, **change)])], must_be_ready=False)
-    assert found.removeprefix(f"the surviving pod {EAST}/{pod.name} ") == loss
+    assert (found.state.value if found else "") == loss
+
+
+@pytest.mark.parametrize("experiment", [KILL, Experiment("two", OutageMode.POWER, TargetRegions.OTHERS)])
+def test_a_survivor_that_crashes_stays_a_violation(context, experiment):
+    model = context.database
+
+    def crash():
+        while not model.lost_for(3):
+            model.clock.sleep(0.5)
+        model.crashes[1] += 1
+
+    Thread(model.clock, crash).start()
+    outages = run_series(replace(context, accepted=frozenset({"all"})), experiment)
+    (check,) = (each.function for each in all_checks() if each.requirement == "DB-SURV-010")
+    assert call_check(check, {"plan": PLAN, "outages": outages}.get).outcome is Outcome.VIOLATED
+
+
+def test_a_survivor_may_be_unready_during_the_failover(context):
+    model = context.database
+
+    def fail_probe():
+        while not model.lost_for(2):
+            model.clock.sleep(0.5)
+        model.unready.add(SURVIVOR)
+        model.clock.sleep(5)
+        model.unready.clear()
+
+    Thread(model.clock, fail_probe).start()
+    run_series(context, KILL)
+    context.stop.assert_not_called()
 
 
 def test_an_edit_during_the_outage_is_a_remark(context, monkeypatch):
