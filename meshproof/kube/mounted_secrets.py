@@ -70,7 +70,7 @@ def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]
 
 
 def _certificate_problem(stem: str, entries: dict[str, str], ca_file: Path) -> str:
-    """Say what is wrong with STEM.crt, or return "". The entries are PEM in base64; a malformed one raises ValueError."""
+    """Say what is wrong with STEM.crt, or return "". Entries are PEM in base64. Raises ValueError if malformed."""
     leaf, *issuers = x509.load_pem_x509_certificates(b64decode(entries[f"{stem}.crt"]))
     own_cas = x509.load_pem_x509_certificates(b64decode(entries["ca.crt"])) if entries.get("ca.crt") else []
     running_cas = x509.load_pem_x509_certificates(ca_file.read_bytes())

@@ -31,7 +31,7 @@ from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.analysis.survival.survivors import SurvivorLoss, SurvivorState, lost_survivor
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import ProbeError
-from meshproof.logs import ignore_errors
+from meshproof.logs import ignore_errors, log
 from meshproof.model.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
 from meshproof.model.facts.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
@@ -51,7 +51,7 @@ from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_l
 from meshproof.scenarios.restarts import RestartHistory, target_pods
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority, trial_regions
 from meshproof.scenarios.survival.history import HistoryRecorder
-from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
+from meshproof.scenarios.survival.monitor import PODS_INTERVAL, MonitorSamples, ProbeMonitor
 from meshproof.scenarios.survival.workload import Request, SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
 from meshproof.storage.files import write_text
 
@@ -302,7 +302,7 @@ class _ExperimentRun:
             context.outages.try_restart(request, region, precondition)
             context.restarts.record([pod])
             _require_rejoin(context, pod, nodes)
-            self._remarks.append(f"before the outage, pod {region}/{pod.name} was restarted and rejoined")
+            log.info("precondition Restart: pod %s/%s was restarted, and has rejoined", region, pod.name)
         return targets
 
     def _require_survival(self, targets: Sequence[str], client_problem: Callable[[], str]) -> None:
@@ -473,7 +473,8 @@ class _ExperimentRun:
             return False
         last = self._events[-1]
         elapsed = timedelta(seconds=time.monotonic() - last.at)
-        return last.milestone is Milestone.EFFECTIVE and elapsed > self._durations.longest_downtime
+        failover = self._durations.longest_downtime + 2 * PODS_INTERVAL  # by then, a failed one is a violation
+        return last.milestone is Milestone.EFFECTIVE and elapsed > failover
 
     def _end_if_survivor_is_lost(self, samples: MonitorSamples) -> bool:
         """Return whether the outage must be rolled back now. It then shows nothing about the loss of one region."""

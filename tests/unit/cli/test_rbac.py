@@ -272,7 +272,9 @@ def test_an_outage_gets_only_what_it_needs_in_the_first_region(manifest, tier, o
     extra = writes(chosen) - writes(manifest("aws-calico", tier=tier))
     expected = {(namespace, each) for namespace, resources in added.items() for each in resources.split()}
     assert {(each.namespace, each.resource) for each in extra} == expected | {("kube-system", "leases")}
-    assert any(each.resource == "secrets" for each in grants(chosen)) is (tier == "secrets")
+    mounted = {"cockroachdb.node", "cockroachdb.client.root"} if outage == "pods-us-east-1" else set()
+    readable = {each.name for each in grants(chosen) if each.resource == "secrets"}
+    assert readable == ({None} if tier == "secrets" else mounted)
     assert ("privileged" in chosen[0]["metadata"]["labels"].values()) is outage.startswith("isolation")
 
 

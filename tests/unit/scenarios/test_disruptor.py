@@ -170,7 +170,15 @@ def test_nothing_goes_around_the_guard(modules):
 
 
 OUTAGES = "meshproof.provision.outages"
-HARMLESS = {"OutageError", "OutageRequest", "Outages", "OutageSteps", "PARTITION_MODES", "component_ttl"}
+HARMLESS = {
+    "RollbackRemark",
+    "OutageError",
+    "OutageRequest",
+    "Outages",
+    "OutageSteps",
+    "PARTITION_MODES",
+    "component_ttl",
+}
 """What a check may import from `OUTAGES`, apart from planners. The rest can inject, as `scale_to_zero` does."""
 
 

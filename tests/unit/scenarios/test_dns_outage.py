@@ -130,6 +130,7 @@ def model(monkeypatch, tmp_path):
     for module in (components, target_pods):
         monkeypatch.setattr(module, "connected", lambda handle, _: nullcontext(model.cluster(handle.region)))
     monkeypatch.setattr(components, "require_recreation", lambda _: ())  # the pods of the model have no storage
+    monkeypatch.setattr(components, "require_rest", lambda _: ())  # nor nodes
     return model
 
 

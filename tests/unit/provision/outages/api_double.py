@@ -171,7 +171,7 @@ class ApiServers(dict):
         planners = KubernetesOutages(fleet).planners
         if start_timer:
             plan = planners[OutageMode.PODS]
-            planners[OutageMode.PODS] = lambda request: replace(plan(request), prepare=(start_timer,))
+            planners[OutageMode.PODS] = lambda request: replace(plan(request), prepare=(start_timer,), restart_pod=str)
         return GuardedOutages(guard or Guard(fleet, lease.DisruptionLease(fleet.clusters, machine)), planners)
 
 

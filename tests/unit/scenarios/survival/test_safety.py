@@ -154,7 +154,8 @@ def test_no_unsafe_injection_and_nothing_left(tmp_path_factory, runners, inciden
     ("runners", "incidents", "lost"),
     [
         pytest.param([Runner(EAST), Runner(WEST, starts=8)], [], [EAST], id="two runs 8 s apart"),
-        pytest.param([Runner(EAST, dies=25), Runner(WEST, starts=30)], [], [EAST, WEST], id="the next run heals first"),
+        pytest.param([Runner(EAST, dies=25), Runner(EAST, starts=30)], [], [EAST, EAST], id="the next run heals first"),
+        pytest.param([Runner(EAST, dies=25), Runner(WEST, starts=30)], [], [EAST], id="a survivor was just healed"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "dead")], [], id="a survivor dies"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "unready")], [], id="a survivor is unready"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "moved", voters=(1, 2, 3, 4, 7))], [], id="3+1+1"),

@@ -33,7 +33,7 @@ def guarded(run, monkeypatch):
 
     def connect(context, seconds=1):
         model = context.database
-        journal = Mock(Journal, heal=lambda: model.restore() or ())
+        journal = Mock(Journal, heal=lambda *regions: model.restore(*regions) or ())
         monkeypatch.setattr("meshproof.provision.outages.guard.journal_of", lambda _fleet: journal)
 
         def plan(request):
