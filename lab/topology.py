@@ -11,7 +11,6 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import combinations
 from typing import Any, cast
 
-from meshproof.analysis.formation.members import WORKLOADS_DATABASE
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import (
@@ -385,8 +384,6 @@ class LabTopology:
                 cpu=_DATABASE_CPU // (self.database_pods or 1),  # they may share one worker
                 memory=_DATABASE_MEMORY,
                 storage=_DATABASE_STORAGE,
-                # One of two regions is not a quorum.
-                must_survive=(WORKLOADS_DATABASE,) if len(self.regions) > 2 else (),
             ),
             policy=policy_in(*(region.name for region in self.regions)) if self.has_addon_design else POLICY,
             flows=(

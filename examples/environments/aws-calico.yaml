@@ -86,7 +86,7 @@ database:
   cpu: 4                     # requests of each pod
   memory: 8Gi
   storage: 50Gi              # size of each pod's volume
-  must_survive: []           # SQL databases that must survive the loss of a region, like [orders]
+  single_region: []          # SQL databases that need not survive the loss of a region, like [cache]
   # Login credentials, from `cockroach cert create-client`. Without them, checks that need a login are not tested.
   # access:
   #   user: root

@@ -537,11 +537,8 @@ class DatabasePlan(Section, kw_only=True):
     cpu: Cpu | None = setting("CPU request per pod", default=None, example=4)
     memory: Memory | None = setting("memory request per pod", default=None, example="8Gi")
     storage: Memory | None = setting("size of the volume per pod", default=None, example="50Gi")
-    must_survive: tuple[Word, ...] = setting(
-        "SQL databases that must survive the loss of a region", default=(), example=["orders"]
-    )
     single_region: tuple[Word, ...] = setting(
-        "SQL databases, or DATABASE.TABLE, that deliberately depend on one region",
+        "SQL databases, or DATABASE.TABLE, that need not survive the loss of a region; all others must",
         default=(),
         example=["cache", "orders.eu_customers"],
     )

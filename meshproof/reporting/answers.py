@@ -1,8 +1,10 @@
 """The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
+from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import Question
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Plan
@@ -12,6 +14,7 @@ from meshproof.reporting.gate import count_advisories, is_advisory
 from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry
 
 MAX_TITLE_PORTS = 3
+SURVIVAL = "survival"
 
 _UNDECIDED = (Outcome.INCONCLUSIVE, Outcome.NOT_TESTED, Outcome.NOT_COVERED)
 _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
@@ -26,7 +29,7 @@ def answer_questions(
         results: the verdicts and the questions.
         plan: the environment file.
         stand_ins: the components that the environment simulates.
-        outages: those of the run, for the worst RTO.
+        outages: those of the run, for the worst RTO and the regions that were lost.
     """
     return tuple(_answer(question, results, plan, stand_ins, outages) for question in results.questions)
 
@@ -61,6 +64,7 @@ def _answer(
     shown = next(iter(refuting or waived or met), None)
     simulated = [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]
     notes = (
+        *(_survival_scope(plan, outages) if shown and question.name == SURVIVAL else ()),
         pluralize(len(violated), "related violation") if violated and not refuting else "",
         count_advisories(len(advisories)) if not refuting else "",
         f"{format_list(simulated)} stand-in{'s' * (len(simulated) > 1)}" if simulated and shown else "",
@@ -76,6 +80,15 @@ def _answer(
         requirement=source.requirement.id if source else None,
         unmet=tuple(row.requirement.id for row in (*refuting, *waived, *undecided)),
     )
+
+
+def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]:
+    """Name every region that was lost on its own, and all data that need not survive."""
+    losses = (outage.lost for outage in outages if outage.mode in REGION_LOSS_MODES)
+    if lost := sorted({regions[0] for regions in losses if len(regions) == 1}):
+        yield f"{format_list(lost, limit=len(lost))} lost"
+    if exempt := database_of(plan).single_region:
+        yield f"{format_list(exempt, limit=len(exempt))} exempt"
 
 
 def _refutes(row: RequirementResult, question: Question) -> bool:

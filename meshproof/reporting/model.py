@@ -182,7 +182,9 @@ class AnswerEntry(_Model):
     title: str
     answer: Answer
     figure: str = Field(description="A statement with the key figure. Empty if nothing was decided.")
-    notes: tuple[str, ...] = Field(default=(), description="The related violations and advisories, and the stand-ins.")
+    notes: tuple[str, ...] = Field(
+        default=(), description="The lost regions, exempt data, related violations and advisories, and stand-ins."
+    )
     step: str = Field(description="The next step, if there is one.")
     requirement: str | None = Field(description="The source of the figure, or else the first undecided requirement.")
     unmet: tuple[str, ...] = Field(description="The requirements that prevent a yes.")

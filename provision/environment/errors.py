@@ -117,6 +117,9 @@ def _describe(error: ErrorDetails, location: Location, model: type[Section]) -> 
     match kind:
         case "value_error" if isinstance(invalid := context["error"], InvalidValueError):
             return invalid.what, invalid.advice
+        case "unexpected_keyword_argument" if location == ("database", "must_survive"):
+            what = "was removed: every database must survive the loss of a region"
+            return what, "no such key; list the databases that need not survive in database.single_region"
         case "unexpected_keyword_argument":
             return _unknown_key(str(location[-1]), list(keys(_model_at(model, location[:-1]))))
         case "missing":

@@ -23,9 +23,6 @@ UNUSED_REGION_KEYS = {
     BgpTopology.NONE: ("route_reflectors", "cluster_id", "as_number"),
 }
 
-QUORUM_REGIONS = 3
-"""The fewest regions that keep a quorum when one is lost."""
-
 
 def check_cni(environment: Environment) -> Iterator[Problem]:
     """Yield the settings that the CNI does not support or that contradict each other."""
@@ -101,18 +98,6 @@ def check_database(environment: Environment) -> Iterator[Problem]:
             "a separate Secret: database nodes must not hold root's client key",
             database.client_secret,
         )
-    if database.must_survive and len(environment.regions) < QUORUM_REGIONS:
-        yield Problem(
-            (*at, "must_survive"),
-            f"is impossible with {len(environment.regions)} regions: the surviving one would have no quorum",
-            f"at least {QUORUM_REGIONS} regions, or no must_survive",
-            ", ".join(database.must_survive),
-        )
-    for index, name in enumerate(database.must_survive):
-        if name in database.must_survive[:index]:
-            yield Problem((*at, "must_survive", index), "is listed twice", "each database once", name)
-        if name in database.single_region:
-            yield Problem((*at, "must_survive", index), "is also in single_region", "a database in only one list", name)
     if database.access:
         yield from _check_access(database.access, (*at, "access"))
 

@@ -75,7 +75,7 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-004:
-    title: Every region has the planned number of database pods, which are Ready and pass their health checks.
+    title: Every region has the planned number of database pods, which are Ready, healthy and have no ephemeral store.
     severity: normal
     ground: measured
     confirm: database-pods
@@ -87,12 +87,13 @@ requirements:
         own region. CockroachDB's certificate on that port is left to SEC-TLS-002.
       met: >-
         The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
-        first attempt is a remark. So is a setting that can keep CockroachDB from recovering: an ephemeral store,
+        first attempt is a remark. So is a setting that can keep CockroachDB from recovering:
         a retention policy that deletes volume claims, a grace period under 60 s,
         `OrderedReady` with a readiness probe that needs quorum, or a liveness probe that is strict or needs quorum.
       violated: >-
         A region has another number of pods, a pod is not Ready, or a request and its repetition return another status
         or get no response. Also if a container crashes during the run; a crash in the hour before is a remark.
+        Also if a store is in memory, on an `emptyDir` or ephemeral volume, or on no volume.
       inconclusive: >-
         A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
         has moved or needs a login (3xx, 4xx).
@@ -247,7 +248,7 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-014:
-    title: All data has replicas in three regions (all, if fewer) and can lose any one unless its survival goal is zone.
+    title: All data has replicas in three regions (all, if fewer) and can lose any one unless the file exempts it.
     severity: critical
     ground: proven
     needs: [database]
@@ -257,12 +258,11 @@ requirements:
         is one unit whose voters are the primary and the synchronous standbys.
       met: >-
         Every range spans at least three regions, or all if there are fewer, and keeps a majority of its voters without
-        any one region. Databases with the goal `zone` need no such majority, unless they are in `must_survive`.
-        Dropped tables and `database.single_region` are exempt. PostgreSQL needs one surviving voter.
+        any one region. Dropped tables and `database.single_region` are exempt. PostgreSQL needs one surviving voter.
       violated: >-
         A range spans too few regions or loses quorum with one, or PostgreSQL commits do not require a synchronous
         standby.
-      inconclusive: The placement or a needed survival goal could not be read, or a range still has learner replicas.
+      inconclusive: The placement could not be read, or a range still has learner replicas.
     remedy: >-
       Give every node a `region` locality tier, check `num_replicas` and `constraints` in the zone configurations, and
       wait for rebalancing. With Patroni, enable `synchronous_mode` and `synchronous_mode_strict`.

@@ -9,7 +9,6 @@ from meshproof.analysis.formation.members import (
 )
 from meshproof.analysis.formation.placement import (
     MIN_REGIONS,
-    ZONE,
     ReplicaLayout,
     by_actual_region,
     check_zone_goals,
@@ -17,6 +16,7 @@ from meshproof.analysis.formation.placement import (
     is_declared,
     placement_cause,
     replica_layout,
+    survival_remedy,
 )
 from meshproof.model.facts import (
     Database,
@@ -101,23 +101,16 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
         ),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=list(_exemption_warnings(plan, database)),
+        warnings=list(_exemption_warnings(plan)),
+        remedy=None if has_primary(database) else survival_remedy(plan, database),
     )
-
-
-def _zonal_databases(plan: Plan, database: Database) -> set[str]:
-    """Return the databases that need to survive only the loss of a zone."""
-    return {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)
 
 
 def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placement], min_regions: int) -> Findings:
     """Check that each replica layout spans enough regions, and keeps its quorum without any one of them."""
-    zonal = _zonal_databases(plan, database)
-    goals_unknown = gap_findings(database.gaps, "goals")
     found = Findings()
     for layout, group in group_by_layout(placements):
         units = [unit for unit in group if unit.dropped is False]
-        must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]
         critical = critical_regions(plan, database, group[0])
         if not units:
             if critical:
@@ -125,21 +118,14 @@ def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placemen
                 found.gaps.append(Finding(_subject(group, critical), "a known table", observed))
         elif len(layout.regions) < min_regions:
             found.violations.append(_too_few_regions_finding(layout, units, min_regions, database.zones))
-        elif must_survive and critical:
-            found.violations.append(_quorum_loss_finding(layout, must_survive, critical))
-        elif critical and goals_unknown:
-            found.gaps += goals_unknown  # the survival goal may be "zone"
+        elif critical:
+            found.violations.append(_quorum_loss_finding(layout, units, critical))
     return found
 
 
-def _exemption_warnings(plan: Plan, database: Database) -> Iterator[str]:
-    exemptions = {
-        "the survival goal is zone": _zonal_databases(plan, database),
-        "declared in database.single_region": database_of(plan).single_region,
-    }
-    for reason, names in exemptions.items():
-        if names:
-            yield f"{format_list(sorted(names))} need not survive the loss of a region: {reason}"
+def _exemption_warnings(plan: Plan) -> Iterator[str]:
+    if names := database_of(plan).single_region:
+        yield f"{format_list(sorted(names))} need not survive the loss of a region: declared in database.single_region"
 
 
 def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:

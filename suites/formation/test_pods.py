@@ -48,13 +48,17 @@ DRAIN_S = 60
 REJECTED_REQUEST = range(300, 500)
 """HTTP statuses that concern the request, and not the node's health."""
 
+STORE_REMEDY = (
+    "put every store on a PersistentVolumeClaim; replace one pod at a time, and wait for full replication after each"
+)
+
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
 
 
 @requirement("DB-FORM-004")
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
-    """Verify that every region has the planned number of Ready pods, which pass their health checks."""
+    """Verify that every region has the planned number of Ready pods, with passing health checks and durable stores."""
     unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
     healthy: dict[tuple[str, str], bool] = {}
@@ -64,6 +68,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     unready = {region: found for region in regions if (found := _readiness_finding(plan, workloads, region, healthy))}
     # Without pods, the names that were probed are a guess: an operator chooses its own.
     empty = unready.keys() - {pod.region for pod in workloads.pods}
+    unhealthy = [*unready.values(), *_failed_health_checks(database, skip_regions=empty)]
     warnings = list(_repeated_health_checks(database))
     if database_of(plan).engine == COCKROACHDB:
         warnings += _recovery_remarks(workloads)
@@ -73,7 +78,8 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
         what="regions",
         measured=f"Ready pods: {describe_replicas(plan)}; "
         + format_groups(((response.path, response.status) for response in database.health), "HTTP"),
-        violations=[*unready.values(), *_failed_health_checks(database, skip_regions=empty)],
+        violations=[*unhealthy, *_ephemeral_stores(workloads)],
+        remedy=None if unhealthy else STORE_REMEDY,
         gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + _health_gaps(plan, database),
         warnings=warnings,
     )
@@ -138,11 +144,18 @@ def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
                 f"{each.region}: the persistentVolumeClaimRetentionPolicy of {each.name} deletes the stores when it is "
                 "scaled down or deleted: set Retain"
             )
-    for region, pods in grouped((pod.region, pod.name) for pod in workloads.pods if pod.ephemeral_store).items():
-        yield (
-            f"{region}: a store of {format_list(pods)} is lost with the pod, so recreating several pods can lose data: "
-            "put it on a persistent volume"
-        )
+
+
+def _ephemeral_stores(workloads: Workloads) -> Iterator[Finding]:
+    for pod in workloads.pods:
+        if pod.ephemeral_store:
+            yield Finding(
+                PodRef(pod.region, pod.name),
+                "stores that outlive the pod",
+                "a store is lost with the pod, so recreating several pods can lose data",
+                "the store is in memory, on an emptyDir or ephemeral volume, or on no volume",
+                effects=(),
+            )
 
 
 def _needs_quorum(path: str) -> bool:

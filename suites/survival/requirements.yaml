@@ -21,7 +21,8 @@ requirements:
         A table or a canary is unavailable or slow, or more ranges or nodes than predicted are down, for longer than
         `budgets.rto`. Also if a surviving node crashes.
       inconclusive: >-
-        An outage was refused, failed or is incompletely recorded, a lost node answered,
+        An outage was refused, failed or is incompletely recorded, a lost node answered, a loss of quorum was accepted
+        for data that is not in `database.single_region`,
         the server refused statements, the metrics or pods were not read, a phase has fewer than
         5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
     remedy: >-
@@ -246,7 +247,7 @@ requirements:
     symptom_of: [failover-failure]
 
   DB-SURV-011:
-    title: Failover from the primary region meets the RTO, and every must_survive database is configured for it.
+    title: Failover from the primary region meets the RTO, and every database that is not exempt is configured for it.
     severity: critical
     ground: measured
     needs: [database, disruption]
@@ -257,7 +258,7 @@ requirements:
         databases or, if they have none, of the workload. Reads CockroachDB's survival goals or PostgreSQL's replication mode.
       met: >-
         In every surviving region, reads and writes resume before healing and within `budgets.rto`. CockroachDB accepts
-        `SURVIVE REGION FAILURE` and `database.must_survive` meets DB-SURV-012; PostgreSQL replicates
+        `SURVIVE REGION FAILURE` and DB-SURV-012 is met; PostgreSQL replicates
         synchronously.
       violated: >-
         Downtime exceeds `budgets.rto`, DB-SURV-012 is violated, the statement is rejected, or replication is
@@ -267,27 +268,29 @@ requirements:
         replication mode is unknown, a phase has fewer than 5 acknowledgements, or the fault was healed before service
         resumed and before the budget expired.
     remedy: >-
-      Check `database.must_survive` and `budgets.rto` in the environment file. Run `ALTER DATABASE ... SURVIVE REGION
+      Check `database.single_region` and `budgets.rto` in the environment file. Run `ALTER DATABASE ... SURVIVE REGION
       FAILURE`, which needs three regions. With Patroni, enable `synchronous_mode` and automatic failover.
     layer: service
     symptom_of: [failover-failure]
 
   DB-SURV-012:
-    title: Every must_survive database survives the loss of any region, by its survival goal and its replicas.
+    title: Every database that is not exempt survives the loss of any region, by its survival goal and its replicas.
     severity: critical
     ground: declared
     needs: [database]
     method:
       observation: Reads the survival goal and replica placement of every database. Injects no fault.
       met: >-
-        Every database in `database.must_survive` survives the loss of any region by its current voters and those of the
-        system ranges, except for `database.single_region`. Any other database that does not produces a remark.
-      violated: A listed database has the goal `zone`, or would not survive the loss of some region.
+        Every database survives the loss of any region by its current voters and those of the system ranges. The
+        databases and tables in `database.single_region` are exempt.
+      violated: A database that is not exempt has the goal `zone`, or would not survive the loss of some region.
       inconclusive: >-
-        The goals could not be read, a listed database is not visible to the SQL user, or its placement is unknown.
+        The goals or the placement could not be read, or a range that depends on one region is moving or is not visible
+        to the SQL user.
     remedy: >-
-      Check `database.must_survive` in the environment file. If it is correct, run `ALTER DATABASE ... SURVIVE REGION
-      FAILURE` or, with Patroni, enable strict synchronous replication to another region.
+      Run `ALTER DATABASE ... SURVIVE REGION FAILURE`, or list the database in `database.single_region`. System ranges
+      cannot be exempted: correct their zone configuration. With Patroni, enable strict synchronous replication to
+      another region.
     layer: sql  # replica placement
     causes: [failover-failure]
 

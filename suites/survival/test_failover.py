@@ -189,7 +189,7 @@ def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
 
 
 def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for the configuration. For `must_survive` they are those of DB-SURV-012."""
+    """Return (violations, gaps) for the configuration. For CockroachDB they include those of DB-SURV-012."""
     subject = "the database"
     if database.engine == POSTGRESQL:
         expected = "synchronous cross-region replication"
@@ -198,12 +198,9 @@ def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Fi
         cause = "synchronous_mode is off, so a failover can lose acknowledged writes (RPO > 0)"
         observed = "writes are acknowledged before a second region has them"
         return [] if database.synchronous else [Finding(subject, expected, observed, cause)], []
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
-    if database_of(plan).must_survive:
-        goals = check_zone_goals(plan, database)
-        gaps += goals.gaps if goals.outcome is Outcome.VIOLATED else goals.findings
-        violations += (finding for finding in goals.findings if finding not in gaps)
+    goals = check_zone_goals(plan, database)
+    violations = list(goals.violations)
+    gaps = [finding for finding in goals.findings if finding not in violations]
     expected = "to accept SURVIVE REGION FAILURE"
     if database.accepts_region_goal is None:
         gaps.append(Finding(subject, expected, "the statement could not be run"))

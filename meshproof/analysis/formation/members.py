@@ -11,7 +11,7 @@ from meshproof.model.subjects import ObjectRef, PodRef, RegionRef
 from meshproof.model.verdict import Finding
 
 WORKLOADS_DATABASE = "meshproof"
-"""Stands for the temporary database of the outage checks in `database.must_survive`."""
+"""Stands for the temporary database of the outage checks in placements and predictions."""
 
 STAND_IN = "PostgreSQL with Patroni and etcd"
 

@@ -7,16 +7,17 @@ A zone configuration that confines replicas supplies only the cause of a finding
 placement.
 """
 
+import json
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, region_of_node
+from meshproof.analysis.formation.members import database_of, has_primary, region_of_node
 from meshproof.model.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
-from meshproof.model.facts.database import count_ranges, split_owner
+from meshproof.model.facts.database import count_ranges, quote, split_owner
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import check_file_first, format_list, grouped, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
@@ -24,7 +25,6 @@ from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 MIN_REGIONS = 3
 """Each unit needs replicas in this many regions, or in all if there are fewer."""
 
-COCKROACHDB_REMEDY = "run ALTER DATABASE ... SURVIVE REGION FAILURE, which requires three regions"
 PATRONI_REMEDY = "enable synchronous_mode and synchronous_mode_strict in Patroni, with a standby in another region"
 ZONE = "zone"
 """The survival goal that does not cover a region failure."""
@@ -175,59 +175,122 @@ def is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
 
 
 def check_zone_goals(plan: Plan, database: Database) -> Verdict:
-    """DB-SURV-012: verify that `database.must_survive` survives any region, and name the others that do not."""
-    expected = "every database in database.must_survive tolerates the loss of a region"
-    needed = database_of(plan).must_survive
-    goals = {goal.database: goal for goal in database.goals}
-    table = survival_table(plan, database)
-    gaps = gap_findings(database.gaps, "goals") or [
-        Finding(f"database {name}", "to exist", "listed in database.must_survive but not visible to the SQL user")
-        for name in needed
-        if name not in goals and name != WORKLOADS_DATABASE  # exists only during the outage checks
-    ]
-    found = Findings(gaps=gaps)
-    for name, goal in goals.items():
-        cells = [cell for cell in table if cell.database == name]
-        found.add(_check_goal(goal, cells, must_survive=name in needed))
+    """DB-SURV-012: verify that all data outside `database.single_region` survives the loss of any region."""
+    located = by_actual_region(plan, database)
+    cells = grouped((cell.database, cell) for cell in survival_table(plan, database))
+    found = Findings(gaps=gap_findings(database.gaps, "goals") or placement_gaps(plan, located))
+    if not database.goals and not found.gaps:
+        found.gaps.append(Finding("databases", "to be observed", "none is listed"))
+    found.gaps += _undecided_ranges(plan, located)
+    for goal in database.goals:
+        found.add(_check_goal(plan, located, goal, cells[goal.database]))
     return conclude(
-        expected=expected,
-        examined=len(goals),
+        expected="every database that is not in database.single_region tolerates the loss of a region",
+        examined=len(database.goals),
         what="databases",
-        measured=format_groups(((goal.database, goal.goal) for goal in goals.values()), "goal"),
+        measured=format_groups(((goal.database, goal.goal) for goal in database.goals), "goal"),
         violations=found.violations,
         gaps=found.gaps,
         warnings=found.warnings,
-        remedy=check_file_first(
-            "database.must_survive", PATRONI_REMEDY if has_primary(database) else COCKROACHDB_REMEDY
-        ),
+        remedy=survival_remedy(plan, located),
     )
 
 
-def _check_goal(goal: SurvivalGoal, cells: Sequence[Survival], *, must_survive: bool) -> Findings:
+def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Sequence[Survival]) -> Findings:
     subject = f"database {goal.database}"
-    by_survival = grouped((cell.survives, cell) for cell in cells)
-    lost = by_survival[False]
-    unknown = by_survival[None]
+    lost = [cell for cell in cells if cell.survives is False]
     undeclared = [cell for cell in lost if not cell.declared]
     impact = f"its availability depends on {format_list(cell.region for cell in undeclared or lost)}"
     found = Findings()
-    if must_survive and undeclared:
+    if undeclared:
         observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
         found.violations.append(Finding(subject, "to survive the loss of any region", observed, undeclared[0].why))
-    elif must_survive and goal.goal == ZONE:
+    elif _needs_region_goal(plan, database, goal):
         observed = 'its goal is "zone", so nothing keeps a quorum of its voters outside its primary region'
         found.violations.append(Finding(subject, "a goal that covers the loss of any region", observed))
-    elif must_survive and unknown:
-        found.gaps.append(Finding(subject, "its ranges to be observed", unknown[0].why))
     elif lost:
-        found.warnings.append(
-            f"{subject} cannot survive the loss of a region: {impact} ({(undeclared or lost)[0].why})"
-        )
-    elif goal.goal == ZONE or (must_survive and goal.goal is None):
+        found.warnings.append(f"{subject} cannot survive the loss of a region: {impact} ({lost[0].why})")
+    elif goal.goal is None and _own_units(database, goal.database):
         found.warnings.append(
             f"{subject} has no survival goal that covers a region; that depends on its current voters"
         )
     return found
+
+
+def _own_units(database: Database, name: str) -> list[Placement]:
+    return [unit for unit in database.placement if name in unit.databases and not is_shared(unit)]
+
+
+def _needs_region_goal(plan: Plan, database: Database, goal: SurvivalGoal) -> bool:
+    """Return whether the goal is "zone", and neither the database nor each of its tables is exempt.
+
+    The system ranges are evaluated only by their placement.
+    """
+    if goal.goal != ZONE or goal.database in ("system", *database_of(plan).single_region):
+        return False
+    exempt = [is_declared(plan, unit, goal.database) for unit in _own_units(database, goal.database)]
+    return not exempt or not all(exempt)
+
+
+def _units_at_risk(plan: Plan, database: Database) -> Iterator[Placement]:
+    """Yield the units that must survive, but lose their quorum with some region."""
+    for unit in database.placement:
+        if unit.dropped or is_declared(plan, unit):
+            continue
+        if critical_regions(plan, database, unit):
+            yield unit
+
+
+def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
+    """Yield a gap for each unit at risk that `survival_table` cannot hold against a database."""
+    visible = {goal.database for goal in database.goals}
+    for unit in _units_at_risk(plan, database):
+        if unit.moving:
+            reason = "it is moving"
+        elif unit.dropped is None:
+            reason = "its table is dropped, or hidden from the SQL user"
+        elif not is_shared(unit) and not unit.databases <= visible:
+            reason = "SHOW DATABASES does not list its owner"
+        else:
+            continue
+        observed = f"it depends on one region ({replica_layout(unit)}), but {reason}"
+        yield Finding(f"{unit.unit} of {unit.owner}", "to survive the loss of any region", observed)
+
+
+def survival_remedy(plan: Plan, database: Database) -> str | None:
+    """Return the SQL that lets the user's databases survive, and the line that exempts them instead.
+
+    None if no database fails by its own goal or ranges. `database` is the result of `by_actual_region`.
+    """
+    if len(plan.regions) < MIN_REGIONS:
+        return f"use {MIN_REGIONS} regions, or waive this requirement: one of two regions is no quorum"
+    if has_primary(database):
+        return PATRONI_REMEDY
+    names = {goal.database for goal in database.goals if _needs_region_goal(plan, database, goal)}
+    for unit in _units_at_risk(plan, database):
+        if not is_shared(unit):
+            names.update(name for name in unit.databases if not is_declared(plan, unit, name))
+    failing = [goal for goal in database.goals if goal.database in names]
+    if not failing:
+        return None
+    changes = " and ".join(_describe_change(plan, goal) for goal in failing)
+    exempt = json.dumps([*database_of(plan).single_region, *(goal.database for goal in failing)], ensure_ascii=False)
+    return f"{changes}, or set `single_region: {exempt}` under `database` in the environment file"
+
+
+def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
+    """The goal "region" needs a database with three regions ("ALTER DATABASE" in CockroachDB's manual)."""
+    name = quote(goal.database)
+    if goal.goal not in (None, ZONE):
+        return f"remove what confines the voters of {name} (see `SHOW ALL ZONE CONFIGURATIONS;`)"
+    clauses = []
+    regions = list(goal.regions)
+    for region in plan.regions:
+        if region.name not in regions and len(regions) < MIN_REGIONS:
+            clauses.append(f"{'ADD' if regions else 'SET PRIMARY'} REGION {quote(region.name)}")
+            regions.append(region.name)
+    statements = " ".join(f"ALTER DATABASE {name} {clause};" for clause in (*clauses, "SURVIVE REGION FAILURE"))
+    return f"run `{statements}`"
 
 
 def placement_cause(

@@ -6,7 +6,13 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from meshproof.analysis.formation.members import database_of, member_of
-from meshproof.analysis.formation.placement import by_actual_region, is_shared, loses_quorum, placement_gaps
+from meshproof.analysis.formation.placement import (
+    by_actual_region,
+    is_declared,
+    is_shared,
+    loses_quorum,
+    placement_gaps,
+)
 from meshproof.analysis.survival.availability import (
     HITLESS_MODES,
     format_errors,
@@ -42,10 +48,12 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     spared = others if mode in SINGLE_POD_MODES else None
     units = [unit for unit in database.placement if loses_quorum(plan, database, unit, regions, spared)]
     lost = grouped((name, unit.unit) for unit in units if not unit.dropped for name in _databases(unit))
+    required = [unit for unit in units if not (unit.dropped or is_declared(plan, unit))]
+    exempt = tuple(sorted(set(lost).difference(*map(_databases, required))))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
     if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
         units = [unit for unit in units if any(each.region not in ("", *regions) for each in unit.replicas)]
-    return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), count_ranges(units), unknown)
+    return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), count_ranges(units), unknown, exempt)
 
 
 def option_name(database: str) -> str:
@@ -107,10 +115,18 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
     found = UserDataFindings()
     for outage in outages:
         if outage.impact is not None:
-            if outage.impact != Impact(ranges=outage.impact.ranges):
-                found.warnings.append(f"{outage.name}: accepted, and not evaluated: {describe_impact(outage.impact)}")
+            _check_accepted_loss(outage, outage.impact, found)
             _check_canaries(plan, outage, outage.impact, found)
     return found
+
+
+def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings) -> None:
+    """--accept-quorum-loss permits an outage. Only `database.single_region` exempts data from surviving it."""
+    observed = f"accepted, and not evaluated: {describe_impact(impact)}"
+    if impact.unknown or impact.databases != impact.exempt:
+        found.gaps.append(Finding(outage.about(), "all data outside database.single_region to keep quorum", observed))
+    elif impact.lost:
+        found.warnings.append(f"{outage.name}: {observed}")
 
 
 def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:
@@ -128,11 +144,12 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
 def primary_regions(database: DatabasePlan, goals: Iterable[SurvivalGoal]) -> list[str]:
     """Return the primary regions of the user's databases, the most frequent first.
 
-    Those in `must_survive` decide, else those of the canaries, else all. A database without regions has none.
+    Those of the canaries decide, else all. A database in `single_region` does not count, nor one without regions.
     """
-    primaries = {goal.database: goal.primary for goal in goals if goal.primary}
+    required = (goal for goal in goals if goal.database not in database.single_region)
+    primaries = {goal.database: goal.primary for goal in required if goal.primary}
     users = [name for name in primaries if name != SYSTEM and not name.startswith(TEMPORARY_PREFIX)]
-    for names in (database.must_survive, [canary.database for canary in database.canaries], users):
+    for names in ([canary.database for canary in database.canaries], users):
         if counts := Counter(primaries[name] for name in names if name in primaries):
             return [region for region, _ in counts.most_common()]
     return []

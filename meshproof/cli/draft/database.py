@@ -141,7 +141,7 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
         values = {name: survey.database[key].value for name, survey in found.items()}
         if others := {name: value for name, value in values.items() if value != section[key].value}:
             section[f"{key}_by_region"] = observed(others, "remove it if the regions should not differ")
-    section["must_survive"] = assumed([], "list the SQL databases that must survive the loss of a region")
+    section["single_region"] = assumed([], "every SQL database must survive a region's loss; list the exceptions")
     for name in regions.keys() - found.keys():
         regions[name].problems.append(f"no database pods were found; add {name} to database.namespaces")
     return section

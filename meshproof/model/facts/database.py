@@ -158,6 +158,11 @@ def count_ranges(units: Iterable[Placement]) -> int:
     return sum(unit.count for unit in units)
 
 
+def quote(identifier: str) -> str:
+    """Quote an SQL identifier."""
+    return '"{}"'.format(identifier.replace('"', '""'))
+
+
 def split_owner(owner: str) -> tuple[str, str]:
     """Return the database and the table of a `Placement.owner`. The database may be a quoted SQL identifier."""
     quoted = re.fullmatch(r'"((?:[^"]|"")+)"\.?(.*)', owner, re.DOTALL)

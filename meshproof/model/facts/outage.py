@@ -178,11 +178,13 @@ class Impact:
         lost: (database, its ranges that lose quorum). All system ranges count as the database "system".
         ranges: the number of ranges that lose quorum and keep a replica, including those of dropped tables.
         unknown: why the prediction is incomplete, or "".
+        exempt: the databases in `lost` that lose only data in `database.single_region`.
     """
 
     lost: tuple[tuple[str, tuple[str, ...]], ...] = ()
     ranges: int = 0
     unknown: str = ""
+    exempt: tuple[str, ...] = ()
 
     @property
     def databases(self) -> tuple[str, ...]:

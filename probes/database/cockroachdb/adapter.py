@@ -418,10 +418,11 @@ class CockroachDB:
         ]
         attempts += compatibility.try_endpoints(self._console, list(self._members))
         database = self._plan.login_database
+        declared = (database, *(canary.database for canary in self._plan.canaries))
         try:
             with self._status() as (query, cluster):
                 # These come first, because a timeout closes the session.
-                grants = compatibility.read_grants(query, self._access.user, (database, *self._plan.must_survive))
+                grants = compatibility.read_grants(query, self._access.user, declared)
                 attempts += compatibility.try_queries(query, cluster)
                 attempts += compatibility.try_ranges(query, cluster, database)
                 attempts += compatibility.try_settings(query, self._plan.query_timeout)

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
-from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
+from meshproof.analysis.formation.members import PlannedMember
 from meshproof.logs import ignore_errors
+from meshproof.model.facts.database import quote
 from meshproof.model.formatting import format_list
 from meshproof.probes.database import temporary
 from meshproof.probes.database.cockroachdb import console, load, ranges, statements
@@ -96,7 +97,7 @@ def try_ranges(query: QueryFunction, cluster: QueryFunction, database: str) -> I
             "following ranges that move",
             lambda recorded: ranges.RangeReader(recorded, cluster).read_tables(listed, [table]),
         )
-    read = partial(ranges.read_database_placement, database=ranges.quote(database))
+    read = partial(ranges.read_database_placement, database=quote(database))
     yield _attempt(query, "SHOW RANGES FROM DATABASE", "the workload of outages", read)
 
 
@@ -124,7 +125,7 @@ def read_grants(query: QueryFunction, user: str, declared: Iterable[str]) -> lis
     with ignore_errors("reading is_superuser", DatabaseError):
         if user == "root" or read_scalar(query, statements.IS_SUPERUSER) == "on":
             return []
-    databases = set(declared) - {WORKLOADS_DATABASE}
+    databases = set(declared)
     with ignore_errors("listing the databases", DatabaseError):
         databases.update(goal.database for goal in statements.read_goals(query))
     return grants(user, sorted(name for name in databases if name != "system" and not temporary.is_temporary(name)))
@@ -135,7 +136,7 @@ def grants(user: str, databases: Sequence[str]) -> list[str]:
 
     Source: https://www.cockroachlabs.com/docs/stable/security-reference/authorization.
     """
-    role, names = ranges.quote(user), list(map(ranges.quote, databases))
+    role, names = quote(user), list(map(quote, databases))
     return [
         f"ALTER ROLE {role} WITH CREATEDB",
         f"GRANT SYSTEM VIEWCLUSTERMETADATA TO {role}",

@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 from meshproof.analysis.formation.refusals import MISMATCHES
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import Placement, Replica
+from meshproof.model.facts.database import quote
 from meshproof.model.formatting import grouped
 from meshproof.probes.database.cockroachdb.statements import (
     IS_SUPERUSER,
@@ -244,11 +245,6 @@ def _replicas(row: Mapping[str, Any], nodes: Mapping[int, str]) -> tuple[Replica
 def _table_name(row: Mapping[str, Any]) -> str:
     parts = [row.get(column) or "" for column in ("database_name", "schema_name", "table_name")]
     return ".".join(map(quote, parts)) if all(parts) else ""
-
-
-def quote(identifier: str) -> str:
-    """Quote an SQL identifier."""
-    return '"{}"'.format(identifier.replace('"', '""'))
 
 
 def _is_nameless(row: Mapping[str, Any]) -> bool:

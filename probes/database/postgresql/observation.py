@@ -90,7 +90,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         gateways=tuple(map(written.apply, gateways)),
         links=_links(nodes, statuses, names, gaps),
         placement=_placement(nodes),
-        goals=_goals(database, nodes, synchronous),
+        goals=_goals(nodes, synchronous),
         cross_region_reads=written.small,
         large_rows=written.large,
         health=responses,
@@ -188,9 +188,7 @@ def _placement(nodes: Sequence[DatabaseNode]) -> tuple[Placement, ...]:
     return (Placement("instance", "all databases", replicas, leader, system=True),)
 
 
-def _goals(
-    database: PatroniClient, nodes: Sequence[DatabaseNode], synchronous: bool | None
-) -> tuple[SurvivalGoal, ...]:
+def _goals(nodes: Sequence[DatabaseNode], synchronous: bool | None) -> tuple[SurvivalGoal, ...]:
     """Derive the equivalent survival goal, which all databases of the instance share."""
     primary = next((node.region for node in nodes if node.role is NodeRole.PRIMARY), "")
     if not nodes or synchronous is None:
@@ -198,8 +196,7 @@ def _goals(
     remote_standby = any(node.role is NodeRole.SYNCHRONOUS and node.region != primary for node in nodes)
     goal = REGION if synchronous and remote_standby else ZONE
     regions = tuple(dict.fromkeys(node.region for node in nodes))
-    names = dict.fromkeys((*database.plan.must_survive, WORKLOADS_DATABASE))
-    return tuple(SurvivalGoal(name, goal, regions, primary) for name in names)
+    return (SurvivalGoal(WORKLOADS_DATABASE, goal, regions, primary),)
 
 
 def _read_strict_mode(database: PatroniClient, gaps: list[Gap]) -> bool | None:

@@ -9,6 +9,7 @@ DB-FORM-003 on cockroachdb:
 - violated: database.nodes[0] {advertised=elsewhere, region=''}
 - remark: database.nodes {locality='zone=a,region=b'}
 DB-FORM-004 on cockroachdb:
+- violated: workloads.pods[0] {ephemeral_store=true}
 - violated: database.health[0] {status=299}
 - inconclusive: database.health[0] {status=300}
 - inconclusive: database.health[0] {status=499}
@@ -51,8 +52,8 @@ DB-FORM-013 on cockroachdb:
 - violated: database.counts[0] {node=unlisted, unavailable=1}
 - met: database.placement[0] {moving=true}
 DB-FORM-014 on cockroachdb:
-- inconclusive: database.placement[5] {dropped=null}
-- violated: database.placement[5] {system=true}
+- inconclusive: database.placement[5] {dropped=null}; database.placement[5].replicas[4] {voter=false}
+- violated: database.placement[5] {system=true}; database.placement[5].replicas[4] {voter=false}
 - violated: database.placement[3] {replicas=[], owner=''}; database.placement[2].replicas[0] removed; database.placement[3] {count=9}
 DB-FORM-015 on cockroachdb:
 - violated: workloads.pods[:2] {node=a}; workloads.capacities[:2] removed

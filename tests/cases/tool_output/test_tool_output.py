@@ -159,7 +159,6 @@ def database(case):
         database=replace(
             plan.database,
             ports=tuple(case.get("ports", plan.database.ports)),
-            must_survive=tuple(case.get("must_survive", ())),
         ),
     )
     observed, workloads, rows = database_world.cockroachdb(plan), database_world.workloads(plan), case.get("rows", {})

@@ -110,10 +110,10 @@ def test_survival_has_the_worst_rto_and_names_the_stand_in():
         SimpleNamespace(rto_s=rto, budget_s=budget, kept=True, resumed=True)
         for rto, budget in ((28.9, 30), (29.2, 30), (90, None))
     ]
-    outages = [SimpleNamespace(service=[each]) for each in impacts]
+    outages = [SimpleNamespace(service=[each], mode="pods", lost=("west",)) for each in impacts]
     found = answer_questions(results(), PLAN, stand_ins=["database"], outages=outages)
     assert [each.brief_figure(80) for each in found if each.notes] == [
-        "the worst RTO is 29.2 s (budget 30 s); PostgreSQL stand-in"
+        "the worst RTO is 29.2 s (budget 30 s); west lost; PostgreSQL stand-in"
     ]
 
 

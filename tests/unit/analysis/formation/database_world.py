@@ -85,7 +85,7 @@ def ranges(plan: Plan) -> tuple[Placement, ...]:
         build_range(70, "timeseries", 1, 4, 7),
         build_range(71, "meshproof.ledger", 1, 2, 4, 5, 7),
         build_range(72, "meshproof.bank", 1, 2, 4, 5, 7),
-        build_range(80, "reports.pages", 1, 2, 3, others=(4, 7)),
+        build_range(80, "reports.pages", 1, 2, 4, 5, 7),
     )
 
 
@@ -116,7 +116,7 @@ def cockroachdb(plan: Plan) -> Database:
         placement=ranges(plan),
         goals=(
             SurvivalGoal("meshproof", "region", tuple(regions), regions[0]),
-            SurvivalGoal("reports", "zone", tuple(regions), regions[0]),
+            SurvivalGoal("reports", "region", tuple(regions), regions[0]),
             SurvivalGoal("defaultdb", None),
         ),
         counts=tuple(ReplicationCount(name, 0, 0) for name in names),

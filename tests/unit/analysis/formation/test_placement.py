@@ -7,7 +7,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshproof.analysis.formation.placement import check_zone_goals, critical_regions, replica_layout
-from meshproof.model.facts import COCKROACHDB, POSTGRESQL, Database, Gap, Placement, Replica, ReplicationCount
+from meshproof.model.facts import (
+    COCKROACHDB,
+    POSTGRESQL,
+    Database,
+    Gap,
+    Placement,
+    Replica,
+    ReplicationCount,
+    SurvivalGoal,
+)
 from meshproof.model.verdict import Outcome
 from meshproof.suites.formation.test_placement import (
     test_no_range_is_under_replicated,
@@ -134,11 +143,36 @@ def test_reports_system_ranges_first(plan, database):
     assert verdict.cause == "the entire cluster depends on this system data"
 
 
-def test_zone_goal_is_exempt_from_region_quorum(plan, database):
-    zonal = with_units(database, unit(A, A, A, others=(B, C), owner="reports.more"))
-    assert test_replicas_are_spread_over_the_regions(plan, zonal).outcome is MET
-    unknown = replace(zonal, gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
-    assert test_replicas_are_spread_over_the_regions(plan, unknown).outcome is INCONCLUSIVE
+def exempting(plan, *names):
+    return replace(plan, database=replace(plan.database, single_region=names))
+
+
+def with_shop(database, goal="zone", regions=(A, B, C)):
+    """Add a database whose voters are all in one region."""
+    database = with_units(database, unit(A, A, A, others=(B, C), owner="shop.orders"))
+    return replace(database, goals=(*database.goals, SurvivalGoal("shop", goal, regions, A)))
+
+
+@pytest.mark.parametrize("check", [test_replicas_are_spread_over_the_regions, check_zone_goals])
+@pytest.mark.parametrize(("exempt", "outcome"), [("shop", MET), ("shop.orders", MET), ("shop.items", VIOLATED)])
+def test_only_the_file_exempts_a_database_with_the_default_goal(plan, database, check, exempt, outcome):
+    assert check(exempting(plan, exempt), with_shop(database)).outcome is outcome
+
+
+@pytest.mark.parametrize("check", [test_replicas_are_spread_over_the_regions, check_zone_goals])
+@pytest.mark.parametrize(
+    ("goal", "regions", "sql"),
+    [
+        ("zone", (A, B, C), '`ALTER DATABASE "shop" SURVIVE REGION FAILURE;`'),
+        ("zone", (A, C), f'`ALTER DATABASE "shop" ADD REGION "{B}"; ALTER DATABASE "shop" SURVIVE'),
+        (None, (), f'`ALTER DATABASE "shop" SET PRIMARY REGION "{A}"; ALTER DATABASE "shop" ADD REGION "{B}";'),
+        ("region", (A, B, C), "`SHOW ALL ZONE CONFIGURATIONS;`"),
+    ],
+)
+def test_remedy_has_the_statement_and_the_exemption(plan, database, check, goal, regions, sql):
+    remedy = check(exempting(plan, "cache"), with_shop(database, goal, regions)).remedy
+    assert sql in remedy
+    assert '`single_region: ["cache", "shop"]`' in remedy
 
 
 def test_rebalancing_is_inconclusive(plan, database):
@@ -222,16 +256,12 @@ def goals(database, **changes):
     return change(database, "goals", lambda goal: replace(goal, **changes), lambda goal: goal.database == "meshproof")
 
 
-def test_zone_goal_warning_names_critical_region(plan, database):
-    verdict = check_zone_goals(plan, database)
-    assert verdict.outcome is MET
-    assert verdict.warnings == (
-        f"database reports cannot survive the loss of a region: its availability depends on {A} (survival goal zone; "
-        f"1 range without quorum, such as range 80 of reports.pages (voters: 3 in {A}; non-voters in {B} and {C}))",
-    )
+def test_remark_on_an_exempt_database_names_the_critical_region(plan, database):
+    [remark] = check_zone_goals(exempting(plan, "shop"), with_shop(database)).warnings
+    assert remark.startswith(f"database shop cannot survive the loss of a region: its availability depends on {A}")
 
 
-def test_must_survive_rejects_zone_goal(plan, database):
+def test_rejects_zone_goal(plan, database):
     verdict = check_zone_goals(plan, goals(database, goal="zone"))
     assert verdict.outcome is VIOLATED
     assert verdict.findings[0].subject == "database meshproof"
@@ -263,15 +293,18 @@ def test_placement_decides_without_goal(plan, database, voters, outcome):
     assert outcome is VIOLATED or "has no survival goal" in verdict.warnings[0]
 
 
-def test_missing_database_is_inconclusive(plan, database):
-    verdict = check_zone_goals(replace(plan, database=replace(plan.database, must_survive=("orders",))), database)
-    assert (verdict.outcome, verdict.findings[0].subject) == (INCONCLUSIVE, "database orders")
+@pytest.mark.parametrize(
+    "fields",
+    [{"owner": "unlisted.a"}, {"owner": "/Table/120", "dropped": None}, {"owner": "shop.items", "moving": True}],
+)
+def test_an_exemption_hides_no_undecided_range(plan, database, fields):
+    database = with_units(with_shop(database, "region"), unit(A, A, B, **fields))
+    assert check_zone_goals(exempting(plan, "shop.orders"), database).outcome is INCONCLUSIVE
 
 
 def test_without_any_goal_there_is_nothing_to_report(plan, database):
     none = change(database, "goals", lambda goal: replace(goal, goal=None))
-    undeclared = replace(plan, database=replace(plan.database, must_survive=()))
-    assert check_zone_goals(undeclared, none).outcome is MET
+    assert check_zone_goals(plan, none).outcome is MET
     unseen = replace(none, goals=(), gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
     assert check_zone_goals(plan, unseen).outcome is INCONCLUSIVE
 

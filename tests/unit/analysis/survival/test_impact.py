@@ -36,7 +36,7 @@ def facts(voters=SPREAD, goal="region", system=SPREAD, **changes):
 
 
 def planned(**database):
-    return replace(PLAN, database=replace(PLAN.database, **{"must_survive": (), **database}))
+    return replace(PLAN, database=replace(PLAN.database, **database))
 
 
 def test_prediction_and_table_agree_with_counting():
@@ -117,7 +117,7 @@ def test_stand_in_needs_a_voter_and_a_majority_of_members():
     ],
 )
 def test_table_says_why_and_no_verdict_contradicts_it(database, why):
-    plan = planned(must_survive=("shop",))
+    plan = PLAN
     table = survival_table(plan, database)
     assert [cell.survives for cell in table] == [False, True, True]
     assert why in table[0].why
@@ -127,11 +127,10 @@ def test_table_says_why_and_no_verdict_contradicts_it(database, why):
         test_failover_from_primary_region(plan, [outage()], database),
     )
     assert {verdict.outcome for verdict in verdicts} == {Outcome.VIOLATED}
-    assert "shop cannot survive" in check_zone_goals(planned(), database).warnings[0]
 
 
 def test_database_without_a_goal_is_judged_alike():
-    plan, database = planned(must_survive=("shop",)), facts(goal=None)
+    plan, database = PLAN, facts(goal=None)
     assert (
         check_zone_goals(plan, database).outcome
         is test_failover_from_primary_region(plan, [outage()], database).outcome
@@ -143,7 +142,7 @@ def test_database_without_a_goal_is_judged_alike():
     ("declared", "outcome"), [("shop", Outcome.MET), ("shop.orders", Outcome.MET), ("shop.items", Outcome.VIOLATED)]
 )
 def test_single_region_data_can_be_declared(declared, outcome):
-    plan = planned(single_region=(declared,), must_survive=("shop",) if "." in declared else ())
+    plan = planned(single_region=(declared,))
     database = facts((1, 2, 3), goal=None)
     assert (
         test_replicas_are_spread_over_the_regions(plan, database).outcome
@@ -159,18 +158,18 @@ def test_table_and_verdicts_locate_replicas_as_the_prediction_does():
     system, orders, items = database.placement
     mislabelled = replace(orders, replicas=(replace(orders.replicas[0], region=C), *orders.replicas[1:]))
     database = replace(database, placement=(system, mislabelled, items))
-    plan = planned(must_survive=("shop",))
+    plan = PLAN
     assert [cell.survives for cell in survival_table(plan, database)] == [False, True, True]
     assert test_replicas_are_spread_over_the_regions(plan, database).outcome is check_zone_goals(plan, database).outcome
     assert check_zone_goals(plan, database).outcome is Outcome.VIOLATED
 
 
 def test_zone_goal_with_surviving_voters():
-    plan, database = planned(must_survive=("shop",)), facts(goal="zone")
+    plan, database = PLAN, facts(goal="zone")
     assert predict_impact(plan, database, OutageMode.POWER, [A]) == Impact()
     assert [cell.survives for cell in survival_table(plan, database)] == [True] * 3
     assert 'its goal is "zone", so nothing keeps' in check_zone_goals(plan, database).observed
-    assert "shop has no survival goal that covers a region" in check_zone_goals(planned(), database).warnings[0]
+    assert check_zone_goals(planned(single_region=("shop",)), database).outcome is Outcome.MET
 
 
 def test_stand_in_in_two_regions_survives_neither():

@@ -293,7 +293,9 @@ def test_downtime_of_a_canary(failing, lost, seconds, violations, gaps):
     plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "a"),)))
     queries = writes(" ".join(f"{at}{'!' * (at in failing)}" for at in range(65)))
     canaries = tuple(replace(each, key="canary a") for each in queries)
-    found = impact.check_user_data(plan, [replace(EMPTY, canaries=canaries, impact=facts.Impact(((lost, ("1",)),)))])
+    found = impact.check_user_data(
+        plan, [replace(EMPTY, canaries=canaries, impact=facts.Impact(((lost, ("1",)),), exempt=(lost,)))]
+    )
     assert (found.canaries, len(found.violations), len(found.gaps)) == ({"canary a": seconds}, violations, gaps)
 
 

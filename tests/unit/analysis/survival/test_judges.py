@@ -633,9 +633,8 @@ class TestPrimaryRegion:
         ],
     )
     def test_cockroachdb_survival_goal(self, goals, accepts, outcome):
-        plan = replace(PLAN, database=replace(PLAN.database, must_survive=("bank",)))
         database = replace(DATABASE, engine="cockroachdb", synchronous=None, goals=goals, accepts_region_goal=accepts)
-        assert test_failover_from_primary_region(plan, [ISOLATED], database).outcome is outcome
+        assert test_failover_from_primary_region(PLAN, [ISOLATED], database).outcome is outcome
 
 
 @pytest.mark.parametrize(

@@ -284,7 +284,7 @@ ERROR_CASES = [
     ErrorCase("no port for the console", "ports: [26257, 8080]", "ports: [26257]" + HERE, "database.ports", "26257", "then the HTTP port"),
     ErrorCase("one port for both", "ports: [26257, 8080]", "ports: [26257, 26257]" + HERE, "database.ports", "26257, 26257", "then the HTTP port"),
     ErrorCase("one Secret for both", "node_secret: cockroachdb.node", "node_secret: certs\n  client_secret: certs" + HERE, "database.client_secret", "certs", "must not hold root's client key"),
-    ErrorCase("survival of two regions", "  storage:", "  must_survive: [orders]" + HERE + "\n  storage:", "database.must_survive", "orders", "at least 3 regions"),
+    ErrorCase("removed key", "  storage:", "  must_survive: [orders]" + HERE + "\n  storage:", "database.must_survive", "['orders']", "database.single_region"),
     ErrorCase("certificates in a relative folder", "  storage:", "  certificate_folder: certs" + HERE + "\n  storage:", "database.certificate_folder", "certs", "an absolute path"),
     ErrorCase("neither certificate nor password", "    certificate: client.root.crt\n    key: client.root.key\n", "", "database.access.certificate", None, "either certificate and key"),
     ErrorCase("certificate without key", "    key: client.root.key\n", "", "database.access.key", None, "either certificate and key"),

@@ -59,7 +59,7 @@ def test_aws_sample_matches_reference_design() -> None:
     assert replace(plan.budgets, written_defaults=()) == replace(published.budgets, **overrides)
     assert plan.database is not None
     assert published.database is not None
-    sizing = {"cpu": None, "memory": None, "storage": None, "must_survive": ()}
+    sizing = {"cpu": None, "memory": None, "storage": None}
     assert replace(plan.database, **sizing) == replace(published.database, **sizing)
     assert plan.underlay == replace(published.underlay, path_mtu=plan.underlay.path_mtu)
     assert plan.region("us-west-1").dns_address == IPv4Address("172.22.0.10")
@@ -186,7 +186,7 @@ def test_plan_takes_values_from_file() -> None:
             "cpu": "1500m",
             "memory": "8Gi",
             "storage": "50Gi",
-            "must_survive": ["orders"],
+            "single_region": ["orders"],
             "service_account": "crdb",
             "node_secret": "crdb.node",
             "client_secret": "crdb.root",
@@ -214,7 +214,7 @@ def test_plan_takes_values_from_file() -> None:
         cpu=1500,
         memory=8 << 30,
         storage=50 << 30,
-        must_survive=("orders",),
+        single_region=("orders",),
         service_account="crdb",
         node_secret="crdb.node",
         client_secret="crdb.root",

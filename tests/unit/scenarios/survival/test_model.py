@@ -185,8 +185,8 @@ def test_predicts_again_before_each_outage(tmp_path):
         assert context.outages.log == [f"begin pods {WEST}", "heal"]
 
 
-def test_accepted_loss_is_a_remark(tmp_path):
-    plan = with_canary()
+def test_accepted_loss_of_exempt_data_is_a_remark(tmp_path):
+    plan = replace(PLAN, database=replace(with_canary().database, single_region=("shop",)))
     verdict = test_failover_after_pod_loss(
         plan, record(tmp_path, [PODS_EAST], plan=plan, voters=ZONE_GOAL, accepted=["shop"])
     )

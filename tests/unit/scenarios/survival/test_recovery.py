@@ -129,4 +129,4 @@ def test_declared_databases_decide_the_primary_region():
     goals = [SurvivalGoal(name, "region", REGIONS, primary) for name, primary in primaries.items()]
     assert primary_regions(PLAN.database, goals) == [CENTRE, WEST]
     assert primary_regions(WITH_CANARY.database, goals) == [WEST]
-    assert primary_regions(replace(WITH_CANARY.database, must_survive=("bank",)), goals) == [CENTRE]
+    assert primary_regions(replace(WITH_CANARY.database, single_region=("shop",)), goals) == [CENTRE]
