@@ -94,7 +94,7 @@ class StopCondition:
             for region in each.unobserved
         )
         samples = sum((each.samples for _, each in self._polls), Samples())
-        window = Window(since, now, unobserved=unobserved, only_new=True)
+        window = Window(since, now, unobserved=unobserved, only_new=True, polled=True)
         for each in measure_service(self._plan, self._baseline, samples, window):
             if each.crashes > MAX_CRASHES or (each.streak and each.seconds >= self._limit):
                 return f"the service degraded: {each.subject}: {each.describe()}"

@@ -537,7 +537,7 @@ class DatabasePlan(Section, kw_only=True):
     cpu: Cpu | None = setting("CPU request per pod", default=None, example=4)
     memory: Memory | None = setting("memory request per pod", default=None, example="8Gi")
     storage: Memory | None = setting("size of the volume per pod", default=None, example="50Gi")
-    single_region: tuple[Word, ...] = setting(
+    single_region: tuple[Line, ...] = setting(
         "SQL databases, or DATABASE.TABLE, that need not survive the loss of a region; all others must",
         default=(),
         example=["cache", "orders.eu_customers"],

@@ -4,26 +4,25 @@ Each `require_` function returns what it has established, and raises if that is 
 """
 
 from collections.abc import Callable, Collection, Sequence
-from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.formation.refusals import with_sqlstate
 from meshproof.analysis.service.headroom import require_headroom
+from meshproof.analysis.service.health import describe_failure
 from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import log
 from meshproof.model.catalogue import Catalogue
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import DatabasePod, Impact, NodeLoad
-from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.polling import poll
-from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, DatabaseError, SessionError
+from meshproof.probes.database.canaries import run_canary
+from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.scenarios.restarts import RestartHistory
 
 LAST_CHECK = timedelta(seconds=10)
@@ -60,16 +59,12 @@ def unready_reason(plan: Plan, pods: Sequence[DatabasePod]) -> str:
 
 
 def failing_canary(plan: Plan, database: DatabaseAdapter) -> str:
-    """Run each canary once from the first region. Return the first failure, or ""."""
-    timeout = OPERATION_TIMEOUTS[database.engine]
+    """Run each canary once from each region. Return the first failure, or ""."""
     for canary in database_of(plan).canaries:
-        try:
-            with closing(database.connect_canary(plan.regions[0].name, canary, within=timeout)) as session:
-                response = session.run(OperationType.READ, canary.name, (), within=timeout)
-        except SessionError as error:
-            return f"the canary {canary.name} cannot connect: {error}"
-        if response.result is not OperationResult.OK:
-            return with_sqlstate(f"the canary {canary.name} fails", response.code)
+        for region in plan.regions:
+            result = run_canary(database, canary, region.name)
+            if not result.succeeded:
+                return f"in {region.name}, {describe_failure(result)}"
     return ""
 
 

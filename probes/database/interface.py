@@ -114,7 +114,7 @@ class DatabaseAdapter(Protocol):
         """Drop a temporary database that another adapter of this run created. Idempotent. Raises DatabaseError."""
 
     def unhealthy_reason(self) -> str:
-        """Return "" if all nodes are live and all data is fully replicated, or else a short reason."""
+        """Return "" if all nodes are live and connected, and all data is replicated and served; else the reason."""
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return the load of each live node, if the engine spreads its load. Raises DatabaseError if one is unknown."""

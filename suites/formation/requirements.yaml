@@ -211,14 +211,14 @@ requirements:
     method:
       observation: >-
         Inserts a row into a temporary table from each region and, once the commit is acknowledged, reads it once from
-        every other region. Follower reads are disabled.
-      met: A read and a write succeed from every region, and every read returns the row.
+        every other region. Follower reads are disabled. Tries each of `database.canaries` up to three times per region.
+      met: A read, a write and each canary succeed from every region, and every read returns the row.
       violated: >-
-        A region's clients cannot connect, all their reads or writes fail, or a read succeeds but does not return the
-        row.
+        A region's clients cannot connect, all their reads or writes fail, a canary fails three times, or a read
+        succeeds but does not return the row.
       inconclusive: >-
         The table could not be created, a single write or read failed or was not attempted, or the server refused them:
-        a login, a privilege, a guardrail or licence throttling.
+        a login, a privilege, a guardrail or licence throttling. Also if it does not know a canary's table or syntax.
     remedy: >-
       If statements fail, check that enough nodes are live for a quorum and are reachable from the client's region. If a
       row is missing, check that all regions reach the same database cluster (DB-FORM-002), and that no proxy, cache or
@@ -229,18 +229,25 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-013:
-    title: In steady state no range is under-replicated or unavailable.
+    title: In steady state every range is fully replicated, has a leader and makes progress.
     severity: critical
     ground: measured
+    risk: A store that is nearly full cannot take over the replicas of a lost node, and a full one stops its node.
     needs: [database-workload]
     method:
       observation: >-
-        Reads `ranges_underreplicated` and `ranges_unavailable` from every pod's `/_status/vars`, or else from
-        `crdb_internal.kv_store_status`. Not applicable to the PostgreSQL stand-in.
-      met: Both metrics are 0 on every node.
-      violated: A range is unavailable, or is under-replicated while no range has a learner replica.
+        Reads the range gauges from every pod's `/_status/vars`, or else from `crdb_internal.kv_store_status`, and again
+        for up to 20 s while they show a symptom. Not applicable to the PostgreSQL stand-in.
+      met: >-
+        No range is under-replicated, unavailable or without a leader, no circuit breaker has tripped, and no request is
+        stuck in Raft.
+      violated: >-
+        One of these symptoms persists; under-replication only while no range has a learner replica. A store that is
+        less than 15 % free is an advisory.
       inconclusive: A live node's metrics are missing, or ranges are under-replicated during rebalancing.
-    remedy: Restore the dead nodes, check free disk space, and wait for up-replication to finish.
+    remedy: >-
+      Restore the dead nodes, check free disk space, and wait for up-replication to finish. If all nodes are live, see
+      the Problem Ranges report of the DB Console.
     layer: sql
     symptom_of: [database-degraded]
     causes: [database-outage]

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
 from meshproof.analysis.formation.refusals import explain_rejection
+from meshproof.analysis.service.health import check_canaries
 from meshproof.model.facts import (
     CrossRegionRead,
     Database,
@@ -53,7 +54,7 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-011")
 def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdict:
-    """Verify that clients in every region can write, and at once read the other regions' writes."""
+    """Verify that clients in every region can write, at once read the other regions' writes, and run the canaries."""
     found = Findings(gaps=gap_findings(database.gaps, "gateways", "cross_region_reads"))
     for region in plan.regions:
         gateways = [gateway for gateway in database.gateways if gateway.region == region.name]
@@ -66,6 +67,7 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
             found.add(_check_cross_region_read(subject, read))
         elif not found.gaps:
             found.gaps.append(Finding(subject, "a completed write and read", "not attempted"))
+    found.add(check_canaries(plan, database.canaries))
     return conclude(
         expected="clients in every region can read and write, and a committed row is immediately visible in the others",
         examined=len(reads),

@@ -3,13 +3,12 @@
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from itertools import permutations, takewhile
+from dataclasses import dataclass, field
+from itertools import takewhile
 
 from meshproof import (
     Finding,
     ObjectRef,
-    PathRef,
     Plan,
     RegionRef,
     Verdict,
@@ -25,7 +24,6 @@ from meshproof.analysis.formation.members import (
     describe_database_node,
     describe_replicas,
     expected_members,
-    has_primary,
     host_of,
     is_external_name,
     is_stand_in,
@@ -36,8 +34,9 @@ from meshproof.analysis.formation.members import (
     region_of_node,
 )
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
+from meshproof.analysis.service.health import check_links
 from meshproof.model.cidr import parse_ipv4
-from meshproof.model.facts import Database, DatabaseNode, DatabasePod, NodeRole, StatefulSet, Workloads
+from meshproof.model.facts import Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import check_file_first, format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.suggestions import did_you_mean
@@ -125,53 +124,7 @@ def _nodes_in_unplanned_regions(
 @requirement("DB-FORM-010")
 def test_every_node_is_connected_to_every_other(plan: Plan, database: Database) -> Verdict:
     """Verify the connections between database nodes."""
-    nodes = {node.name: node for node in database.nodes}
-    known = {(link.source, link.target): link for link in database.links}
-    pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
-    for source, target in expected_links(replace(database, nodes=current_nodes(plan, database))):
-        pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
-    violations, missing = [], []
-    for (source_region, target_region), links in pairs.items():
-        subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
-        reported = [known.get(link) for link in links]
-        broken = [link for link in reported if link and link.healthy is False]
-        unreported = sum(link is None or link.healthy is None for link in reported)
-        if broken:
-            observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
-            detail = f": {broken[0].detail}" if broken[0].detail else ""
-            cause = "traffic in this direction is blocked, or a node is down"
-            violations.append(Finding(subject, "healthy connections", observed + detail, cause))
-        elif unreported:
-            missing.append(
-                Finding(subject, "the status of every connection", f"{unreported} of {len(links)} not reported")
-            )
-    return conclude(
-        expected=f"every node has a healthy connection to {'the primary' if has_primary(database) else 'every other'}",
-        examined=sum(map(len, pairs.values())),
-        what="inter-node connections",
-        measured=format_values(
-            f"{source} -> {target}: {len(links)} healthy" for (source, target), links in pairs.items()
-        ),
-        violations=violations,
-        gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
-    )
-
-
-def expected_links(database: Database) -> list[tuple[str, str]]:
-    """Return the (source, target) node names that must be connected.
-
-    Peers need a full mesh. With a primary, each standby needs a link to or from it, and all reported links count.
-    """
-    if not has_primary(database):
-        return list(permutations((node.name for node in database.nodes), 2))
-    names = {node.name for node in database.nodes}
-    pairs = [(link.source, link.target) for link in database.links if {link.source, link.target} <= names]
-    primaries = [node.name for node in database.nodes if node.role is NodeRole.PRIMARY]
-    for primary in primaries:
-        for standby in sorted(names.difference(primaries)):
-            if (primary, standby) not in pairs and (standby, primary) not in pairs:
-                pairs.append((primary, standby))
-    return pairs
+    return check_links(plan, database)
 
 
 def gossip_gaps(plan: Plan, database: Database) -> list[Finding]:

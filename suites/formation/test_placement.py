@@ -18,13 +18,15 @@ from meshproof.analysis.formation.placement import (
     replica_layout,
     survival_remedy,
 )
+from meshproof.analysis.service.headroom import MIN_FREE_DISK
+from meshproof.analysis.service.health import check_ranges, node_subject
 from meshproof.model.facts import (
     Database,
     Placement,
     ZoneConfiguration,
 )
 from meshproof.model.facts.database import count_ranges
-from meshproof.model.formatting import format_list, grouped, pluralize
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.measurements import format_counts
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
@@ -37,39 +39,24 @@ def test_survival_goals(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-013", skip_if=[skips.stand_in_without("ranges")])
 def test_no_range_is_under_replicated(plan: Plan, database: Database) -> Verdict:
-    """Verify that no range is under-replicated or unavailable."""
-    expected = "no range is under-replicated or unavailable"
-    moving = any(placement.moving for placement in database.placement)
-    violations: list[Finding] = []
-    gaps = gap_findings(database.gaps, "counts")
-    regions = {node.name: node.region for node in database.nodes}
-
-    def node_ref(name: str) -> str:
-        return (RegionRef(regions[name]) if regions.get(name) else "database") + f": node {name}"
-
-    for metrics in database.counts:
-        subject = node_ref(metrics.node)
-        if metrics.unavailable:
-            cause = "a majority of their voters is on dead nodes"
-            violations.append(Finding(subject, "no range unavailable", pluralize(metrics.unavailable, "range"), cause))
-        elif metrics.underreplicated and moving:
-            gaps.append(Finding(subject, "stable replica placement", "rebalancing in progress"))
-        elif metrics.underreplicated:
-            observed = f"{pluralize(metrics.underreplicated, 'range')} under-replicated"
-            violations.append(Finding(subject, "no range under-replicated", observed, "a node is dead or out of disk"))
-        elif None in (metrics.unavailable, metrics.underreplicated):
-            gaps.append(Finding(subject, "range metrics", "range metrics not reported"))
-    unreported = {node.name for node in database.nodes if node.live} - {metrics.node for metrics in database.counts}
-    if not gaps:
-        gaps += [Finding(node_ref(name), "range metrics", "range metrics not collected") for name in sorted(unreported)]
+    """Verify the health of the ranges. A store that is nearly full is an advisory."""
+    found = check_ranges(plan, database)
     return conclude(
-        expected=expected,
-        examined=len(database.counts),
+        expected="every range is fully replicated, has a leader and makes progress",
+        examined=found.examined,
         what="database nodes",
-        measured="0 under-replicated and 0 unavailable ranges",
-        violations=violations,
-        gaps=gaps,
+        measured="0 under-replicated, 0 unavailable and 0 leaderless ranges",
+        violations=[*found.violations, *_full_stores(database)],
+        gaps=found.gaps,
     )
+
+
+def _full_stores(database: Database) -> Iterator[Finding]:
+    for count in database.counts:
+        if count.free_disk is not None and count.free_disk < MIN_FREE_DISK:
+            expected = f"stores that are at least {MIN_FREE_DISK:.0%} free"
+            observed = f"a store is {count.free_disk:.0%} free"
+            yield Finding(node_subject(database, count.node), expected, observed, advisory=True)
 
 
 @requirement("DB-FORM-014")

@@ -13,7 +13,7 @@ from meshproof.model.facts.outage import CheckedHistory, Milestone, Outage
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
-from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, GapReason, Outcome, Verdict, conclude
 from meshproof.scenarios.watch.watcher import WatchResult
 from meshproof.suites.survival import test_control_plane, test_failover
 
@@ -32,9 +32,9 @@ def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None)
         verdicts["OPS-WATCH-001"] = _check_downtime(result.totals, Service.TCP, plan.budgets.stall)
     verdicts["OPS-WATCH-002"] = _check_downtime(result.totals, Service.DNS, plan.budgets.stall)
     if record.checked:
-        verdicts["OPS-WATCH-003"] = _check_service(plan, result.totals)
+        verdicts["OPS-WATCH-003"] = _check_service(plan, result)
         verdicts["DB-SURV-005"] = _check_durability(plan, record, record.checked)
-    elif plan.database and (pods := _check_service(plan, result.totals)).outcome is Outcome.VIOLATED:
+    elif plan.database and (pods := _check_service(plan, result)).outcome is Outcome.VIOLATED:
         verdicts["OPS-WATCH-003"] = pods  # without a login, the pods can show harm but not its absence
     if expected_loss:
         verdicts["OPS-WATCH-004"] = loss = _check_loss(record, expected_loss)
@@ -57,10 +57,12 @@ def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
     return {requirement: check(plan, [record]) for requirement, check in checks.items()}
 
 
-def _check_service(plan: Plan, totals: Totals) -> Verdict:
+def _check_service(plan: Plan, result: WatchResult) -> Verdict:
     """A change may take any number of nodes down while the others serve, provided that they return."""
+    totals = result.totals
     redundancy = [each for each in totals.indicators if each.kind is Kind.REDUNDANCY]
     found = check_service(plan, (replace(x, seconds=0) if x in redundancy else x for x in totals.indicators))
+    found.add(_check_final_health(plan, result))
     not_returned = check_end_state(redundancy)
     remarks = [f"{each.subject}: {each.describe()}" for each in redundancy if each.seconds and not each.worse]
     downtime = max((each.seconds for each in totals.indicators if each.kind is Kind.AVAILABILITY), default=0.0)
@@ -74,6 +76,18 @@ def _check_service(plan: Plan, totals: Totals) -> Verdict:
         measured=f"total downtime {downtime:.1f} s, budget {limit:g} s; {totals.slowest.compare(totals.usual)}",
         warnings=[*coverage_remarks(plan), *found.warnings, *remarks],
     )
+
+
+def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
+    """The database was healthy at the start. If other observations failed, the reading of its health may have too."""
+    if not result.unhealthy:
+        return Findings()
+    expected = f"healthy within {plan.budgets.rejoin.total_seconds():g} s of the change"
+    finding = Finding("the database", expected, f"not healthy at the end: {result.unhealthy}")
+    unobserved = result.totals.unobserved or any(each.unknown for each in result.totals.indicators)
+    if result.overdue and not unobserved:
+        return Findings(violations=[finding])
+    return Findings(gaps=[finding])
 
 
 def _unobserved_gaps(totals: Totals) -> list[Finding]:

@@ -40,8 +40,11 @@ requirements:
       met: No symptom adds up to more than `budgets.rto`, apart from those of a region whose loss is expected.
       violated: >-
         Statements fail or are slow, or ranges do not serve, for longer. Also if a node crashes, or if fewer are live and
-        Ready at the end than at the start.
-      inconclusive: As for OPS-WATCH-001, the server refused statements, or the metrics or pods were not read.
+        Ready at the end than at the start, or if the database is not healthy and fully replicated within
+        `budgets.rejoin` of the change.
+      inconclusive: >-
+        As for OPS-WATCH-001, the server refused statements, the metrics or pods were not read, or the watch was
+        interrupted before the database was healthy.
     remedy: *remedy
     layer: service
 

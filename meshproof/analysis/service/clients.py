@@ -45,9 +45,9 @@ def _measure_client(
     expected = _expected_downtime(plan, first, window)
     held = [
         (op, (op.invoked, end))
-        for op, end in zip(operations, [*(op.invoked for op in operations[1:]), window.until], strict=True)
+        for op, end in _with_end_times(operations, window, limit)
         if end > window.since and op.invoked < window.until and not is_within(op.invoked, expected)
-    ]  # the result of an operation stands until the next one starts
+    ]
 
     def is_down(op: Operation) -> bool:
         return is_error(op) or _latency(op) > limit + JITTER_S
@@ -70,6 +70,20 @@ def _measure_client(
     yield replace(down, unknown=next(filter(None, map(refusal_of, errors)), ""))
     slow = median([_latency(op) for op, _ in held if is_slow(op)] or [usual])
     yield indicator(Kind.LATENCY, f"a latency of {slow * 1000:.0f} ms instead of {usual * 1000:.0f} ms", is_slow)
+
+
+def _with_end_times(operations: Sequence[Operation], window: Window, limit: float) -> Iterator[tuple[Operation, float]]:
+    """Yield each operation with the time until which its result counts, which is usually the start of the next.
+
+    A poll that succeeds counts for its own duration, and only if the previous one failed or exceeded `limit` (s).
+    """
+    was_degraded = False
+    for op, next_start in zip(operations, [*(op.invoked for op in operations[1:]), window.until], strict=True):
+        if is_error(op) or not window.polled:
+            yield op, next_start
+        else:
+            yield op, op.completed if was_degraded else op.invoked
+        was_degraded = is_error(op) or _latency(op) > limit
 
 
 def _expected_downtime(plan: Plan, operation: Operation, window: Window) -> list[Interval]:

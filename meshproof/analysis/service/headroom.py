@@ -1,4 +1,4 @@
-"""Decide whether the database is healthy, and whether the nodes that an outage leaves can carry its load.
+"""Decide whether the nodes that an outage leaves can carry its load.
 
 The limit on CPU is that of "Essential Metrics" in CockroachDB's manual. The free disk space leaves room for snapshots.
 """
@@ -6,10 +6,9 @@ The limit on CPU is that of "Essential Metrics" in CockroachDB's manual. The fre
 from collections.abc import Collection, Sequence
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.service.nodes import count_leaderless
 from meshproof.analysis.survival.availability import HITLESS_MODES
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES
-from meshproof.model.facts import POSTGRESQL, NodeLoad, ReplicationCount
+from meshproof.model.facts import POSTGRESQL, NodeLoad
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError
@@ -17,29 +16,7 @@ from meshproof.model.preconditions import Established, PreconditionError
 MAX_CPU = 0.8
 MIN_FREE_DISK = 0.15
 
-_GAUGES = ("underreplicated", "unavailable", "ranges", "leaders", "tripped", "slow_raft")
 _NO_HEADROOM = "no fault was injected: the remaining nodes might not carry the load"
-
-
-def unhealthy_ranges(counts: Sequence[ReplicationCount], *, nodes: int) -> str:
-    """Return "" if the gauges of that many nodes show every range replicated and led; otherwise the reason."""
-    if (reporting := len({count.node for count in counts})) < nodes:
-        return f"{reporting} of {nodes} nodes report their ranges"
-    totals = dict.fromkeys(_GAUGES, 0)
-    for count in counts:
-        for gauge in _GAUGES:
-            if (value := getattr(count, gauge)) is None:
-                return f"node {count.node} does not report the gauge {gauge}"
-            totals[gauge] += value
-    symptoms = {
-        "ranges are under-replicated or unavailable": totals["underreplicated"] + totals["unavailable"],
-        "ranges have no leader": count_leaderless(counts),
-        "replicas have a tripped circuit breaker": totals["tripped"],
-        "requests are stuck in Raft": totals["slow_raft"],
-    }
-    if not totals["ranges"]:
-        return "no node reports a range"
-    return next((f"{number} {symptom}" for symptom, number in symptoms.items() if number), "")
 
 
 def require_headroom(plan: Plan, loads: Sequence[NodeLoad], mode: OutageMode, regions: Collection[str]) -> Established:

@@ -19,6 +19,7 @@ class Window:
         ignored: by region, when its clients failed for a known reason of our own, such as a change of probe pod.
         unobserved: by region, when its clients had no positive control.
         only_new: a symptom counts only after it was seen absent.
+        polled: the operations are many seconds apart, so a slow one says little about the time until the next.
     """
 
     since: float
@@ -28,6 +29,7 @@ class Window:
     ignored: Mapping[str, Sequence[Interval]] = field(default_factory=dict)
     unobserved: Mapping[str, Sequence[Interval]] = field(default_factory=dict)
     only_new: bool = False
+    polled: bool = False
 
     def seconds(self, intervals: Sequence[Interval], excused: Sequence[Interval] = ()) -> float:
         """Return how much of the window the intervals cover and `excused` does not."""

@@ -8,8 +8,9 @@ from itertools import dropwhile, groupby, pairwise, takewhile
 from typing import Generic, TypeAlias, TypeVar
 
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.health import STALLS, UNAVAILABLE, count_leaderless
 from meshproof.analysis.service.indicator import Indicator, Kind, Window
-from meshproof.model.facts import PodSample, RangeSample, ReplicationCount
+from meshproof.model.facts import PodSample, RangeSample
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 
@@ -20,9 +21,6 @@ Levels: TypeAlias = list[tuple[float, int | None]]
 
 MAX_AGE_S = 30.0
 """A sample stands for this long, and may lag by as much. Nodes refresh their gauges every 10 s."""
-
-LEADER_SKEW = 0.01
-"""Nodes refresh at different times, so the sum misses up to this share of leaders while they move."""
 
 RESTARTING = 1
 """The nodes that are down in a rolling restart."""
@@ -74,13 +72,13 @@ def measure_ranges(
             levels.append((snapshot.at, value and max(0, value - predicted)))
         return levels
 
-    for metric, what, count, of_ranges in (
-        ("ranges_unavailable", "unavailable ranges", partial(_sum, "unavailable"), True),
-        ("replicas_leaders", "ranges without a leader", _leaderless, True),
-        ("replica circuit breakers", "tripped breakers", partial(_sum, "tripped"), False),
-        ("requests_slow_raft", "requests stuck in Raft", partial(_sum, "slow_raft"), False),
-    ):
-        yield _indicator(Kind.RANGES, metric, what, beyond_prediction(count, of_ranges=of_ranges), window)
+    unavailable = beyond_prediction(partial(_sum, UNAVAILABLE.gauge), of_ranges=True)
+    yield _indicator(Kind.RANGES, UNAVAILABLE.metric, UNAVAILABLE.what, unavailable, window)
+    leaderless = beyond_prediction(_leaderless, of_ranges=True)
+    yield _indicator(Kind.RANGES, "replicas_leaders", "ranges without a leader", leaderless, window)
+    for symptom in STALLS:
+        levels = beyond_prediction(partial(_sum, symptom.gauge), of_ranges=False)
+        yield _indicator(Kind.RANGES, symptom.metric, symptom.what, levels, window)
     yield _measure_liveness(plan, snapshots, window)
 
 
@@ -112,18 +110,6 @@ def _sum(gauge: str, snapshot: _Snapshot[RangeSample]) -> int | None:
 
 def _leaderless(snapshot: _Snapshot[RangeSample]) -> int | None:
     return count_leaderless(_majority(snapshot))
-
-
-def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | None:
-    """Return the ranges without a leader, given the gauges of all live nodes; None if one is absent.
-
-    An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request.
-    """
-    if not nodes or any(each.ranges is None or each.leaders is None for each in nodes):
-        return None
-    ranges = sum(each.ranges or 0 for each in nodes)
-    missing = ranges - sum((each.leaders or 0) + (each.quiescent or 0) for each in nodes)
-    return missing if missing > LEADER_SKEW * ranges else 0
 
 
 def _measure_liveness(plan: Plan, snapshots: Sequence[_Snapshot[RangeSample]], window: Window) -> Indicator:

@@ -206,6 +206,8 @@ class ReplicationCount:
         slow_raft: its requests that are stuck in Raft.
         live_nodes: the nodes that it considers live; 0 if it is not live itself. Not available over SQL.
         quiescent: its replicas that are idle, and neither send nor expect Raft heartbeats.
+        replicas: all its replicas, of which each range has several in the cluster.
+        free_disk: the free share of its fullest store; 1 is all. Not read over SQL.
     """
 
     node: str
@@ -217,6 +219,19 @@ class ReplicationCount:
     slow_raft: int | None = None
     live_nodes: int | None = None
     quiescent: int | None = None
+    replicas: int | None = None
+    free_disk: float | None = None
+
+
+@dataclass(frozen=True)
+class CanaryResult:
+    """The last attempt at a query of `database.canaries` from a region. `code` is the SQLSTATE of an error, or ""."""
+
+    name: str
+    region: str
+    succeeded: bool
+    detail: str = ""
+    code: str = ""
 
 
 @dataclass(frozen=True)
@@ -313,3 +328,4 @@ class Database(FactFamily):
     gaps: tuple[Gap, ...] = ()
     licence_notices: tuple[str, ...] = ()
     licence_expiry: float | None = None
+    canaries: tuple[CanaryResult, ...] = ()

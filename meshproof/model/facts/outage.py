@@ -131,6 +131,7 @@ class RangeSample:
     slow_raft: int | None = None
     live_nodes: int | None = None
     quiescent: int | None = None
+    replicas: int | None = None
 
     @classmethod
     def of(cls, at: float, region: str, count: ReplicationCount) -> "RangeSample":

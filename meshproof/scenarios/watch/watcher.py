@@ -42,10 +42,17 @@ MAX_RECORDS = 3
 
 @dataclass(frozen=True)
 class WatchResult:
-    """The totals, and the records of the expected loss and of the longest downtimes, in that order. At least one."""
+    """The totals, and the records of the expected loss and of the longest downtimes, in that order. At least one.
+
+    Attributes:
+        unhealthy: why the database was not healthy at the end, or "". The record of an expected loss covers its rejoin.
+        overdue: the watch waited the whole rejoin budget for that.
+    """
 
     totals: Totals
     records: tuple[Outage, ...]
+    unhealthy: str = ""
+    overdue: bool = False
 
 
 class Watcher:
@@ -79,6 +86,8 @@ class Watcher:
         self._records: list[tuple[float, Outage]] = []
         self._loss: Loss | None = None
         self._recovered: float | None = None
+        self._rejoined = False
+        self._overdue = False
         self._windows = 1
         self._since = self._last_failure = time.monotonic()
         self._window = Outage(
@@ -108,6 +117,9 @@ class Watcher:
                 f"the watch did not start: no steady state of {format_list(missing)} within "
                 f"{BASELINE_TIMEOUT.total_seconds():g} s; find the cause with `meshproof run`"
             )
+        if reason := poll(self._unhealthy_reason, until=lambda each: not each, within=BASELINE_TIMEOUT, wait=TICK_S):
+            raise PreconditionError(f"the watch did not start: the database is not healthy: {reason}")
+        self._collect()
         self._since = time.monotonic()
         self._totals.baseline = Samples(pods=first_pods) + Samples.of(self._window)
         self._totals.usual = Performance.of(self._window.operations, self._window.origin, self._since)
@@ -129,12 +141,14 @@ class Watcher:
         budgets = self._plan.budgets
         stable = timedelta(seconds=STABLE_S)
         self.observe(cancelled, within=stable)
-        self.observe(lambda: cancelled() or self._has_rejoined(), within=budgets.rejoin)
+        self.observe(lambda: cancelled() or self._check_rejoin(), within=budgets.rejoin)
+        self._overdue = not self._rejoined and not cancelled()
         limit = max(budgets.rto, budgets.dns_change) + stable
         self.observe(lambda: cancelled() or (self._is_stable() and is_steady(self._recent_indicators())), within=limit)
 
     def finish(self) -> WatchResult:
         """Stop the workload, take the final reads and return the result."""
+        unhealthy = "" if self._rejoined or self._is_degraded() else self._unhealthy_reason()
         self._collect()
         self._close_window()
         records = [record for _, record in self._records]
@@ -142,7 +156,7 @@ class Watcher:
             self._workload.stop()
             finals = self._workload.finish()
             records = [replace(record, finals=finals, checked=self._workload.checked) for record in records]
-        return WatchResult(self._totals, tuple(records))
+        return WatchResult(self._totals, tuple(records), unhealthy, self._overdue)
 
     def stop(self) -> None:
         """Stop all threads."""
@@ -200,7 +214,7 @@ class Watcher:
             self._recovered = self._loss.returned
         elif known is None:
             self._workload.clients.reconnect()  # a login needs system ranges that an open session does not
-        elif self._loss.returned and not self._workload.database.unhealthy_reason():
+        elif self._loss.returned and not self._unhealthy_reason():
             self._recovered = self._last_failure = time.monotonic()
             self._workload.clients.local = self._window.engine == COCKROACHDB  # the restored nodes must serve
             self._workload.clients.reconnect()
@@ -238,8 +252,16 @@ class Watcher:
             self._plan, self._totals.baseline, Samples.of(recent), Window(recent.origin, time.monotonic())
         )
 
-    def _has_rejoined(self) -> bool:
-        return not self._is_degraded() and not any(each.worse for each in self._recent_indicators())
+    def _check_rejoin(self) -> bool:
+        """Return, and remember, whether all nodes are back and the database is healthy."""
+        if self._is_degraded() or any(each.worse for each in self._recent_indicators()):
+            return False
+        self._rejoined = not self._unhealthy_reason()
+        self._collect()  # the health check can take long
+        return self._rejoined
+
+    def _unhealthy_reason(self) -> str:
+        return self._workload.database.unhealthy_reason() if self._workload else ""
 
     def _recent_series(self) -> list[Series]:
         series = series_of(self._plan, _recent(self._window))

@@ -1,7 +1,7 @@
 """Open SQL sessions to CockroachDB from every region and collect the cluster's status."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -13,15 +13,16 @@ from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection
-from meshproof.analysis.service.headroom import unhealthy_ranges
+from meshproof.analysis.service.health import membership_problem, replication_problem
 from meshproof.analysis.survival.impact import primary_regions
-from meshproof.logs import ignore_errors
+from meshproof.logs import ignore_errors, log
 from meshproof.model.facts import (
     COCKROACHDB,
     CrossRegionRead,
     DatabaseNode,
     Gap,
     Gateway,
+    HealthResponse,
     NodeLoad,
     Placement,
     RangeSample,
@@ -34,6 +35,7 @@ from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
 from meshproof.polling import poll
 from meshproof.probes.database import rows, temporary
+from meshproof.probes.database.canaries import run_canaries
 from meshproof.probes.database.cockroachdb import compatibility, console, load, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
 from meshproof.probes.database.cockroachdb.ranges import (
@@ -43,7 +45,6 @@ from meshproof.probes.database.cockroachdb.ranges import (
     read_lease_regions,
 )
 from meshproof.probes.database.cockroachdb.rebalancing import (
-    METRICS_TIMEOUT,
     await_stable_placement,
     is_rebalancing,
 )
@@ -205,7 +206,7 @@ class CockroachDB:
     # --- status -----------------------------------------------------------------------------------------------------
 
     def unhealthy_reason(self) -> str:
-        """Return "" if all planned nodes are live and ready, and all ranges fully replicated, or else the reason.
+        """Return "" if all planned nodes are live, ready and connected, and all ranges healthy, or else the reason.
 
         Callers poll this while the cluster is busiest. Until it is healthy, one session stays open, and the last reason
         is repeated until the metrics can have changed. "" is always a new result. Not thread-safe.
@@ -237,12 +238,27 @@ class CockroachDB:
         self._health_sessions.close()
 
     def _check_health(self, cluster: QueryFunction) -> str:
-        if reason := self._check_nodes(cluster):
+        """The gauges are read only if all nodes are live, because a dead one would delay the answer."""
+        facts = self._read_members(cluster)
+        if reason := membership_problem(self._mesh_plan, facts):
             return reason
+        links = statements.read_status(cluster).links if facts.nodes else ()
         counts, gaps = self._counts(cluster, verify=True)
-        if gaps:
-            return gaps[0].error
-        return unhealthy_ranges(counts, nodes=self._planned_nodes)
+        return replication_problem(self._mesh_plan, replace(facts, links=links, counts=counts, gaps=tuple(gaps)))
+
+    def _read_members(self, query: QueryFunction) -> DatabaseFacts:
+        """Read the pods' readiness and, given access to crdb_internal, the nodes. Raises ResultError."""
+        nodes: tuple[DatabaseNode, ...] = ()
+        try:
+            nodes = statements.read_nodes(query, datetime.now(UTC), strict=True)
+        except statements.ResultError:
+            raise
+        except DatabaseError as error:
+            log.debug("the node states are not readable: %s", error)
+        # An unverified reply can prevent an outage, but cannot show that a node is live.
+        replies = self._console.readiness(self._members, verify=all(node.live is None for node in nodes))
+        health = tuple(HealthResponse(member.region, member.pod, console.READY, status) for member, status in replies)
+        return DatabaseFacts(COCKROACHDB, nodes=nodes, health=health)
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Read the usage from the metrics endpoints or, if one of them fails, over SQL."""
@@ -251,34 +267,6 @@ class CockroachDB:
             regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes if node.region}
             usage = load.parse_usage(self._console.metrics_pages(self._members)) or load.read_usage(cluster)
             return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
-
-    def _check_nodes(self, query: QueryFunction) -> str:
-        """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints.
-
-        A node that drains or decommissions is live, but will not stay. One that has just died stays live for seconds.
-        """
-        nodes: tuple[DatabaseNode, ...] = ()
-        with ignore_errors("reading the node states", DatabaseError):
-            try:
-                nodes = statements.read_nodes(query, datetime.now(UTC), strict=True)
-            except statements.ResultError as error:
-                return str(error)
-        known = [node.live for node in nodes if node.live is not None]
-        # An unverified reply can prevent an outage, but cannot show that a node is live.
-        replies = self._console.readiness(self._members, verify=not known)
-        ready = sum(status == console.OK for _, status in replies)
-        if (live := sum(known) if known else ready) < self._planned_nodes:
-            basis = "" if known else ", by readiness replies that the database's CA verifies; liveness is not readable"
-            return f"{live} of {self._planned_nodes} nodes are live{basis}"
-        for node in nodes:
-            if node.decommissioning:
-                return f"node {node.name} is decommissioning"
-        # If no pod of a region is ready, the runner may not reach the HTTP port. The pods' Ready condition then tells.
-        answering = {member.region for member, status in replies if status == console.OK}
-        for member, status in replies:
-            if status != console.OK and member.region in answering:
-                return f"{member} is not ready"
-        return ""
 
     def primary_region(self) -> str:
         """Return the primary region of the user's data; without one, that of the workload's leases or database."""
@@ -348,7 +336,7 @@ class CockroachDB:
             with self._status() as (query, cluster):
                 with ignore_errors("reading the nodes", DatabaseError):  # the prediction then assumes the worst
                     nodes = statements.read_nodes(cluster, datetime.now(UTC))
-                placement, _ = _stable_placement(query, cluster, gaps, self.database)
+                placement = _stable_placement(query, cluster, gaps, self.database)
         except DatabaseError as error:
             placement, gaps = (), [Gap.of("", "placement", error, ("placement",))]
         return DatabaseFacts(COCKROACHDB, nodes=nodes, placement=placement, pods=self._members.pods, gaps=tuple(gaps))
@@ -382,14 +370,7 @@ class CockroachDB:
 
             empty: tuple[Any, ...] = ()
             status = collect("links", lambda: statements.read_status(cluster), statements.ClusterStatus((), None))
-            placement, waited = collect("placement", lambda: _stable_placement(query, cluster, gaps), (empty, False))
-            if waited:  # the earlier counts predate the rebalancing
-                counts, _ = poll(
-                    lambda: self._counts(cluster),
-                    until=lambda result: not _count_unhealthy_ranges(result[0]),
-                    within=METRICS_TIMEOUT,
-                    wait=rebalancing.POLL_INTERVAL,
-                )
+            placement = collect("placement", lambda: _stable_placement(query, cluster, gaps), empty)
             nodes = collect("nodes", lambda: statements.read_nodes(cluster, datetime.now(UTC)), empty)
             facts = replace(
                 facts,
@@ -407,7 +388,9 @@ class CockroachDB:
                 zones=collect("zones", lambda: statements.read_zones(query), empty),
                 maximum_offset=status.maximum_offset,
             )
-        return self._probe_reads_and_writes(replace(facts, gaps=tuple(gaps)))
+            facts = replace(facts, gaps=tuple(gaps))
+            facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
+        return self._probe_reads_and_writes(replace(facts, canaries=run_canaries(self._mesh_plan, self)))
 
     def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
         """Try each login, endpoint and read-only statement. Return the results and `read_grants`. Raises ProbeError."""
@@ -591,7 +574,8 @@ class CockroachDB:
     def _counts(self, query: QueryFunction, *, verify: bool = False) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
         """Read range counts from the metrics endpoints, falling back to SQL, whose server is always verified."""
         counts, _, gaps = self._console.metrics(self._members, verify=verify)
-        if gaps:
+        has_unplanned_nodes = any((count.live_nodes or 0) > len(counts) for count in counts)
+        if gaps or has_unplanned_nodes:
             with ignore_errors("counting ranges", DatabaseError):
                 return statements.read_range_counts(query), []
         return counts, gaps
@@ -632,7 +616,7 @@ def _drop_abandoned(session: SqlSession) -> None:
 
 def _stable_placement(
     query: QueryFunction, cluster: QueryFunction, gaps: list[Gap], workload: str = ""
-) -> tuple[tuple[Placement, ...], bool]:
+) -> tuple[Placement, ...]:
     """Return `await_stable_placement` without temporary databases other than `workload`. May add to `gaps`."""
 
     def wanted(unit: Placement) -> bool:
@@ -646,9 +630,5 @@ def _stable_placement(
     ranges, complete = reader.read_all()
     if not complete:
         gaps.append(Gap("", "the system ranges", NO_LIVENESS, ("placement",)))
-    units, waited = await_stable_placement(reader, ranges, wanted)
-    return tuple(map(renamed, units)) if workload else units, waited
-
-
-def _count_unhealthy_ranges(counts: Iterable[ReplicationCount]) -> int:
-    return sum((count.underreplicated or 0) + (count.unavailable or 0) for count in counts)
+    units = await_stable_placement(reader, ranges, wanted)
+    return tuple(map(renamed, units)) if workload else units

@@ -26,7 +26,10 @@ _GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes"}
 CLOCK_OFFSET = "clock_offset_meannanos"
 LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
-EXPECTED_METRICS = (*(metric for name, metric in _GAUGES.items() if name != "quiescent"), CLOCK_OFFSET)
+EXPECTED_METRICS = (
+    *(metric for name, metric in _GAUGES.items() if name not in ("quiescent", "replicas")),
+    CLOCK_OFFSET,
+)
 
 OK = 200
 TIMEOUT = timedelta(seconds=15)
@@ -53,6 +56,13 @@ def parse_series(text: str, name: str) -> dict[str, float]:
     """Return the values of one metric by their labels; NaN for one that is not a number."""
     matches = (_SAMPLE.match(line) for line in text.splitlines() if line.startswith(name))
     return {match["labels"]: _parse_value(match["value"]) for match in matches if match and match["name"] == name}
+
+
+def _parse_free_disk(text: str) -> float | None:
+    available = parse_series(text, "capacity_available")
+    totals = parse_series(text, "capacity")
+    shares = (available.get(store, math.nan) / total for store, total in totals.items() if total > 0)
+    return min((share for share in shares if 0 <= share <= 1), default=None)
 
 
 def _parse_value(text: str) -> float:
@@ -107,7 +117,7 @@ class ConsoleClient:
             values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
             metrics[node] = values
             gauges = {name: as_count(values.get(metric)) for name, metric in _GAUGES.items()}
-            counts.append(ReplicationCount(node, **gauges))
+            counts.append(ReplicationCount(node, **gauges, free_disk=_parse_free_disk(text)))
         return tuple(counts), metrics, gaps
 
     def metrics_pages(self, members: Iterable[PlannedMember]) -> list[str]:

@@ -1,10 +1,13 @@
-"""Wait for replica moves to finish, so that a transient placement is not evaluated."""
+"""Wait for replica moves and elections to finish, so that a transient state is not evaluated."""
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.placement import MIN_REGIONS, replica_layout
-from meshproof.model.facts import Placement
+from meshproof.analysis.service.health import check_ranges
+from meshproof.model.facts import Database, Gap, Placement, ReplicationCount
+from meshproof.model.plan import Plan
 from meshproof.polling import poll
 from meshproof.probes.database.cockroachdb.ranges import RangeReader, Ranges, RangeState, by_state, to_placements
 
@@ -17,6 +20,27 @@ REBALANCE_TIMEOUT = timedelta(minutes=1)
 METRICS_TIMEOUT = 2 * POLL_INTERVAL
 
 
+def await_healthy_ranges(
+    plan: Plan, facts: Database, read: Callable[[], tuple[tuple[ReplicationCount, ...], list[Gap]]]
+) -> Database:
+    """While the gauges in `facts` show a symptom, `read` them and their gaps again, for up to `METRICS_TIMEOUT`.
+
+    On a busy cluster, any one reading may fall into a split, an election or a slow request.
+    """
+    other_gaps = [gap for gap in facts.gaps if "counts" not in gap.parts]
+
+    def has_no_symptom(current: Database) -> bool:
+        return not check_ranges(plan, replace(current, placement=())).violations  # also wait for replicas that move
+
+    def read_again() -> Database:
+        counts, gaps = read()
+        return replace(facts, counts=counts, gaps=(*other_gaps, *gaps))
+
+    if has_no_symptom(facts):
+        return facts
+    return poll(read_again, until=has_no_symptom, within=METRICS_TIMEOUT, wait=POLL_INTERVAL)
+
+
 def is_rebalancing(unit: Placement) -> bool:
     """Return whether a range has learners or an even number of voters, both of which are transient."""
     return unit.moving or sum(replica.voter for replica in unit.replicas) % 2 == 0
@@ -24,25 +48,22 @@ def is_rebalancing(unit: Placement) -> bool:
 
 def await_stable_placement(
     reader: RangeReader, listed: Ranges, wanted: Callable[[Placement], bool]
-) -> tuple[tuple[Placement, ...], bool]:
+) -> tuple[Placement, ...]:
     """Read the tables with a rebalancing range again, until each range was stable once or the timeout expires.
 
     Rebalancing is continuous, so the ranges need not be stable at the same time.
 
     Returns:
-        The worst stable (or else the current) placement of each `wanted` range, and whether any was waited for.
+        The worst stable (or else the current) placement of each `wanted` range.
 
     Raises:
         DatabaseError: a listing failed.
     """
     ranges = dict(listed)
     pending: list[int] = []
-    waited = False
 
     def is_settled() -> bool:
-        nonlocal waited
         if pending:
-            waited = True
             _update(ranges, pending, reader.read_again(ranges, pending))
         pending.clear()
         for state, ids in by_state(ranges):
@@ -51,7 +72,7 @@ def await_stable_placement(
         return not pending
 
     poll(is_settled, within=REBALANCE_TIMEOUT, wait=POLL_INTERVAL)
-    return tuple(filter(wanted, to_placements(ranges))), waited
+    return tuple(filter(wanted, to_placements(ranges)))
 
 
 def _update(ranges: Ranges, pending: Iterable[int], current: Ranges) -> None:

@@ -56,6 +56,7 @@ STORE_GAUGES = {
     "tripped": "kv.replica_circuit_breaker.num_tripped_replicas",
     "slow_raft": "requests.slow.raft",
     "quiescent": "replicas.quiescent",
+    "replicas": "replicas",
 }
 """The metric behind each field of `ReplicationCount`: https://www.cockroachlabs.com/docs/stable/metrics."""
 

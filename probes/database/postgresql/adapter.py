@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import PlannedMember
@@ -9,6 +10,7 @@ from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL, NodeLoad, NodeRole, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
+from meshproof.probes.database.canaries import run_canaries
 from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError, EngineTimings
 from meshproof.probes.database.postgresql import patroni
@@ -36,7 +38,7 @@ class PostgreSQL(PatroniClient):
         self.members.refresh()
         self.timeout_factor = 4  # a busy runner delays the tunnels, which is no fault of the database
         try:
-            return observe(self)
+            return replace(observe(self), canaries=run_canaries(self.fleet.plan, self))
         finally:
             self.timeout_factor = 1
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
-from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap
+from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap, ReplicationCount
 from meshproof.model.network_use import NetworkUse
 from meshproof.probes.database.factory import member_cache, open_database
 from meshproof.probes.database.tunnel import Tunnels
@@ -75,7 +75,7 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
 
 def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
     """Collect health and range counts from the HTTP port. Raises ProbeError."""
-    from meshproof.probes.database.cockroachdb import adapter, console
+    from meshproof.probes.database.cockroachdb import adapter, console, rebalancing
     from meshproof.probes.database.postgresql import patroni
 
     plan, members = database_of(clusters.fleet.plan), member_cache(clusters)
@@ -85,6 +85,12 @@ def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
     client = console.ConsoleClient(None, tunnels, plan)
     if plan.engine != COCKROACHDB:
         return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))
-    counts, _, gaps = client.metrics(members)
+
+    def read_counts() -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
+        counts, _, gaps = client.metrics(members)
+        return counts, gaps
+
+    counts, gaps = read_counts()
     health = client.health(members, console.HEALTH, console.READY)
-    return replace(facts, health=health, counts=counts, gaps=(*facts.gaps, *gaps))
+    facts = replace(facts, health=health, counts=counts, gaps=(*facts.gaps, *gaps))
+    return rebalancing.await_healthy_ranges(clusters.fleet.plan, facts, read_counts)

@@ -16,7 +16,7 @@ DB-FORM-018 test_sql_endpoints_are_reachable: {examined: 3, database: '* gateway
 DB-FORM-020 test_disruption_budget_limits_evictions: {examined: 3, workloads: '* budgets pods'}
 DB-FORM-022 test_clock_offsets_are_below_limit: {examined: 3, database: '* maximum_offset nodes'}
 DB-FORM-024 test_only_members_have_database_labels: {examined: 3, workloads: '* non_members pods'}
-DB-SURV-012 test_survival_goals: {examined: 1, database: '* goals'}
+DB-SURV-012 test_survival_goals: {examined: 1, database: '* goals placement'}
 MESH-CP-001 test_components_are_healthy: {examined: 15, components: all, inventory: none}
 MESH-CP-001 test_no_cni_container_crashes: {examined: 12, crashes: all}
 MESH-CP-002 test_all_clusters_are_connected: {examined: 6, federation: '* reconnects remotes'}

@@ -119,7 +119,7 @@ def cockroachdb(plan: Plan) -> Database:
             SurvivalGoal("reports", "region", tuple(regions), regions[0]),
             SurvivalGoal("defaultdb", None),
         ),
-        counts=tuple(ReplicationCount(name, 0, 0) for name in names),
+        counts=tuple(ReplicationCount(name, 0, 0, ranges=10, leaders=10, tripped=0, slow_raft=0) for name in names),
         cross_region_reads=_cross_region_reads(plan),
         large_rows=_large_rows(plan),
         health=_health(plan, "/health", "/health?ready=1"),

@@ -4,7 +4,7 @@ from dataclasses import astuple, replace
 
 import pytest
 
-from meshproof.analysis.service import clients, harm, measure, nodes
+from meshproof.analysis.service import clients, harm, health, measure, nodes
 from meshproof.analysis.service.indicator import Indicator, Kind, Window, add_up
 from meshproof.analysis.survival import availability, impact, interruptions, network
 from meshproof.analysis.watch import downtime, loss
@@ -193,11 +193,22 @@ def test_samples_between_two_times():
 
 
 @pytest.mark.parametrize(
-    ("ranges", "leaders", "quiescent", "missing"),
-    [(100, 99, None, 0), (100, 90, 8, 2), (5, 0, 0, 5), (0, 0, 0, 0), (None, 1, 0, None), (1, None, 0, None)],
+    ("ranges", "leaders", "quiescent", "replicas", "missing"),
+    [
+        (100, 99, None, None, 0),
+        (100, 90, 40, 500, 2),
+        (5, 0, 0, 15, 5),
+        (0, 0, 0, 0, 0),
+        (None, 1, 0, 3, None),
+        (1, None, 0, 3, None),
+        (91, 0, 91, 455, 73),
+        (100, 50, 300, None, None),
+        (100, 100, 300, None, 0),
+    ],
 )
-def test_ranges_without_a_leader(ranges, leaders, quiescent, missing):
-    assert nodes.count_leaderless([facts.ReplicationCount("1", 0, 0, ranges, leaders, quiescent=quiescent)]) == missing
+def test_ranges_without_a_leader(ranges, leaders, quiescent, replicas, missing):
+    count = facts.ReplicationCount("1", 0, 0, ranges, leaders, quiescent=quiescent, replicas=replicas)
+    assert health.count_leaderless([count]) == missing
 
 
 @pytest.mark.parametrize(

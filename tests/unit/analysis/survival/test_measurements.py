@@ -5,9 +5,10 @@ from dataclasses import astuple, replace
 import pytest
 
 from meshproof.analysis.service.clients import Performance, measure_clients
+from meshproof.analysis.service.health import count_leaderless
 from meshproof.analysis.service.indicator import Indicator, Kind, Window, add_up
 from meshproof.analysis.service.measure import Samples, check_service
-from meshproof.analysis.service.nodes import count_leaderless, measure_pods, measure_ranges
+from meshproof.analysis.service.nodes import measure_pods, measure_ranges
 from meshproof.analysis.survival import availability, network
 from meshproof.analysis.survival.impact import unavailable_ranges
 from meshproof.analysis.survival.interruptions import find_interruptions, is_within, overlap
@@ -178,7 +179,10 @@ def test_indicators_add_up():
     ("leaders", "quiescent", "expected"), [(99, None, 0), (98, None, 2), (90, 5, 5), (0, 0, 100), (None, 0, None)]
 )
 def test_ranges_without_a_leader(leaders, quiescent, expected):
-    nodes = [RangeSample(0, A, "1", 0, 100, leaders, quiescent=quiescent), RangeSample(0, A, "2", 0, 0, 0)]
+    nodes = [
+        RangeSample(0, A, "1", 0, 100, leaders, quiescent=quiescent, replicas=60),
+        RangeSample(0, A, "2", 0, 0, 0, replicas=40),
+    ]
     assert count_leaderless(nodes) == expected
 
 

@@ -18,6 +18,7 @@ from meshproof.model.errors import MeshproofError
 from meshproof.model.fleet import DatabaseAccess, OutageMode
 from meshproof.probes.database.cockroachdb import console, rebalancing
 from meshproof.probes.database.cockroachdb.adapter import CockroachDB
+from meshproof.probes.database.cockroachdb.statements import COUNTS
 from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.members import MemberCache
@@ -52,7 +53,8 @@ DESCRIPTIVE_COLUMNS = {
     *("build_tag", "started_at", "advertise_address"),  # the locality also gives a node's region
     *("database_name", "schema_name", "table_name"),  # they name a range that would lose its quorum
     *("learner_replicas", "non_voting_replicas"),  # they do not vote
-    "quiescent",  # without it, every range needs a leader
+    *("gauge quiescent", "gauge replicas"),  # without them, every range needs a leader
+    *("args", "clock_offset"),  # they are read with the links
 }
 
 
@@ -203,7 +205,7 @@ def test_any_column(model, voters, tolerated):
     for (statement, name), value in product(columns, (ABSENT, None, "?")):
         model.rows = partial(alter, statement, name, value)
         if not model.refusal():
-            injected.add(name)
+            injected.add(f"gauge {name}" if statement == COUNTS else name)
     assert injected == tolerated
 
 
@@ -218,8 +220,9 @@ def test_any_column(model, voters, tolerated):
         ([8], {"free_disk": 2}, "more free space"),
         (range(9), {"leaders": 400}, "ranges have no leader"),
         (range(9), {"ranges": 0}, "no node reports a range"),
-        ([8], {"tripped": 1}, "tripped circuit breaker"),
+        ([8], {"tripped": 1}, "tripped breakers: 1"),
         ([8], {"slow_raft": 1}, "stuck in Raft"),
+        ([8], {"unreachable": {1}}, "1 of 9 connections not healthy"),
         ([7, 8], {"live": False}, "7 of 9 nodes are live"),
     ],
 )

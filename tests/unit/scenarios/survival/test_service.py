@@ -23,6 +23,7 @@ DAMAGE = [
     ({"gauges": {"ranges": 1000, "leaders": 400}}, "without a leader"),
     ({"gauges": {"tripped": 600}}, "tripped breakers"),
     ({"gauges": {"slow_raft": 1}}, "stuck in Raft"),
+    ({"gauges": {"ranges": 1500, "leaders": 750, "quiescent": 1000, "replicas": 5000}}, "without a leader"),
     ({"gauges": {"live_nodes": 4}}, "not live"),
     ({"unready": {1, 4}}, "not Ready"),
     ({"crashes": Counter([4])}, "1 unplanned restart"),
@@ -77,7 +78,11 @@ def test_damage_after_healing_violates(tmp_path, change, text):
     [
         pytest.param({"extra_latency": 0.4}, Outcome.MET, id="a distant quorum"),
         pytest.param({"gauges": {"ranges": 1000, "leaders": 995}}, Outcome.MET, id="leaders move"),
-        pytest.param({"gauges": {"ranges": 1000, "leaders": 700, "quiescent": 900}}, Outcome.MET, id="idle ranges"),
+        pytest.param(
+            {"gauges": {"ranges": 1000, "leaders": 700, "quiescent": 900, "replicas": 3000}},
+            Outcome.MET,
+            id="idle ranges",
+        ),
         pytest.param({"defects": {"shop.orders is locked"}}, Outcome.MET, id="only a canary would see it"),
         *(
             pytest.param({"gauges": {gauge: None}}, Outcome.INCONCLUSIVE, id=f"no {gauge}")

@@ -181,6 +181,7 @@ def test_a_region_whose_pods_never_return_is_worse_than_the_start(world, fleet):
         ({"gauges": {"live_nodes": 8}}, "violated", "8 of 9 nodes are live"),
         ({"crashes": Counter([4])}, "violated", f"1 unplanned restart ({CENTRE}/cockroachdb-0)"),
         ({"lost_at": 1.0, "defects": {"shop.orders blocks"}}, "violated", "without a leader"),
+        ({"gauges": {"ranges": 1000, "leaders": 200, "quiescent": 1000, "replicas": 5000}}, "violated", "a leader"),
         ({"gauges": {"tripped": None}}, "inconclusive", "not read"),
         ({"failovers": 1, "defects": {"API stays down"}}, "inconclusive", "not read"),
     ],
@@ -210,6 +211,25 @@ def test_a_rolling_restart_passes(world):
         world.at(8 + 12 * node, partial(replace_pod, node))
     world.at(135, lambda: world.model.dead.clear())
     assert world.watch(105) == {}, world.verdicts[SQL]
+
+
+def under_replicate(world, since, until=1e9):
+    """As when nodes return with empty stores: all are live and Ready, and every range serves."""
+    start = world.clock.now
+    world.model.unhealthy_reason = lambda: "under-replicated ranges" if since <= world.clock.now - start < until else ""
+
+
+@pytest.mark.parametrize(("until", "unmet"), [(55, {}), (1e9, {SQL: "violated"})])
+def test_a_change_must_end_with_full_replication(world, until, unmet):
+    under_replicate(world, since=20, until=until)
+    assert world.watch(25) == unmet
+    assert world.clock.now > 1055
+
+
+def test_health_that_may_not_have_been_readable_is_inconclusive(world):
+    under_replicate(world, since=20)
+    world.at(20, lambda: vars(world.model).update(defects={"no metrics"}))
+    assert world.watch(25) == {SQL: "inconclusive"}
 
 
 def test_a_long_watch_keeps_little_and_forgets_nothing(world, monkeypatch):
@@ -259,6 +279,19 @@ def test_ctrl_c_gives_reports(world, cli, arguments, code):
     assert cli(*arguments) == code
     assert json.loads((world.folder / "latest/compliance.json").read_text())["counts"]["met"] == 4
     assert world.model.tables == {}
+
+
+def test_ctrl_c_before_full_replication_is_inconclusive(world, cli):
+    under_replicate(world, since=20)
+    world.at(25, lambda: signal.getsignal(signal.SIGINT)(signal.SIGINT, None))
+    assert cli() == 11
+
+
+def test_the_command_does_not_start_on_an_unhealthy_database(world, cli, capsys):
+    under_replicate(world, since=0)
+    assert cli("--", "touch", str(world.folder / "started")) == 4
+    assert "not healthy: under-replicated ranges" in capsys.readouterr().err
+    assert not (world.folder / "started").exists()
 
 
 def test_a_failed_command_fails_the_watch(cli, capsys):

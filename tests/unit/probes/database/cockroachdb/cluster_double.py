@@ -49,6 +49,8 @@ class Node:
     leaders: int = 1000
     tripped: int = 0
     slow_raft: int = 0
+    quiescent: int | None = None
+    replicas: int | None = None
     ready: int = 200
     cpu: float = 0.2
     free_disk: float = 0.6
@@ -76,6 +78,8 @@ class Node:
             "replicas.leaders": self.leaders,
             "kv.replica_circuit_breaker.num_tripped_replicas": self.tripped,
             "requests.slow.raft": self.slow_raft,
+            "replicas.quiescent": self.quiescent,
+            "replicas": self.replicas,
         }
         return {name: value for name, value in metrics.items() if value is not None}
 

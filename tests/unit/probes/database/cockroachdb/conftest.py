@@ -3,6 +3,7 @@
 import gzip
 import ssl
 from contextlib import contextmanager
+from datetime import timedelta
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -62,6 +63,11 @@ class ConsoleHandler(BaseHTTPRequestHandler):
 
     def log_message(self, *args):
         pass
+
+
+@pytest.fixture(autouse=True)
+def read_symptoms_again_only_once(monkeypatch):
+    monkeypatch.setattr("meshproof.probes.database.cockroachdb.rebalancing.METRICS_TIMEOUT", timedelta(0))
 
 
 @pytest.fixture(scope="session")

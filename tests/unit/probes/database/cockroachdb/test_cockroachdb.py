@@ -140,6 +140,7 @@ FAULTS = {
     "DB-FORM-018": rejected_logins,
     "DB-FORM-004": not_ready,
     "DB-FORM-022": clock_ahead,
+    "DB-SURV-012": zone_goal,
 }
 
 
@@ -225,7 +226,7 @@ def test_metrics_fall_back_to_sql(cluster, database, plan):
     assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-004"}
     assert database.unhealthy_reason() == ""
     cluster.nodes[0].underreplicated = 2
-    assert database.unhealthy_reason() == "2 ranges are under-replicated or unavailable"
+    assert database.unhealthy_reason() == "us-east-1: node 1: under-replicated ranges: 2"
 
 
 @newest_release

@@ -12,11 +12,11 @@ def cluster(tmp_path):
     return ClusterDouble(RELEASES[-1], tmp_path / "rows.sqlite")
 
 
-@pytest.mark.parametrize(("console_down", "live_nodes"), [(False, 9), (True, None)])
-def test_gauges_are_read_and_an_absent_one_is_unknown(cluster, database, console_down, live_nodes):
+@pytest.mark.parametrize(("console_down", "live_nodes", "free"), [(False, 9, 0.6), (True, None, None)])
+def test_gauges_are_read_and_an_absent_one_is_unknown(cluster, database, console_down, live_nodes, free):
     cluster.console_down = console_down
     vars(cluster.nodes[0]).update(leaders=400, tripped=600, slow_raft=None)
-    assert database.observe().counts[0] == ReplicationCount("1", 0, 0, 1000, 400, 600, None, live_nodes)
+    assert database.observe().counts[0] == ReplicationCount("1", 0, 0, 1000, 400, 600, None, live_nodes, free_disk=free)
 
 
 def test_garbled_gauges_are_unknown(cluster, database):

@@ -121,7 +121,7 @@ def test_an_unhealthy_cluster_is_not_asked_again_before_its_metrics_change(clust
         monkeypatch.setattr(console, "https_get", get)
         reason = database.unhealthy_reason()
         cluster.executed.clear()
-        assert database.unhealthy_reason() == reason == "2 ranges are under-replicated or unavailable"
+        assert database.unhealthy_reason() == reason == "us-east-1: node 1: under-replicated ranges: 2"
         assert cluster.executed == []
         assert Counter(call.args[4] for call in get.mock_calls) == {console.METRICS: 9, console.READY: 9}
 
@@ -131,7 +131,7 @@ def test_an_unhealthy_cluster_is_not_asked_again_before_its_metrics_change(clust
 def test_an_unhealthy_cluster_is_polled_on_one_session_until_that_breaks(cluster, database):
     for count in (4, 3, 2):
         cluster.nodes[0].underreplicated = count
-        assert database.unhealthy_reason().startswith(f"{count} ranges")
+        assert database.unhealthy_reason().endswith(f"ranges: {count}")
     assert cluster.executed.count("SHOW node_id") == 1
 
     cluster.errors["SELECT VERSION"] = ("57P01", "server is shutting down")

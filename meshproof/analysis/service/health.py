@@ -1,0 +1,245 @@
+"""The definition of a healthy database (docs/reference/service.md): members, links, ranges and canaries.
+
+The checks of a run report its parts as verdicts. The guard, and the end of an outage or a watch, wait until all are
+met. The measure of service follows the same symptoms over time.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from itertools import permutations, product
+
+from meshproof.analysis.formation.members import current_nodes, database_of, has_primary, region_of_node
+from meshproof.analysis.formation.refusals import explain_rejection, with_sqlstate
+from meshproof.model.facts import CanaryResult, Database, NodeRole, RangeSample, ReplicationCount
+from meshproof.model.facts.findings import gap_findings
+from meshproof.model.formatting import pluralize
+from meshproof.model.measurements import format_values
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import PathRef, RegionRef
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+
+LEADER_SKEW = 0.01
+"""Nodes refresh at different times, so the sum misses up to this share of leaders while they move."""
+
+
+@dataclass(frozen=True)
+class Symptom:
+    """A gauge that is 0 on every healthy node.
+
+    Attributes:
+        gauge: its field in `ReplicationCount`.
+        metric: its name in reports.
+        what: the things that it counts, in the plural.
+    """
+
+    gauge: str
+    metric: str
+    what: str
+    cause: str
+
+
+UNAVAILABLE = Symptom(
+    "unavailable", "ranges_unavailable", "unavailable ranges", "a majority of their voters is on dead nodes"
+)
+_NO_PROGRESS = "Raft messages are lost between live nodes, or a disk has stalled"
+STALLS = (
+    Symptom("tripped", "replica circuit breakers", "tripped breakers", _NO_PROGRESS),
+    Symptom("slow_raft", "requests_slow_raft", "requests stuck in Raft", _NO_PROGRESS),
+)
+"""With `UNAVAILABLE` and `count_leaderless`, the signs of a range that does not serve."""
+
+UNDER_REPLICATED = Symptom(
+    "underreplicated", "ranges_underreplicated", "under-replicated ranges", "a node is dead or out of disk"
+)
+"""Such ranges still serve, as in every rolling restart."""
+
+
+def membership_problem(plan: Plan, database: Database) -> str:
+    """Return "" if the planned number of nodes is live, ready and staying; otherwise the reason.
+
+    `database.health` has the replies of the readiness endpoints. They are counted if no liveness record is readable.
+    """
+    known = [node.live for node in database.nodes if node.live is not None]
+    ready = [reply for reply in database.health if reply.status == HTTPStatus.OK]
+    live = sum(known) if known else len(ready)
+    if live < _planned_nodes(plan):
+        basis = "" if known else ", by readiness replies that the database's CA verifies; liveness is not readable"
+        return f"{live} of {_planned_nodes(plan)} nodes are live{basis}"
+    for node in database.nodes:
+        if node.decommissioning:
+            return f"node {node.name} is decommissioning"
+    # A node that drains, or has just died, is still live. If no pod of a region is ready, the runner may not reach the
+    # HTTP port. The pods' Ready condition then tells.
+    answering = {reply.region for reply in ready}
+    for reply in database.health:
+        if reply not in ready and reply.region in answering:
+            return f"{reply.region}/{reply.pod} is not ready"
+    return ""
+
+
+def replication_problem(plan: Plan, database: Database) -> str:
+    """Return "" if the listed nodes are connected and all ranges are healthy; otherwise what is broken or unknown."""
+    ranges = check_ranges(plan, database)
+    findings = (*ranges.violations, *check_links(plan, database).findings, *ranges.gaps)
+    return f"{findings[0].subject}: {findings[0].observed}" if findings else ""
+
+
+def _planned_nodes(plan: Plan) -> int:
+    return sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
+
+
+def check_links(plan: Plan, database: Database) -> Verdict:
+    """DB-FORM-010: verify the connections between the nodes, except those that were replaced."""
+    nodes = {node.name: node for node in database.nodes}
+    known = {(link.source, link.target): link for link in database.links}
+    pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
+    for source, target in _expected_links(replace(database, nodes=current_nodes(plan, database))):
+        pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
+    violations, missing = [], []
+    for (source_region, target_region), links in pairs.items():
+        subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
+        reported = [known.get(link) for link in links]
+        broken = [link for link in reported if link and link.healthy is False]
+        unreported = sum(link is None or link.healthy is None for link in reported)
+        if broken:
+            observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
+            detail = f": {broken[0].detail}" if broken[0].detail else ""
+            cause = "traffic in this direction is blocked, or a node is down"
+            violations.append(Finding(subject, "healthy connections", observed + detail, cause))
+        elif unreported:
+            missing.append(
+                Finding(subject, "the status of every connection", f"{unreported} of {len(links)} not reported")
+            )
+    return conclude(
+        expected=f"every node has a healthy connection to {'the primary' if has_primary(database) else 'every other'}",
+        examined=sum(map(len, pairs.values())),
+        what="inter-node connections",
+        measured=format_values(
+            f"{source} -> {target}: {len(links)} healthy" for (source, target), links in pairs.items()
+        ),
+        violations=violations,
+        gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
+    )
+
+
+def _expected_links(database: Database) -> list[tuple[str, str]]:
+    """Return the (source, target) node names that must be connected.
+
+    Peers need a full mesh. With a primary, each standby needs a link to or from it, and all reported links count.
+    """
+    if not has_primary(database):
+        return list(permutations((node.name for node in database.nodes), 2))
+    names = {node.name for node in database.nodes}
+    pairs = [(link.source, link.target) for link in database.links if {link.source, link.target} <= names]
+    primaries = [node.name for node in database.nodes if node.role is NodeRole.PRIMARY]
+    for primary in primaries:
+        for standby in sorted(names.difference(primaries)):
+            if (primary, standby) not in pairs and (standby, primary) not in pairs:
+                pairs.append((primary, standby))
+    return pairs
+
+
+def check_ranges(plan: Plan, database: Database) -> Findings:
+    """Check that every range is fully replicated, has a leader and makes progress, by `database.counts`."""
+    dead = {node.name for node in database.nodes if node.live is False}
+    counts = [count for count in database.counts if count.node not in dead]  # over SQL, their last gauges remain
+    missing = gap_findings(database.gaps, "counts") or list(_unreported_nodes(plan, database, counts))
+    found = Findings(gaps=list(missing), examined=len(counts))
+    moving = any(unit.moving for unit in database.placement)
+    for symptom, count in product((UNAVAILABLE, *STALLS, UNDER_REPLICATED), counts):
+        subject = node_subject(database, count.node)
+        expected = f"no {symptom.what}"
+        value = getattr(count, symptom.gauge)
+        if value is None:
+            found.gaps.append(Finding(subject, expected, f"its {symptom.what} are not reported"))
+        elif value == 0:
+            continue
+        elif symptom is UNDER_REPLICATED and moving:
+            found.gaps.append(Finding(subject, "stable replica placement", "rebalancing in progress"))
+        else:
+            found.violations.append(Finding(subject, expected, f"{symptom.what}: {value}", symptom.cause))
+    if not missing:
+        found.add(_check_leaders(counts))
+    return found
+
+
+def node_subject(database: Database, name: str) -> str:
+    """Return "REGION: node ID"."""
+    region = next((node.region for node in database.nodes if node.name == name), "")
+    return (RegionRef(region) if region else "database") + f": node {name}"
+
+
+def _unreported_nodes(plan: Plan, database: Database, counts: Sequence[ReplicationCount]) -> Iterator[Finding]:
+    reporting = {count.node for count in counts}
+    live = {node.name for node in database.nodes if node.live}
+    for name in sorted(live - reporting):
+        yield Finding(node_subject(database, name), "range metrics", "range metrics not collected")
+    due = max([_planned_nodes(plan), *(count.live_nodes or 0 for count in counts)])
+    if not live and len(reporting) < due:
+        yield Finding("the database", "range metrics", f"{len(reporting)} of {due} nodes report their ranges")
+
+
+def _check_leaders(counts: Sequence[ReplicationCount]) -> Findings:
+    subject, expected = "the database", "a leader for every range"
+    leaderless = count_leaderless(counts)
+    found = Findings()
+    if leaderless is None:
+        found.gaps.append(Finding(subject, expected, "a node does not report its ranges, leaders or replicas"))
+    elif leaderless:
+        observed = f"{pluralize(leaderless, 'range')} {'has' if leaderless == 1 else 'have'} no leader"
+        found.violations.append(Finding(subject, expected, observed, _NO_PROGRESS))
+    elif not any(count.ranges for count in counts):
+        found.gaps.append(Finding(subject, expected, "no node reports a range"))
+    return found
+
+
+def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | None:
+    """Return the ranges without a leader, given the gauges of all live nodes; None if a needed one is absent.
+
+    An idle range with an epoch-based lease is quiescent, and may elect a leader only when it gets a request. The gauge
+    counts replicas, so the same share of the ranges is taken to be idle.
+    """
+
+    def total(gauge: str) -> int | None:
+        values = [getattr(node, gauge) for node in nodes]
+        return sum(values) if values and None not in values else None
+
+    ranges, leaders, replicas = total("ranges"), total("leaders"), total("replicas")
+    if ranges is None or leaders is None:
+        return None
+    missing = ranges - leaders
+    quiescent = sum(node.quiescent or 0 for node in nodes)
+    if quiescent and missing > LEADER_SKEW * ranges:
+        if not replicas:
+            return None
+        missing -= round(ranges * quiescent / replicas)
+    return missing if missing > LEADER_SKEW * ranges else 0
+
+
+def check_canaries(plan: Plan, results: Sequence[CanaryResult]) -> Findings:
+    """Check that every canary succeeded from every region. A query that the server rejects is a gap."""
+    by_client = {(result.name, result.region): result for result in results}
+    expected = "its canaries to succeed"
+    found = Findings()
+    for canary, region in product(database_of(plan).canaries, plan.regions):
+        subject = "clients in " + RegionRef(region.name)
+        result = by_client.get((canary.name, region.name))
+        if result is None:
+            found.gaps.append(Finding(subject, expected, f"the canary {canary.name} was not run"))
+        elif result.succeeded:
+            continue
+        elif explain_rejection(result.detail, result.code):
+            observed = f"{describe_failure(result)}; check its query and the SQL user's privileges"
+            found.gaps.append(Finding(subject, expected, observed))
+        else:
+            cause = "a range of its tables is unavailable, a transaction holds a lock, or the query reads too much"
+            found.violations.append(Finding(subject, expected, describe_failure(result), cause))
+    return found
+
+
+def describe_failure(result: CanaryResult) -> str:
+    """Return a text like "the canary orders fails (SQLSTATE 57014)"."""
+    detail = f": {result.detail}" if result.detail else ""
+    return with_sqlstate(f"the canary {result.name} fails{detail}", result.code)

@@ -1,0 +1,97 @@
+"""The checks of a run and the guard agree on whether the database is healthy."""
+
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from meshproof.model.plan import Canary
+from meshproof.model.verdict import Outcome
+from meshproof.scenarios.preconditions import failing_canary
+from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, ClusterDouble, Node
+from tests.unit.probes.database.cockroachdb.conftest import adapter
+from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES, outcomes
+from tests.unit.probes.database.cockroachdb.wire_double import SqlError
+
+QUERY = "SELECT 42"
+TIMED_OUT = ("57014", "query execution canceled due to statement timeout")
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    return ClusterDouble(RELEASES[-1], tmp_path / "rows.sqlite")
+
+
+def unmet(plan, facts):
+    return {name: outcome.value for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.MET}
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({"leaders": 400, "tripped": 600, "slow_raft": 50}, {"DB-FORM-013": "violated"}),
+        ({"leaders": 400}, {"DB-FORM-013": "violated"}),
+        ({"tripped": 1}, {"DB-FORM-013": "violated"}),
+        ({"slow_raft": 1}, {"DB-FORM-013": "violated"}),
+        ({"ranges": 91, "replicas": 455, "quiescent": 91, "leaders": 0}, {"DB-FORM-013": "violated"}),
+        ({"leaders": None}, {"DB-FORM-013": "inconclusive"}),
+        ({"unreachable": {7}}, {"DB-FORM-010": "violated"}),
+        ({"replicas": 5000, "quiescent": 1000, "leaders": 800}, {}),
+        ({"leaders": 995, "cpu": 0.95}, {}),
+    ],
+)
+def test_state_from_before_the_run(cluster, database, plan, change, expected):
+    for node in cluster.nodes:
+        vars(node).update(change)
+    with closing(database):
+        assert unmet(plan, database.observe()) == expected
+        assert bool(database.unhealthy_reason()) == bool(expected)
+
+
+def test_a_symptom_that_passes_is_not_reported(cluster, database, plan):
+    cluster.nodes[0].slow_raft = 1
+    cluster.after["SHOW DATABASES"] = lambda: setattr(cluster.nodes[0], "slow_raft", 0)
+    assert unmet(plan, database.observe()) == {}
+
+
+def test_the_last_gauges_of_a_replaced_node_do_not_count(cluster, database):
+    cluster.console_down = True
+    cluster.nodes.append(Node(10, "us-east-1", cluster.tag, live=False, leaders=0, unavailable=5, unreachable={1}))
+    assert database.unhealthy_reason() == ""
+
+
+def test_the_leaders_on_an_unplanned_node_count(cluster, database):
+    cluster.nodes[0].leaders = 0
+    cluster.nodes.append(Node(10, "us-east-1", cluster.tag, leaders=2000))
+    assert database.unhealthy_reason() == ""
+
+
+def test_a_full_store_is_an_advisory(cluster, database, plan):
+    cluster.nodes[0].free_disk = 0.02
+    [finding] = JUDGES["DB-FORM-013"](plan, database.observe()).violations
+    assert (finding.observed, finding.advisory) == ("a store is 2% free", True)
+
+
+@pytest.mark.parametrize(
+    ("error", "failures", "expected"),
+    [
+        (TIMED_OUT, 2, {}),
+        (TIMED_OUT, 99, {"DB-FORM-011": "violated"}),
+        (("42P01", "no such table"), 99, {"DB-FORM-011": "inconclusive"}),
+        (("42501", "no privilege"), 99, {"DB-FORM-011": "inconclusive"}),
+    ],
+)
+def test_a_run_tries_the_canaries(cluster, servers, certificates, plan, error, failures, expected):
+    errors = iter([error] * failures)
+
+    def fail():
+        if each := next(errors, None):
+            raise SqlError(*each)
+
+    cluster.after[QUERY] = fail
+    plan = replace(plan, database=replace(plan.database, canaries=(Canary("shop", QUERY, "orders"),)))
+    database = adapter(plan, servers, certificates)
+    facts = database.observe()
+    assert unmet(plan, facts) == expected
+    assert bool(failing_canary(plan, database)) == bool(expected)
+    assert unmet(plan, replace(facts, canaries=())) == {"DB-FORM-011": "inconclusive"}
