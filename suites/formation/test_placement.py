@@ -31,8 +31,14 @@ from meshproof.model.measurements import format_counts
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
 
+_TWO_REGIONS = skips.not_tested_if(
+    lambda plan: len(plan.regions) < MIN_REGIONS,
+    "needs three regions; with two, DB-FORM-014 reports the lack of a quorum",
+)
+"""No survival goal can help there, and a second violation would only need a second waiver."""
 
-@requirement("DB-SURV-012")
+
+@requirement("DB-SURV-012", skip_if=[_TWO_REGIONS])
 def test_survival_goals(plan: Plan, database: Database) -> Verdict:
     return check_zone_goals(plan, database)
 

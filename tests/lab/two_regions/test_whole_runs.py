@@ -12,7 +12,7 @@ from meshproof.cli.main import main
 from meshproof.lab.faults.model import Patch
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants, remove_tenants
-from tests.lab.waivers import REGION_SURVIVAL, waive_region_survival
+from tests.lab.waivers import waive_region_survival
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
 NOT_DISRUPTIVE = ("-m", "not disruptive", "--port-scan=sample")
@@ -38,7 +38,7 @@ def run(meshproof, tmp_path_factory):
 @pytest.fixture(scope="module")
 def by_lab(lab, run):
     """With one voter in each of two regions, no majority survives the loss of a region, and the run must say so."""
-    return run(lab.folder.environment, *NOT_DISRUPTIVE, violated=REGION_SURVIVAL)
+    return run(lab.folder.environment, *NOT_DISRUPTIVE, violated=["DB-FORM-014"])
 
 
 @pytest.fixture(scope="module")
