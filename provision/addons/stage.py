@@ -212,7 +212,6 @@ def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, st
         yield "NET-DNS-011", f"the DNS cache of {dns.CACHE_SECONDS} s", "raise budgets.dns_change"
     if "cockroachdb" in selected and len(environment.regions) < MIN_REGIONS:
         yield "DB-FORM-014", "a majority of each range's replicas in one region", f"use {MIN_REGIONS} regions"
-        yield "DB-SURV-012", "a quorum that depends on one region", f"use {MIN_REGIONS} regions"
     if "cockroachdb" in selected and budgets.certificate >= LIFETIME:
         yield "SEC-TLS-012", f"a CA that is valid for {LIFETIME.days} days", "lower budgets.certificate"
     if database and "cockroachdb" not in (*selected, *environment.addons.skip):

@@ -224,10 +224,10 @@ def test_lost_member_leaves_too_few_regions(stand_in):
 @pytest.mark.parametrize(
     ("count", "outcome"),
     [
-        (ReplicationCount("4", 3, 0), VIOLATED),
-        (ReplicationCount("4", 0, 1), VIOLATED),
-        (ReplicationCount("4", None, 0), INCONCLUSIVE),
-        (ReplicationCount("4", 0, None), INCONCLUSIVE),
+        (ReplicationCount("4", 3, 0, ranges=10, leaders=10, tripped=0, slow_raft=0), VIOLATED),
+        (ReplicationCount("4", 0, 1, ranges=10, leaders=10, tripped=0, slow_raft=0), VIOLATED),
+        (ReplicationCount("4", None, 0, ranges=10, leaders=10, tripped=0, slow_raft=0), INCONCLUSIVE),
+        (ReplicationCount("4", 0, None, ranges=10, leaders=10, tripped=0, slow_raft=0), INCONCLUSIVE),
     ],
 )
 def test_reports_unhealthy_range_counts(plan, database, count, outcome):

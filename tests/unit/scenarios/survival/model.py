@@ -245,6 +245,8 @@ class Model(CockroachDB):
                 unavailable = unpredicted or not self.has_quorum(first, owner)
                 blocked = f"{owner} blocks" in self.defects and self.lost_for(0)
                 counts[first].update(ranges=1, unavailable=int(unavailable), leaders=int(not (unavailable or blocked)))
+        for node, own in counts.items():
+            own["replicas"] = sum(node in voters for voters in self.voters.values())
         common = {"live_nodes": sum(self.reaches(region, node) for node in NODES)} | self.gauges
         zeros = dict.fromkeys(("unavailable", "ranges", "leaders", "tripped", "slow_raft"), 0)
         samples = [
