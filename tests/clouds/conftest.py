@@ -13,7 +13,7 @@ import pytest
 import yaml
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshproof.cli.commands import provisioning  # noqa: F401 - imported before any fork, so that no child has to
+from meshproof.cli.commands import provision  # noqa: F401 - imported before any fork, so that no child has to
 from meshproof.cli.main import main
 from meshproof.provision.cloud import ec2
 from meshproof.provision.environment.file import load_environment
@@ -49,9 +49,16 @@ class Site:
         self.file.write_text(yaml.safe_dump(data))
 
     def provision(self, verb, *options, status=0):
-        """Run the CLI; return stdout, or stderr if `status` is non-zero. `up` stops before it would use SSH."""
+        """Run `meshproof provision`. `up` stops before it would use SSH."""
         until = ["--until", "infrastructure"] if verb == "up" else []
-        code = main(["provision", verb, str(self.file), *until, *options])
+        return self._run(["provision", verb, str(self.file), *until, *options], status)
+
+    def heal(self):
+        return self._run(["heal", str(self.file)], status=0)
+
+    def _run(self, arguments, status):
+        """Return stdout, or stderr if `status` is non-zero."""
+        code = main(arguments)
         out, err = self._capsys.readouterr()
         assert code == status, err
         return err if status else out

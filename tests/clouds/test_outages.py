@@ -65,8 +65,8 @@ def test_heal_resumes_after_kills(site, fleet, mode):
     tags = 1 if site.double.kind == "aws" else {POWER: 2, ISOLATION: 3}[mode]
     assert site.killed(partial(outages_of(fleet).begin, OutageRequest(mode, names(fleet)[:1])), after=tags + 1)
     assert site.double.stopped() or site.double.cut_pairs()
-    assert site.killed(partial(site.provision, "heal"), after=1)
-    site.provision("heal")
+    assert site.killed(site.heal, after=1)
+    site.heal()
     assert not site.double.stopped()
     assert not site.double.cut_pairs()
 
@@ -78,7 +78,7 @@ def test_failed_start_stays_in_journal(site, fleet):
     with pytest.raises(OutageError, match="OperationNotAllowed"):
         outages.heal()
     site.double.faults = []
-    site.provision("heal")
+    site.heal()
     assert not site.double.stopped()
 
 
