@@ -24,9 +24,6 @@ from meshproof.provision.environment.sections.provider import AttachSettings
 from tests.clouds.double import ROOT
 from tests.clouds.ec2_double import ACCOUNT, Ec2Double, tags
 
-FOLDER = LabFolder(Path(os.environ["LAB_FOLDER"]))
-LAB = topology_from_spec(json.loads(FOLDER.spec.read_text()))
-NODES = {node.name: node for node in LAB.nodes}
 NO_DATABASE = {"database": None, "policy": None, "flows": []}
 
 STOP_REGION_AND_CRASH = """
@@ -47,25 +44,30 @@ os.kill(os.getpid(), 9)
 class LabEc2(Ec2Double):
     """Key pairs, power and network ACLs act on the lab. Its routes and security groups remain its own."""
 
+    def __init__(self, folder, lab):
+        super().__init__()
+        self.folder, self.lab = folder, lab
+        self.nodes = {node.name: node for node in lab.nodes}
+
     def host_key(self, name):
-        return ssh_host(FOLDER, NODES[name]).host_keys[0].strip()
+        return ssh_host(self.folder, self.nodes[name]).host_keys[0].strip()
 
     def after(self, region, action, form):
         super().after(region, action, form)
         backend = self.regions[region]
         if action == "AllocateAddress":
             address = backend.addresses[-1]
-            address.public_ip = str(NODES[tags(backend, address.id)["Name"]].public_address)
+            address.public_ip = str(self.nodes[tags(backend, address.id)["Name"]].public_address)
         elif action == "ImportKeyPair":
-            for node in LAB.region(region).nodes:
+            for node in self.lab.region(region).nodes:
                 assert succeeds(node.name, f"echo {form['PublicKeyMaterial']} | base64 -d > /etc/ssh/authorized_keys")
         elif action in ("StartInstances", "StopInstances", "TerminateInstances"):
-            nodes = [NODES[tags(backend, form[key])["Name"]] for key in form if key.startswith("InstanceId.")]
+            nodes = [self.nodes[tags(backend, form[key])["Name"]] for key in form if key.startswith("InstanceId.")]
             subprocess.run(["sh", "-c", (power_on if action == "StartInstances" else power_off)(nodes)], check=True)
         elif action.endswith("NetworkAclEntry"):
             rules = "".join(f"ip {'daddr' if egress else 'saddr'} {cidr} drop;" for egress, cidr in self.denied(region))
             table = f"table ip acl {{ chain deny {{ type filter hook forward priority -10; {rules} }}; }}"
-            assert succeeds(LAB.region(region).router, f"nft 'table ip acl; flush table ip acl; {table}'")
+            assert succeeds(self.lab.region(region).router, f"nft 'table ip acl; flush table ip acl; {table}'")
 
 
 def succeeds(location, script):
@@ -85,21 +87,31 @@ def verify(file, *options):
 
 
 @pytest.fixture
-def design(monkeypatch, tmp_path):
+def folder():
+    return LabFolder(Path(os.environ["LAB_FOLDER"]))
+
+
+@pytest.fixture
+def lab(folder):
+    return topology_from_spec(json.loads(folder.spec.read_text()))
+
+
+@pytest.fixture
+def design(lab, monkeypatch, tmp_path):
     """The lab's plan as the data of an environment file. The lab brings its own stub zones, database and policy."""
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
     monkeypatch.setenv("PATH", str(ROOT / ".venv" / "bin"), prepend=":")
-    return yaml.safe_load(Environment.from_plan(LAB.plan, provider=AttachSettings()).to_yaml()) | {
+    return yaml.safe_load(Environment.from_plan(lab.plan, provider=AttachSettings()).to_yaml()) | {
         "name": "e2e",
         "addons": {"skip": ["dns", "cockroachdb", "policy"]},
     }
 
 
 @contextmanager
-def on_aws(design, file):
+def on_aws(double, design, file):
     """`meshproof provision up`, the caller's tests, `meshproof provision down`."""
     file.write_text(yaml.safe_dump(design | {"provider": {"kind": "aws", "account": ACCOUNT}}))
-    with LabEc2().serving() as ec2, patch.dict(os.environ, ec2.environ):
+    with double.serving() as ec2, patch.dict(os.environ, ec2.environ):
         assert python("-m", "meshproof", "provision", "up", file) == 0, ec2.bugs
         yield ec2
         assert python("-m", "meshproof", "provision", "down", file) == 0
@@ -107,16 +119,16 @@ def on_aws(design, file):
         assert not ec2.bugs
 
 
-def test_aws_isolation(design, tmp_path):
-    login, file = database_access(FOLDER.pki), tmp_path / "aws.yaml"
+def test_aws_isolation(folder, lab, design, tmp_path):
+    login, file = database_access(folder.pki), tmp_path / "aws.yaml"
     design["database"]["access"] = {
         "user": login.user,
         "ca_file": login.ca_file,
         "certificate": login.certificate,
         "key": login.key,
     }
-    with on_aws(design | {"scope": {"exclude": ["NET-UNDR-008"]}}, file) as ec2:
-        workloads.install(FOLDER)
+    with on_aws(LabEc2(folder, lab), design | {"scope": {"exclude": ["NET-UNDR-008"]}}, file) as ec2:
+        workloads.install(folder)
         selected = (f"--requirement={each}" for each in ("NET-ADDR", "NET-UNDR", "NET-POD-002", "DB-SURV-002"))
         met = verify(file, "-n2", "--allow-disruption=e2e", *selected)
         assert {"NET-UNDR-004", "NET-UNDR-012", "NET-POD-002", "DB-SURV-002"} <= met
@@ -124,9 +136,9 @@ def test_aws_isolation(design, tmp_path):
         assert not any(ec2.denied(region) for region in ec2.regions)
 
 
-def test_aws_power(design, tmp_path):
+def test_aws_power(folder, lab, design, tmp_path):
     file = tmp_path / "aws.yaml"
-    with on_aws(design | NO_DATABASE, file) as ec2:
+    with on_aws(LabEc2(folder, lab), design | NO_DATABASE, file) as ec2:
         assert python("-c", STOP_REGION_AND_CRASH, file) == -signal.SIGKILL
         assert not succeeds("us-east-2-node-1", "true")
         assert python("-m", "meshproof", "heal", file) == 0
@@ -134,18 +146,18 @@ def test_aws_power(design, tmp_path):
         assert not ec2.stopped()
 
 
-def test_ssh(design, tmp_path):
+def test_ssh(folder, lab, design, tmp_path):
     hosts = [
         {"region": n.region, "name": n.name, "address": str(n.public_address), "private_address": str(n.address)}
-        for n in LAB.nodes
+        for n in lab.nodes
     ]
-    known_hosts, file, last = tmp_path / "known_hosts", tmp_path / "ssh.yaml", LAB.nodes[-1]
-    login = {"user": "ubuntu", "identity_file": str(FOLDER.ssh / "id_ed25519"), "known_hosts": str(known_hosts)}
+    known_hosts, file, last = tmp_path / "known_hosts", tmp_path / "ssh.yaml", lab.nodes[-1]
+    login = {"user": "ubuntu", "identity_file": str(folder.ssh / "id_ed25519"), "known_hosts": str(known_hosts)}
     design |= {"provider": {"kind": "ssh", "hosts": hosts}, "ssh": login} | NO_DATABASE
     file.write_text(yaml.safe_dump(design))
     known_hosts.touch()
     assert python("-m", "meshproof", "provision", "up", file) == 4
-    known_hosts.write_text("".join(f"{n.public_address} {ssh_host(FOLDER, n).host_keys[0]}\n" for n in LAB.nodes))
+    known_hosts.write_text("".join(f"{n.public_address} {ssh_host(folder, n).host_keys[0]}\n" for n in lab.nodes))
 
     # A node of a foreign cluster is refused, and `down` leaves it alone.
     assert succeeds(last.name, "mkdir -p /var/lib/etcd/member")
@@ -155,4 +167,4 @@ def test_ssh(design, tmp_path):
 
     assert "NET-POD-002" in verify(file, "--requirement=NET-POD-002")  # provisions, verifies and tears down
     traces = ("/var/lib/meshproof", "/etc/kubernetes/kubelet.conf", "/var/lib/kubelet/pods", "/var/lib/etcd/member")
-    assert [(name, path) for name in NODES for path in traces if succeeds(name, f"test -e {path}")] == []
+    assert [(n.name, path) for n in lab.nodes for path in traces if succeeds(n.name, f"test -e {path}")] == []
