@@ -22,6 +22,7 @@ jobs:
           - {python: "3.11", targets: check dist}
           - {python: "3.11", targets: coverage}
           - {python: "3.14", targets: test}
+          - {python: "3.11", targets: test-clouds ARGS="-n 0 -k test_create_outage_heal_and_delete"}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:

@@ -41,6 +41,21 @@ def names(fleet):
     return tuple(region.name for region in fleet.plan.regions)
 
 
+def test_create_outage_heal_and_delete(site, fleet):
+    """.ci/run selects this test by its name."""
+    site.assert_complete()
+    region = names(fleet)[0]
+    site.killed(partial(outages_of(fleet).begin, OutageRequest(POWER, (region,))), after=99)  # it exits without healing
+    assert site.double.stopped() == {region: 2}
+
+    assert f"{site.name}: healed" in site.heal()
+    assert not site.double.stopped()
+
+    site.double.grant("provision")
+    assert "nothing is left" in site.provision("down")
+    assert not site.double.inventory()
+
+
 def test_restores_regions_individually_using_every_permission(site, fleet):
     outages, (a, b, c) = outages_of(fleet), names(fleet)
     outages.begin(OutageRequest(POWER, (a, b)))
