@@ -43,6 +43,12 @@ def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
             "the kubeconfig has another server's CA, or the certificate has expired or lacks a SAN for this name",
             "renew the kubeconfig; certificates are always verified",
         )
+    if error.unconfirmed_denial:
+        return (
+            "the API server denies the request, but no access review confirms that",
+            "the server is still starting and has not loaded its RBAC rules, or the user is anonymous",
+            "try again; if the error stays, check the kubeconfig's credentials",
+        )
     return {
         0: (
             "the API server is unreachable",

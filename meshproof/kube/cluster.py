@@ -70,7 +70,7 @@ def _is_read_only(method: str, path: str, query: Mapping[str, str]) -> bool:
 
 def is_refusal(error: BaseException) -> bool:
     """Return whether the error of a request shows that it had no effect."""
-    return isinstance(error, ApiError) and not error.transient
+    return isinstance(error, ApiError) and (error.unconfirmed_denial or not error.transient)
 
 
 class Cluster:

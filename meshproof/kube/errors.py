@@ -25,15 +25,19 @@ class RequestError(ProbeError):
     Attributes:
         status: the HTTP status; 0 when there was no usable response.
         retry_after: the seconds in the response's `Retry-After` header; 0 without one.
+        unconfirmed_denial: it is a 403 that no access review has confirmed, as from a server that is starting.
     """
 
     def __init__(self, message: str, status: int = 0, retry_after: int = 0) -> None:
         super().__init__(message)
         self.status, self.retry_after = status, retry_after
+        self.unconfirmed_denial = False
 
     @property
     def transient(self) -> bool:
         """Whether the same request might succeed later."""
+        if self.unconfirmed_denial:
+            return True
         return self.status in (0, HTTPStatus.TOO_MANY_REQUESTS) or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 

@@ -65,7 +65,10 @@ class RequestPolicy:
                 self._unreachable_since = min(self._unreachable_since, now)
             elif error is None or (isinstance(error, RequestError) and error.status):
                 self.mark_available()
-            if not isinstance(error, RequestError) or not (error.transient or starting):
+            if not isinstance(error, RequestError):
+                return False
+            error.unconfirmed_denial = starting  # a caller may wait longer than this policy does
+            if not error.transient:
                 return False
             throttled = error.status == HTTPStatus.TOO_MANY_REQUESTS
             first_failure = min(first_failure, now)

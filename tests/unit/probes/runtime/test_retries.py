@@ -11,12 +11,13 @@ from unittest.mock import Mock
 import pytest
 from urllib3.exceptions import SSLError
 
-from meshproof.kube.cluster import Cluster
+from meshproof.kube.cluster import Cluster, is_refusal
 from meshproof.kube.errors import ApiError, ApiNotListening, ApiUnreachable, DeadlineExceeded, ExecFailed
 from meshproof.kube.retries import ATTEMPTS, RequestPolicy
 from meshproof.model.verdict import GapReason
 from meshproof.probes.runtime.agent_client import run_agent
 from meshproof.provision.environment.file import load_environment
+from meshproof.provision.outages import OutageError, lease
 from meshproof.provision.providers.attach import cluster_handles
 from tests.paths import ROOT
 
@@ -181,6 +182,26 @@ def test_starting_server_that_forbids_everything_is_waited_for(api, cluster, sen
     api.responses[REVIEWS] = [denial("selfsubjectaccessreviews")] * 6 + [(201, {"status": {"allowed": True}})]
     send(cluster)
     assert cluster.policy.retries == 7
+
+
+def test_wait_for_a_booting_server_outlasts_its_first_denials(api, tmp_path):
+    """As `meshproof heal` does after a power outage, with a client that has never had a response."""
+    api.responses[lease.PATH] = [*[denial("leases")] * 7, (200, {"kind": "Lease"})]
+    api.responses[REVIEWS] = [denial("selfsubjectaccessreviews")] * 7
+    assert lease.read_lease(api.handle(tmp_path), within=lease.API_TIMEOUT) == {"kind": "Lease"}
+
+
+def test_unconfirmed_denial_is_not_reported_as_a_missing_permission(api, tmp_path):
+    api.responses = {lease.PATH: [denial("leases")] * 2, REVIEWS: [denial("selfsubjectaccessreviews")] * 2}
+    with pytest.raises(OutageError, match="still starting"):
+        lease.read_lease(api.handle(tmp_path))
+
+
+def test_write_with_an_unconfirmed_denial_had_no_effect(api, cluster):
+    api.responses = {PODS: [denial("pods")] * 2, REVIEWS: [denial("selfsubjectaccessreviews")] * 2}
+    with pytest.raises(ApiError) as raised:
+        cluster.create(PODS, {})
+    assert is_refusal(raised.value)
 
 
 @pytest.mark.parametrize("response", [denial("pods"), (403, {"message": 'pods "b" is forbidden: exceeded quota'})])
