@@ -10,6 +10,7 @@ import os
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import count
 from unittest import mock
 
 import pytest
@@ -23,6 +24,8 @@ RUNNING_LABS = "MESHPROOF_TEST_LAB"
 RECOVERY_TIMEOUT = timedelta(minutes=2)
 LAB_TESTS = "tests/lab/"
 _SKIPPED = "this host cannot run a lab: "
+_LAB_NUMBERS = count(1)
+"""A lab with the name of one that failed to start would delete its logs."""
 
 
 @dataclass(frozen=True)
@@ -54,7 +57,7 @@ class LabSpec:
                 yield lab
                 return
         topology = TOPOLOGIES[self.profile](
-            f"shared-{os.getpid()}",
+            f"shared-{os.getpid()}-{next(_LAB_NUMBERS)}",
             regions=self.regions,
             nodes=self.nodes,
             database=self.database,
