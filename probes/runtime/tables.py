@@ -12,7 +12,6 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import pairwise
 from math import isqrt
-from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
 from meshproof.kube.errors import ExecFailed
@@ -126,7 +125,15 @@ def _boundaries(rows: Iterable[str], size: int) -> list[str]:
     ordered = sorted(set(rows))
     step = len(ordered) // (isqrt(size // 25) + 1) + 1
     cuts = list(pairwise(ordered))[step - 1 :: step]
-    return [row[: len(commonprefix((before, row))) + 1] for before, row in cuts]  # noqa: RUF071 - not paths
+    return [_shortest_boundary(before, row) for before, row in cuts]
+
+
+def _shortest_boundary(before: str, row: str) -> str:
+    """Return the shortest prefix of a row that sorts after the preceding row."""
+    length = 1
+    while row[:length] <= before:
+        length += 1
+    return row[:length]
 
 
 def collect_rows(tables: Iterable[tuple[NodeKey, Buckets[Row]]], key: Callable[[Row], Hashable]) -> Rows[Row]:

@@ -56,7 +56,10 @@ def test_only_what_the_path_changes_is_a_rewrite(contained, change, expected):
     assert rewrites(read_transfer(NodePair(("a", "n"), ("b", "n")), rounds)) == expected
 
 
-@pytest.mark.parametrize(("action", "changed"), [("drop", 0), ("@ih,800,16 set 0", 2)])
+# Linux 7.3 denies a rule that writes to the payload in a user namespace.
+@pytest.mark.parametrize(
+    ("action", "changed"), [("drop", 0), pytest.param("@ih,800,16 set 0", 2, marks=pytest.mark.needs_root)]
+)
 def test_changed_bytes_are_counted(contained, action, changed):
     change = rule(f"tcp dport 9000 meta length > 1000 numgen inc mod 100000 == 0 {action}")
     (result,) = json.loads(contained(SETUP % (change, TRANSFER % 60)))

@@ -36,6 +36,7 @@ LINUX_ONLY = re.compile(
     re.VERBOSE,
 )
 ALLOWED = {
+    *(("fixtures/workers.py", name) for name in ('"/proc', '"/sys', "sched_getaffinity")),  # only where they exist
     ("probes/observers/reachability/conntrack.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/tcp_md5.py", '"/proc'),  # read on the node

@@ -55,6 +55,7 @@ objects:
           - {name: cert-reloader, image: inotifywait}
           - name: server
             image: cockroachdb/cockroach:v25.2.0
+            volumeMounts: [{name: datadir, mountPath: /cockroach/cockroach-data}]
             args: [start, '--listen-addr=:26258', '--sql-addr=:26257', '--join=cockroachdb-join:26258',
               '--join=cockroachdb-join.db.svc.cluster.<next>:26258,cockroachdb-join.db.svc.cluster.<last>:26258']
   CrdbNode <ns>/cockroachdb-m4zvw: *node

@@ -13,6 +13,7 @@ objects:
       replicas: 2
       serviceName: db-<region>
       selector: {matchLabels: {app: cockroachdb}}
+      volumeClaimTemplates: [{metadata: {name: datadir}, spec: {resources: {requests: {storage: 50Gi}}}}]
       template:
         metadata: {labels: {app: cockroachdb}}
         spec:
@@ -20,6 +21,7 @@ objects:
           containers:
           - name: cockroachdb
             image: cockroachdb/cockroach:v25.2.0
+            volumeMounts: [{name: datadir, mountPath: /cockroach/cockroach-data}]
             args: [start, '--join=db-east-0.db-east.east,db-east-1.db-east.east', '--join=db-west-0.db-west.west,db-west-1.db-west.west',
               '--join=db-north-0.db-north.north,db-north-1.db-north.north']
 twin:
