@@ -121,3 +121,8 @@ def format_megabytes(number: int) -> str:
 def escape_controls(text: str) -> str:
     r"""Show C0 and C1 control characters, except line breaks and tabs, as `\x1b`: a terminal would act on them."""
     return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", lambda match: f"\\x{ord(match[0]):02x}", text)
+
+
+def on_one_line(text: str) -> str:
+    """Join the lines of an error with semicolons. A verdict keeps only the first line, and would lose the remedy."""
+    return "; ".join(" ".join(line.split()) for line in text.splitlines())

@@ -10,7 +10,7 @@ from meshproof.model.disruption import DELETE_DATABASE_POD, Disruption
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import DatabasePod
 from meshproof.model.fleet import Capability, OutageMode
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, on_one_line
 from meshproof.model.preconditions import PreconditionError
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.observers.formation.workloads import all_database_pods
@@ -76,8 +76,7 @@ class Disruptor:
                 self.restarts.record(stopped)
                 yield
         except (OutageError, PreconditionError, QuorumLossError) as error:
-            details = (" ".join(line.split()) for line in str(error).splitlines())
-            raise RequirementInconclusive("; ".join(details)) from error
+            raise RequirementInconclusive(on_one_line(str(error))) from error
 
     def apply(
         self,

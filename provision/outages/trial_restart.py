@@ -54,7 +54,7 @@ def _not_created(api: Cluster, target: TargetPods) -> OutageError:
     kubectl, controller = _kubectl(target), f"{kind.lower()} {name}"
     return OutageError(
         f"pod {pod['metadata']['name']} was not created again after a trial restart; no other pod was stopped",
-        where=f"{api.region}: {target.namespace}",
+        where=api.region,
         observed=_last_warning(api, target.namespace, kind, name),
         remedy=f"remove the cause, which `{kubectl} describe {controller}` shows. Its controller then creates the pod, "
         f"at once after `{kubectl} annotate --overwrite {controller} retry=$(date +%s)`",
@@ -65,7 +65,7 @@ def _not_ready(api: Cluster, target: TargetPods, pod: KubeObject, within: timede
     kubectl, name = _kubectl(target), pod["metadata"]["name"]
     return OutageError(
         f"pod {name} was not Ready {within.total_seconds():g} s after a trial restart; no other pod was stopped",
-        where=f"{api.region}: {target.namespace}",
+        where=api.region,
         observed=_last_warning(api, target.namespace, "Pod", name),
         remedy=f"remove the cause, which `{kubectl} describe pod {name}` or its log shows. "
         f"If the pod then does not start, run `{kubectl} delete pod {name}`",

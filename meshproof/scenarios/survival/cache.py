@@ -10,6 +10,7 @@ from filelock import FileLock
 from meshproof.logs import timed
 from meshproof.model.bugs import as_inconclusive, is_bug, on_thread_crash
 from meshproof.model.facts import Outage
+from meshproof.model.formatting import on_one_line
 from meshproof.model.preconditions import PreconditionError
 from meshproof.scenarios.survival.experiments import Experiment
 from meshproof.storage.facts import (
@@ -97,6 +98,6 @@ class OutageCache:
                     unsafe = isinstance(error, PreconditionError) or is_bug(error)
                     skipped, pending = (pending, []) if unsafe else ([], pending)
                     for each in (experiment, *skipped):
-                        write_failure(self._failure_file(each), str(failure), failure)
+                        write_failure(self._failure_file(each), on_one_line(str(failure)), failure)
                 finally:
                     marker.unlink()

@@ -1,5 +1,6 @@
 """The trial restart, the survivors' uptime and their loss during an outage, on the model of CockroachDB."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
@@ -9,14 +10,16 @@ import pytest
 
 from meshproof.analysis.survival.survivors import lost_survivor
 from meshproof.fixtures.checks import all_checks, call_check
+from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Milestone, PodSample
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.plan import OutageSettings
 from meshproof.model.preconditions import PreconditionError
 from meshproof.model.verdict import Outcome
-from meshproof.provision.outages import RollbackRemark
+from meshproof.provision.outages import OutageError, RollbackRemark
 from meshproof.scenarios.preconditions import QuorumLossError
 from meshproof.scenarios.restarts import RestartHistory
+from meshproof.scenarios.survival.cache import OutageCache
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, trial_regions
 from meshproof.suites.survival.test_failover import test_regions_rejoin_automatically as check_rejoin
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, modelled, run_series
@@ -213,3 +216,9 @@ def test_an_edit_during_the_outage_is_a_remark(context, monkeypatch):
     monkeypatch.setattr(context.outages, "heal", lambda: (*heal(), "scaled back", RollbackRemark("it was edited")))
     verdict = check_rejoin(PLAN, run_series(context, KILL))
     assert (verdict.outcome, verdict.warnings[0]) == (Outcome.MET, "pods-west: it was edited")
+
+
+def test_the_reason_of_a_failed_outage_keeps_its_remedy(tmp_path):
+    run_experiment = Mock(side_effect=OutageError("no pod", observed="denied", remedy="allow it"))
+    with pytest.raises(RequirementInconclusive, match="could not be run: no pod; observed denied; remedy allow it"):
+        OutageCache(tmp_path, [], lambda _: nullcontext(run_experiment)).read(KILL)
