@@ -19,6 +19,7 @@ PROFILE ?= aws-calico
 IMAGES = '$(CURDIR)/.tools/images/$(PROFILE)'
 ENV ?= lab:aws-calico
 ARGS ?=
+TARGET :=
 # Not empty if ENV is a lab profile, or a file whose provider is the lab.
 IS_LAB = $(filter lab lab:%,$(ENV))$(shell grep -Els '^[^\#]*kind.?: *.?lab' '$(ENV)')
 
@@ -29,6 +30,7 @@ help: ## List the targets
 	@echo '  ARGS="..."    further options, see ARGS=--help               make verify ARGS="--requirement NET-POD"'
 	@echo '  NAME=...      the lab of lab-up and lab-down (default: demo)'
 	@echo '  PROFILE=...   profile for lab-up (default: aws-calico)       make lab-up PROFILE=azure-cilium'
+	@echo '  TARGET=...    what test-kernel runs in its machine           make test-kernel TARGET=verify'
 
 setup: ## Install missing system tools (apt) and Python packages (.venv)
 	@.ci/setup.sh --all
@@ -66,9 +68,10 @@ test-clouds: ## Test provisioning: real boto3 and az against doubles, then end t
 	@.ci/setup.sh --all
 	@.ci/test-clouds.sh $(ARGS)
 
-test-kernel: ## Run tests/namespaces on Debian's kernel under QEMU: cgroup v2, IP-in-IP, Geneve and WireGuard
+test-kernel: ## Run tests/namespaces, or `make TARGET`, in a virtual machine with Debian 13, systemd and cgroup v2
 	@.ci/setup.sh --kernel
-	@.ci/test-kernel.sh $(ARGS)
+	@$(AS_ROOT) .ci/test-kernel.sh \
+		$(if $(TARGET),make $(TARGET),$(AS_ROOT) $(PYTEST) -p tests.no_skips -o testpaths=tests/namespaces $(ARGS))
 
 coverage: ## Run `make test` and measure its line coverage (reports/coverage/index.html)
 	@rm -rf reports/coverage

@@ -7,7 +7,7 @@
 #     .ci/setup.sh --test       all Python packages and, as far as possible, the programs of `make test`
 #     .ci/setup.sh --all        the same and, if a lab can start here, what the lab and its tests need
 #     .ci/setup.sh --bench      the same as --all, and the programs that `make bench` compares with
-#     .ci/setup.sh --kernel     all Python packages, and the programs of `make test-kernel`
+#     .ci/setup.sh --kernel     what the lab needs, and the programs of `make test-kernel`
 #
 # lab/runtime/programs.txt lists the programs. PYTHON selects the interpreter for .venv.
 set -eu
@@ -173,10 +173,9 @@ case ${1-} in
     install_requirements requirements.txt requirements-dev.txt
     ;;
 --kernel)
+    .ci/setup.sh
     install_packages "$(missing_packages kernel)"
     require_programs kernel
-    make_venv
-    install_requirements requirements.txt requirements-dev.txt
     ;;
 --test | --all | --bench)
     users=test

@@ -336,7 +336,7 @@ class LabTopology:
                 return region
         raise KeyError(name)
 
-    def to_spec(self) -> dict[str, str | int]:
+    def to_spec(self) -> dict[str, str | int | None]:
         """Return the JSON parameters from which `topology_from_spec` rebuilds the topology."""
         return {
             "profile": self.profile,
