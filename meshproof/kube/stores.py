@@ -14,6 +14,9 @@ from meshproof.model.plan import DatabasePlan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 
 PATRONI_DATA = "PATRONI_POSTGRESQL_DATA_DIR"
+_EPHEMERAL = frozenset({"emptyDir", "ephemeral"})
+_READ_ONLY = frozenset({"configMap", "downwardAPI", "projected", "secret"})
+
 DATA_LOSS = "database pods might lose their data"
 
 _HOSTNAME = "kubernetes.io/hostname"
@@ -53,8 +56,17 @@ def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
     try:
         volumes = [volume for _, volume in _locate_stores(pod, database)]
     except PreconditionError:
-        return False
-    return any(not volume or volume.keys() & {"emptyDir", "ephemeral"} for volume in volumes)
+        return _mounts_only_ephemeral_storage(pod, database)
+    return any(not volume or volume.keys() & _EPHEMERAL for volume in volumes)
+
+
+def _mounts_only_ephemeral_storage(pod: KubeObject, database: DatabasePlan) -> bool:
+    """Wherever a wrapper script puts the stores, they are then lost with the pod."""
+    volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
+    mounts = database_container(pod["spec"], database).get("volumeMounts") or ()
+    mounted = [volumes.get(mount["name"], {}) for mount in mounts]
+    writable = [volume for volume in mounted if not volume.keys() & _READ_ONLY]
+    return bool(writable) and all(volume.keys() & _EPHEMERAL for volume in writable)
 
 
 def _locate_stores(pod: KubeObject, database: DatabasePlan) -> Iterator[tuple[str, KubeObject]]:

@@ -274,8 +274,17 @@ def survival_remedy(plan: Plan, database: Database) -> str | None:
     if not failing:
         return None
     changes = " and ".join(_describe_change(plan, goal) for goal in failing)
-    exempt = json.dumps([*database_of(plan).single_region, *(goal.database for goal in failing)], ensure_ascii=False)
+    added = [name for goal in failing for name in _exemptions(plan, database, goal)]
+    exempt = json.dumps(list(dict.fromkeys((*database_of(plan).single_region, *added))), ensure_ascii=False)
     return f"{changes}, or set `single_region: {exempt}` under `database` in the environment file"
+
+
+def _exemptions(plan: Plan, database: Database, goal: SurvivalGoal) -> list[str]:
+    """Return the database or, if its goal covers a region, only its tables that are at risk."""
+    if goal.goal in (None, ZONE):
+        return [goal.database]
+    owners = (split_owner(owner) for unit in _units_at_risk(plan, database) for owner in unit.owners)
+    return [f"{name}.{table}" if table else name for name, table in owners if name == goal.database]
 
 
 def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
@@ -290,7 +299,8 @@ def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
             clauses.append(f"{'ADD' if regions else 'SET PRIMARY'} REGION {quote(region.name)}")
             regions.append(region.name)
     statements = " ".join(f"ALTER DATABASE {name} {clause};" for clause in (*clauses, "SURVIVE REGION FAILURE"))
-    return f"run `{statements}`"
+    choice = "" if goal.regions else " (with the region of most of its clients as the primary)"
+    return f"run `{statements}`{choice}"
 
 
 def placement_cause(

@@ -209,6 +209,8 @@ def count_leaderless(nodes: Sequence[RangeSample | ReplicationCount]) -> int | N
     ranges, leaders, replicas = total("ranges"), total("leaders"), total("replicas")
     if ranges is None or leaders is None:
         return None
+    if leaders == 0:  # the range of the liveness records is never idle
+        return ranges
     missing = ranges - leaders
     quiescent = sum(node.quiescent or 0 for node in nodes)
     if quiescent and missing > LEADER_SKEW * ranges:

@@ -129,16 +129,25 @@ def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings
         found.warnings.append(f"{outage.name}: {observed}")
 
 
+def _partly_exempt_canaries(database: DatabasePlan, impact: Impact) -> set[str]:
+    """Return the keys of the canaries whose database loses only exempt tables. Which tables they read is unknown."""
+    not_exempt = (each for each in database.canaries if each.database not in database.single_region)
+    return {CANARY + each.name for each in not_exempt if option_name(each.database) in impact.exempt}
+
+
 def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:
     budget, spared = plan.budgets.rto.total_seconds(), spared_canaries(plan, impact)
+    partly_exempt = _partly_exempt_canaries(database_of(plan), impact)
     for canary in measure_data(outage, outage.canaries, surviving_regions(plan, outage)):
         found.canaries[canary.data] = max(canary.downtime, found.canaries.get(canary.data, 0.0))
-        if canary.data in spared and (canary.downtime > budget or not canary.resumed):
+        if canary.data in spared | partly_exempt and (canary.downtime > budget or not canary.resumed):
             queries = [op for op in outage.canaries if (op.key, op.region) == (canary.data, canary.region)]
             observed = f"unavailable for {canary.downtime:.1f} s (errors: {format_errors(queries)})"
+            if canary.data in partly_exempt:
+                observed += "; some tables of its database are exempt, so let it read only the others"
             finding = Finding(outage.about(canary.subject), f"an RTO of at most {budget:g} s", observed)
             exceeded = canary.exceeds(budget, replace(outage, operations=tuple(queries)))
-            (found.violations if exceeded else found.gaps).append(finding)
+            (found.violations if exceeded and canary.data in spared else found.gaps).append(finding)
 
 
 def primary_regions(database: DatabasePlan, goals: Iterable[SurvivalGoal]) -> list[str]:

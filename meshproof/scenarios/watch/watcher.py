@@ -88,6 +88,7 @@ class Watcher:
         self._recovered: float | None = None
         self._rejoined = False
         self._overdue = False
+        self._unhealthy_at_deadline = ""
         self._windows = 1
         self._since = self._last_failure = time.monotonic()
         self._window = Outage(
@@ -118,7 +119,10 @@ class Watcher:
                 f"{BASELINE_TIMEOUT.total_seconds():g} s; find the cause with `meshproof run`"
             )
         if reason := poll(self._unhealthy_reason, until=lambda each: not each, within=BASELINE_TIMEOUT, wait=TICK_S):
-            raise PreconditionError(f"the watch did not start: the database is not healthy: {reason}")
+            raise PreconditionError(
+                f"the watch did not start: the database is not healthy: {reason}",
+                remedy="find the cause with `meshproof run`",
+            )
         self._collect()
         self._since = time.monotonic()
         self._totals.baseline = Samples(pods=first_pods) + Samples.of(self._window)
@@ -143,12 +147,14 @@ class Watcher:
         self.observe(cancelled, within=stable)
         self.observe(lambda: cancelled() or self._check_rejoin(), within=budgets.rejoin)
         self._overdue = not self._rejoined and not cancelled()
+        if self._overdue:
+            self._unhealthy_at_deadline = self._final_health()
         limit = max(budgets.rto, budgets.dns_change) + stable
         self.observe(lambda: cancelled() or (self._is_stable() and is_steady(self._recent_indicators())), within=limit)
 
     def finish(self) -> WatchResult:
         """Stop the workload, take the final reads and return the result."""
-        unhealthy = "" if self._rejoined or self._is_degraded() else self._unhealthy_reason()
+        unhealthy = self._unhealthy_at_deadline or self._final_health()
         self._collect()
         self._close_window()
         records = [record for _, record in self._records]
@@ -259,6 +265,9 @@ class Watcher:
         self._rejoined = not self._unhealthy_reason()
         self._collect()  # the health check can take long
         return self._rejoined
+
+    def _final_health(self) -> str:
+        return "" if self._rejoined or self._is_degraded() else self._unhealthy_reason()
 
     def _unhealthy_reason(self) -> str:
         return self._workload.database.unhealthy_reason() if self._workload else ""

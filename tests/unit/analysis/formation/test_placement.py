@@ -172,7 +172,9 @@ def test_only_the_file_exempts_a_database_with_the_default_goal(plan, database, 
 def test_remedy_has_the_statement_and_the_exemption(plan, database, check, goal, regions, sql):
     remedy = check(exempting(plan, "cache"), with_shop(database, goal, regions)).remedy
     assert sql in remedy
-    assert '`single_region: ["cache", "shop"]`' in remedy
+    # With the right goal, only the table's own configuration keeps it in one region.
+    exempt = "shop.orders" if goal == "region" else "shop"
+    assert f'`single_region: ["cache", "{exempt}"]`' in remedy
 
 
 def test_rebalancing_is_inconclusive(plan, database):

@@ -201,7 +201,8 @@ def test_samples_between_two_times():
         (0, 0, 0, 0, 0),
         (None, 1, 0, 3, None),
         (1, None, 0, 3, None),
-        (91, 0, 91, 455, 73),
+        (91, 1, 91, 455, 72),
+        (91, 0, 455, 455, 91),
         (100, 50, 300, None, None),
         (100, 100, 300, None, 0),
     ],
@@ -301,7 +302,8 @@ def test_time_in_which_the_server_refused_a_client():
     ],
 )
 def test_downtime_of_a_canary(failing, lost, seconds, violations, gaps):
-    plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "a"),)))
+    database = replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "a"),), single_region=(lost,))
+    plan = replace(PLAN, database=database)
     queries = writes(" ".join(f"{at}{'!' * (at in failing)}" for at in range(65)))
     canaries = tuple(replace(each, key="canary a") for each in queries)
     found = impact.check_user_data(

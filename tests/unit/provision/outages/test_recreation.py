@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.kube.stores import has_ephemeral_store
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.fleet import DatabaseAccess, OutageMode
 from meshproof.provision.outages import OutageError, OutageRequest
@@ -96,6 +97,13 @@ def test_names_the_claim_of_each_store(pod, outages, container):
 def test_refuses_every_other_volume(pod, outages, mode, source):
     pod["volumes"][0] = {"name": "data", source: {"path": "/mnt"}}
     outages.assert_refused(f"on the {source} volume data", mode)
+
+
+@pytest.mark.parametrize(("source", "ephemeral"), [("emptyDir", True), ("persistentVolumeClaim", False)])
+def test_a_wrapper_script_without_any_durable_volume(servers, east, pod, source, ephemeral):
+    pod["containers"][1] |= started("/wrapper.sh")
+    pod["volumes"][0] = {"name": "data", source: {}}
+    assert has_ephemeral_store(east[PODS[0]], servers.plan.database) is ephemeral
 
 
 def test_accepts_a_host_path_on_the_one_node_that_the_pod_selects(pod, outages):

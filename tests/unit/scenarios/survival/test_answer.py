@@ -88,6 +88,11 @@ def test_an_accepted_loss_is_no_yes_although_the_placement_was_safe_earlier(run,
     assert (answer.answer, answer.unmet, code) == (Answer.PARTLY, ("DB-SURV-001", "DB-SURV-002"), 11)
 
 
+def test_an_exempt_table_does_not_excuse_the_canaries_of_its_database(run):
+    answer, code = run(IN_EAST, lost=EAST, goal="region", exempt=("shop.orders",), accepted=("shop",))
+    assert (answer.answer, code) == (Answer.PARTLY, 11)
+
+
 def survives(voters, region):
     return 2 * sum(NODES[node] != region for node in voters) > len(voters)
 
@@ -107,7 +112,7 @@ def test_yes_exactly_if_all_data_that_is_not_exempt_can_lose_any_region(run, tab
     answer, code = run(**tables, lost=lost, goal=goal, exempt=exempt, accepted=accepted)
     if not is_safe or (required and goal == "zone"):
         assert (answer.answer, code) == (Answer.NO, 1)
-    elif is_permitted:
+    elif is_permitted and ("shop" in exempt or survives(tables["orders"], lost)):  # the canary reads that table
         assert (answer.answer, code) == (Answer.YES, 0)
     else:
         assert (answer.answer, code) == (Answer.PARTLY, 11)

@@ -36,6 +36,7 @@ def unmet(plan, facts):
         ({"ranges": 91, "replicas": 455, "quiescent": 91, "leaders": 0}, {"DB-FORM-013": "violated"}),
         ({"leaders": None}, {"DB-FORM-013": "inconclusive"}),
         ({"unreachable": {7}}, {"DB-FORM-010": "violated"}),
+        ({"ranges": 91, "replicas": 455, "quiescent": 455, "leaders": 0}, {"DB-FORM-013": "violated"}),
         ({"replicas": 5000, "quiescent": 1000, "leaders": 800}, {}),
         ({"leaders": 995, "cpu": 0.95}, {}),
     ],
