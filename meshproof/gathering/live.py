@@ -130,9 +130,9 @@ class LiveSource:
             progress.stage("routes and sessions")
             ready.result()
             self._open_idle_connections(run, fleet, self.probe_set(run))
+            return replace(fleet, identities=identities.result())
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
-        return replace(fleet, identities=identities.result())
 
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
