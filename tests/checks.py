@@ -1,10 +1,13 @@
 """Find the suites' checks by the facts that they take, and call them by requirement id."""
 
+from dataclasses import replace
 from functools import cache, partial
 
 from meshproof.fixtures.checks import all_checks, call_check
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.decision import Context, decide_verdict
 from meshproof.model.formatting import grouped
-from meshproof.model.verdict import worst_outcome
+from meshproof.model.verdict import Outcome, Verdict, worst_outcome
 
 
 @cache
@@ -28,3 +31,18 @@ def by_requirement(checks, inputs):
     functions = grouped((check.requirement, check.function) for check in checks)
     assert functions, "no check was selected"
     return {requirement: partial(run, each) for requirement, each in functions.items()}
+
+
+def with_waivers(requirement, verdict, waivers):
+    """Return the verdict of a MUST requirement with any id, after the waivers."""
+    entry = replace(load_catalogue().get("NET-POD-002"), id=requirement)
+    return decide_verdict(verdict, Context(entry, waivers))[0]
+
+
+def decided(requirement, verdict, controls=Outcome.MET):
+    """Return a verdict with its decisions, if all controls have one outcome and have measured whole regions."""
+    context = Context(load_catalogue().get(requirement), verdicts_of=lambda _: [_CONTROLS[controls]])
+    return decide_verdict(verdict, context)[0]
+
+
+_CONTROLS = {outcome: Verdict(outcome, "", "") for outcome in Outcome}

@@ -25,7 +25,15 @@ from cosmic_ray.mutating import mutate_code, use_mutation
 from cosmic_ray.operators.provider import OperatorProvider
 from hypothesis import Phase, settings
 
-SOURCES = ("suites", "meshproof/analysis", "provision/outages")
+SOURCES = (
+    "suites",
+    "meshproof/analysis",
+    "provision/outages",
+    "meshproof/model/decision.py",
+    "meshproof/reporting",
+    "meshproof/gathering",
+    "meshproof/kube",
+)
 
 NEGATIONS = ("Eq_NotEq", "NotEq_Eq", "Is_IsNot", "IsNot_Is", "Lt_GtE", "GtE_Lt", "Gt_LtE", "LtE_Gt")
 BOUNDARIES = ("Lt_LtE", "LtE_Lt", "Gt_GtE", "GtE_Gt")
@@ -43,11 +51,17 @@ PRELOADED = ("cryptography.x509", "kubernetes", "psycopg", "meshproof.model.fact
 DURATIONS, LOG = Path("durations.json"), Path("pytest.log")
 
 
+def files_in(sources):
+    """Return the Python files among some paths, and those in the folders."""
+    paths = map(Path, sources)
+    return sorted(file for path in paths for file in (path.rglob("*.py") if path.is_dir() else [path]))
+
+
 class Recorder:
     """A pytest plugin that stores the lines of each test, and the duration of each that does not fail."""
 
     def __init__(self):
-        self.coverage = coverage.Coverage(config_file=False, branch=True, include=[f"{path}/*" for path in SOURCES])
+        self.coverage = coverage.Coverage(config_file=False, branch=True, include=list(map(str, files_in(SOURCES))))
         self.seconds = Counter()
         self.failed = set()
 
@@ -171,6 +185,7 @@ def main():
     parser.add_argument("--seed", type=int, required=True)
     parser.add_argument("--size", type=int, default=100)
     parser.add_argument("--tests", nargs="+", default=["tests/unit", "tests/cases"], help="for a new folder")
+    parser.add_argument("--sources", nargs="+", default=SOURCES, help="draw from this part of the sources only")
     options = parser.parse_args()
     if not (options.copy / DURATIONS).exists():
         subprocess.run(["git", "clone", "--quiet", ".", options.copy], check=True)
@@ -185,10 +200,9 @@ def main():
     if not DURATIONS.exists():
         sys.exit(f"The tests did not run: see {LOG.resolve()}")
     sys.dont_write_bytecode = True  # Python could mistake the bytecode of a mutant for that of the original
-    files = sorted(path for source in SOURCES for path in Path(source).rglob("*.py"))
-    population = [mutation for path in files for mutation in mutations(path)]
-    print(f"{options.size} of {len(population)} mutations", flush=True)
-    drawn = random.Random(options.seed).sample(population, 2 * options.size)
+    population = [mutation for path in files_in(options.sources) for mutation in mutations(path)]
+    print(f"{min(options.size, len(population))} of {len(population)} mutations", flush=True)
+    drawn = random.Random(options.seed).sample(population, min(2 * options.size, len(population)))
     for mutation in islice(filter(compiles, drawn), options.size):
         report(*mutation)
 

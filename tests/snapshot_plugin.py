@@ -41,7 +41,7 @@ def format_findings(verdict):
     """Return a line for the first finding of each kind. Those of one kind differ only in subjects and numbers."""
     kinds = {}
     for each in verdict.findings:
-        details = " | ".join(format_fields(each, without=("subject", "observed", "setting")))
+        details = " | ".join(format_fields(each, without=("subject", "observed", "setting", "decision")))
         line = f"{'gap: ' if each in verdict.gaps else ''}{each.subject}: {each.observed} | {details}"
         kinds.setdefault(re.sub(r"\S*\d\S*", "", details), line)
         if len(kinds) == MAX_FINDINGS:
@@ -51,7 +51,7 @@ def format_findings(verdict):
 
 def format_verdict(verdict):
     """Return a heading, which the verdicts of a check share, and an entry of one or more lines."""
-    omitted = ["outcome", "expected", "remedy", "findings", "gaps", "warnings"]
+    omitted = ["outcome", "expected", "remedy", "findings", "gaps", "warnings", "paths"]
     for first in verdict.findings[:1]:
         omitted += ["observed"] if verdict.observed.startswith(f"{first.subject}: {first.observed}") else []
         omitted += ["cause"] if verdict.cause == first.cause else []

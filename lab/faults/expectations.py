@@ -98,6 +98,7 @@ HARM_SHOWN_BY = {
     "NET-DNS-011": "dns-ttl-too-long",
     "NET-MTU-001": "pod-mtu-too-large mtu-lowered-on-a-hop frag-needed-filtered",
     "NET-MTU-006": "tunnel-protocols-differ",
+    "NET-MTU-010": "large-rows-throttled",
     "NET-POD-002": """
         remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
         wrong-peering-in-route-table node-pair-cut-on-the-underlay

@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
-from datetime import date, timedelta
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -46,11 +46,11 @@ from meshproof.lab.tools.trial_batches import one_per_requirement, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
+from meshproof.model.decision import Context, decide_verdict
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Waiver
 from meshproof.model.verdict import Finding, Outcome, Verdict
-from meshproof.model.waivers import apply_waivers
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.reporting.model import TraceEntry
@@ -131,7 +131,8 @@ class SuiteRun:
         paths = (each["path"] for row in self.rows if row["id"] == requirement for each in row["evidence"])
         files = (self.folder / path for path in paths if path.endswith("/verdict.json"))
         measured = (from_json(Verdict, file.read_bytes()) for file in files)
-        verdicts = (apply_waivers(requirement, each, self.waivers, today=date.min)[0] for each in measured)
+        context = Context(load_catalogue().get(requirement), self.waivers)
+        verdicts = (decide_verdict(each, context)[0] for each in measured)
         return [finding for each in verdicts if each.outcome is Outcome.VIOLATED for finding in each.violations]
 
     def places(self, requirement: str) -> list[str]:
@@ -387,7 +388,6 @@ class TrialLab:
         faults. Other faults run the policy checks in a deterministic sample.
         """
         requirements = [each for part in fault.parts or (fault,) for each in part.must_violate]
-        requirements += (each for harm in fault.harm for each in load_catalogue().get(harm).overruled_by)
         is_policy_fault = any(each.startswith(POLICY_AREA) for each in requirements)
         ports = () if is_policy_fault else ("--port-scan", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.fixtures.guard import PLANTED, preconditions_of
+from meshproof.fixtures.guard import PLANTED, prerequisites_of
 from meshproof.fixtures.requirements import is_disruptive, requirement_of
 from meshproof.fixtures.run import current_run
 from meshproof.storage.files import write_json
@@ -35,7 +35,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Deselect checks and record their requirements."""
     exempt, areas = config.getoption("--disruptive-of"), {*config.getoption("--without")}
     # The guard would refuse the disruption under test if one of these found the planted fault first.
-    preconditions = {each for item in items if requirement_of(item) == exempt for each in preconditions_of(item)}
+    preconditions = {
+        each for item in items if requirement_of(item) == exempt for each in prerequisites_of(item).related
+    }
     preconditions &= {*config.getoption("--follows")} - {exempt}
     config.stash[PLANTED] = frozenset(config.getoption("--follows"))
 

@@ -28,7 +28,7 @@ class Hop(str, Enum):
     TARGET_POD = "target-pod"
 
 
-ROUND_TRIP = (*Hop, *reversed(list(Hop)[:-1]))
+ROUND_TRIP: tuple[Hop, ...] = (*Hop, *reversed(list(Hop)[:-1]))
 """Capture point N follows hop N."""
 
 FIRST_REPLY = ROUND_TRIP.index(Hop.TARGET_POD)
@@ -129,9 +129,14 @@ class _Path:
         self._trace = trace
         source, target = trace.flow.source, trace.flow.target
         local = (source.region, source.node) == (target.region, target.node)
-        self._absent = {Hop.NETWORK, Hop.TARGET_NODE} if local else set() if target.node else {Hop.TARGET_NODE}
+        self._absent: set[Hop] = set()
         points = enumerate((*_one_way(source, target), *_one_way(target, source)))
-        self.points = {number: point for number, point in points if point.node and not (local and point.uplink)}
+        self.points = {number: point for number, point in points if point.node}
+        if local:
+            self._absent = {Hop.NETWORK, Hop.TARGET_NODE}
+            self.points = {number: point for number, point in self.points.items() if not point.uplink}
+        elif not target.node:
+            self._absent = {Hop.TARGET_NODE}
         visible = _visible_points(trace)
         self.observable = {number for number, point in self.points.items() if point in visible} - self._bypassed()
 
@@ -147,20 +152,31 @@ class _Path:
 
     def locate(self, attempt: TraceAttempt) -> Loss:
         """Return the hops between the last point that a failed attempt passed and the next observable one."""
-        dropped = attempt.outcome is ProbeOutcome.DROPPED
-        first, end = self._progress(attempt), len(ROUND_TRIP) - 1 if dropped else FIRST_REPLY
-        last = min([end, *(number for number in self.observable if number >= first)])
+        first = self._progress(attempt)
         reply = first > FIRST_REPLY
+        if hop := self._misrouting_hop(attempt, first, reply=reply):
+            return Loss(LossKind.MISROUTED, (hop,), reply)
+        later = [number for number in self.observable if number >= first]
+        if attempt.outcome is not ProbeOutcome.DROPPED:
+            return Loss(LossKind.REJECTED, self.hops(first, min([FIRST_REPLY, *later])), reply)
+        last = min([len(ROUND_TRIP) - 1, *later])
+        in_either_direction = first <= FIRST_REPLY <= last
+        return Loss(LossKind.DROPPED, self.hops(first, last), None if in_either_direction else reply)
+
+    def _misrouting_hop(self, attempt: TraceAttempt, first: int, *, reply: bool) -> Hop | None:
+        """Return the node that sent the packet the wrong way, if one did. `first` is the first point that lacks it."""
         departure = FIRST_REPLY + 1 if reply else 1
+        delivery = departure + 2
+        if first > delivery:
+            return None
         packet = self.captured(attempt).get(departure)
-        if packet and first <= departure + 2 and self._is_misrouted(packet, arrived=first == departure + 2):
-            return Loss(LossKind.MISROUTED, (ROUND_TRIP[departure],), reply)
-        if first == departure + 2:  # the node that should deliver it may have sent it on
+        if packet and self._is_misrouted(packet, arrived=first == delivery):
+            return ROUND_TRIP[departure]
+        if first == delivery:  # the node that should deliver it may have sent it on
             onward = replace(self.points[first - 1], outgoing=True)
             if any((each.point, each.reply) == (onward, reply) for each in attempt.packets):
-                return Loss(LossKind.MISROUTED, (ROUND_TRIP[first],), reply)
-        kind = LossKind.DROPPED if dropped else LossKind.REJECTED
-        return Loss(kind, self.hops(first, last), None if dropped and first <= FIRST_REPLY <= last else reply)
+                return ROUND_TRIP[first]
+        return None
 
     def changes(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
         """Compare each packet of an attempt with itself at the previous point."""

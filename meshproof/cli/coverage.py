@@ -11,11 +11,9 @@ from meshproof.model.facts import Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Verdict
-from meshproof.probes.observers.observer import needs_of
 from meshproof.provision.provider import allow_disruption
 from meshproof.reporting.aggregation import CheckResult, RunResults, aggregate_results
 from meshproof.scenarios.survival.experiments import missing_outage_verdict
-from meshproof.storage.selection import SelectedCheck
 
 
 def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Policies | None = None) -> RunResults:
@@ -36,23 +34,8 @@ def predict_coverage(fleet: Fleet, *, all_outages: bool = False, policies: Polic
             conditions = (verdict.observed,)
             verdict = None
         verdict = verdict or Verdict(Outcome.MET, "", "")
-        selected.append(
-            SelectedCheck(check.name, check.requirement, True, supplementary="supplementary" in check.marks)
-        )
-        outcome, reason = verdict.outcome, verdict.observed
-        results.append(
-            CheckResult(
-                check.name,
-                check.requirement,
-                "call",
-                outcome,
-                reason,
-                0,
-                warnings=conditions,
-                opt_in=verdict.opt_in,
-                prerequisites=verdict.prerequisites,
-            )
-        )
+        selected.append(check.as_selected())
+        results.append(CheckResult.of(check.nodeid, check.requirement, replace(verdict, warnings=conditions)))
     return aggregate_results(load_catalogue(), selected, results, lost={}, fleet=fleet, narrowed=False)
 
 
@@ -76,10 +59,7 @@ def tier_coverage(fleet: Fleet, *, all_outages: bool = False) -> dict[Tier, list
 
 
 def _skip_verdict(check: Check, fleet: Fleet, all_outages: bool, policies: Policies | None = None) -> Verdict | None:
-    needs = {*map(Capability, check.marks.get("needs", ())), *needs_of(check.inputs)}
-    if "disruptive" in check.marks:
-        needs.add(Capability.DISRUPTION)
-    verdict = load_catalogue().get(check.requirement).skip_verdict(fleet, needs)
+    verdict = load_catalogue().get(check.requirement).skip_verdict(fleet, check.needs)
     if verdict is None and "outages" in check.inputs:
         verdict = missing_outage_verdict(check.requirement, fleet, all_outages=all_outages)
     known: dict[str, object] = {"plan": fleet.plan, "fleet": fleet}

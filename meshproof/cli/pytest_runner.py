@@ -64,6 +64,7 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
         flag = f"--{name.replace('_', '-')}"
         values = given if isinstance(given, tuple) else (given,)
         command += [flag if value is True else f"{flag}={value}" for value in values if value not in (None, False)]
-    # The cache and assertion rewriting would write into site-packages. The variable also reaches nested pytest runs.
-    os.environ["PYTEST_ADDOPTS"] = f"-p no:cacheprovider --assert=plain {os.environ.get('PYTEST_ADDOPTS', '')}"
+    assertions = "rewrite" if added_suites() else "plain"  # the built-in checks have none
+    # The cache would write into site-packages. The variable also reaches nested pytest runs.
+    os.environ["PYTEST_ADDOPTS"] = f"-p no:cacheprovider --assert={assertions} {os.environ.get('PYTEST_ADDOPTS', '')}"
     return [*command, *arguments]

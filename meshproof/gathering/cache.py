@@ -23,7 +23,6 @@ from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive, contain_errors
-from meshproof.model.catalogue import Catalogue
 from meshproof.model.changes import Dependency, Observation
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet
@@ -190,14 +189,9 @@ def require_connected_underlay(facts: FactCache) -> None:
         raise RequirementInconclusive(f"not attempted: no pod or node connectivity between {'; '.join(pairs)}")
 
 
-def needed_families(checks: Iterable[SelectedCheck], catalogue: Catalogue, fleet: Fleet) -> frozenset[str]:
-    """Return the families that the checks and their coverage need, except for checks that are skipped."""
-    names = frozenset(
-        family
-        for check in checks
-        if check.requirement is None or catalogue.get(check.requirement).skip_verdict(fleet, check.needs) is None
-        for family in check.families
-    )
+def needed_families(checks: Iterable[SelectedCheck]) -> frozenset[str]:
+    """Return the families that the checks and their coverage need."""
+    names = frozenset(family for check in checks for family in check.families)
     return names | {"inventory"} if covers_nodes(names) else names
 
 

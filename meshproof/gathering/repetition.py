@@ -70,6 +70,11 @@ class _Symptom:
         """The identities of the causes, which stay the same when they are completed."""
         return {(str(cause), cause.start) for cause in self.causes}
 
+    @property
+    def may_depend_on_changed_member(self) -> bool:
+        """Whether a database pod changed, and the facts rest on a quorum or a name that can involve any region."""
+        return not self.observation.direct and any(cause.dependency is Dependency.DATABASE for cause in self.causes)
+
 
 def _symptoms(failure: Failure, observation: Observation, changes: Iterable[ClusterChange]) -> Iterator[_Symptom]:
     causes = tuple(observation.affected_by(changes))
@@ -102,10 +107,13 @@ class _Doubt:
             return True  # a repetition avoids the workloads that change
         if symptom.finding is None or not self.is_new(symptom):
             return False
-        # Two changes can have the same effect where they happen, or on something that the whole mesh shares.
         location = locate(symptom.finding.subject)
-        tolerated = 1 + any(cause.is_at(location) for cause in symptom.causes) + (not symptom.observation.direct)
-        return len(self.occurrences) >= tolerated
+        retries = 1
+        if any(cause.is_at(location) for cause in symptom.causes):  # two changes can have the same effect there
+            retries += 1
+        if symptom.may_depend_on_changed_member:
+            retries += 1
+        return len(self.occurrences) >= retries
 
     def has_outlasted(self, symptom: _Symptom) -> bool:
         """Return whether a symptom has outlasted the changes during which it first appeared."""

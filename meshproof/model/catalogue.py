@@ -97,8 +97,9 @@ class Requirement:
     cni_remedy: Mapping[str, str] = field(default_factory=dict)
     level: Level = Level.MUST
     ground: Ground | None = None
-    overruled_by: tuple[str, ...] = ()
+    controls: tuple[str, ...] = ()
     risk: str = ""
+    refuses_outage: bool = False
     cni: tuple[str, ...] = ()
     cloud: str = ""
     needs: frozenset[Capability] = frozenset()
@@ -352,7 +353,7 @@ def _link(
     for item in requirements:
         with _error_context(f"{folders[item.suite] / 'requirements.yaml'}: {item.id}"):
             _names(list(item.symptom_of), expansion)
-            _names([*item.depends_on, *item.overruled_by], ids)
+            _names([*item.depends_on, *item.controls], ids)
             direct = expand(item.explains) | symptoms(item.id)
             yield replace(item, higher_layer_effects=expand(item.causes), direct_effects=direct)
 
@@ -439,7 +440,7 @@ _ENTRY: _Parsers = {
     "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
     **dict.fromkeys(("title", "remedy", "risk"), _text),
-    **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),
-    **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on", "overruled_by"), _names),
+    **dict.fromkeys(("two_regions", "affects_service", "per_path", "refuses_outage"), partial(_typed, bool)),
+    **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on", "controls"), _names),
 }
 _REQUIRED = ("title", "severity", "layer", "method", "remedy")

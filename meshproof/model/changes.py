@@ -150,8 +150,8 @@ def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
 
     The same place is not enough: a waiver may cover only the later subject.
     """
-    known = {(each.subject, each.advisory) for each in later.violations}
-    missing = [each for each in earlier.violations if (each.subject, each.advisory) not in known]
+    known = {(each.subject, each.advisory, each.controls) for each in later.violations}
+    missing = [each for each in earlier.violations if (each.subject, each.advisory, each.controls) not in known]
     return with_violations(later, (*later.violations, *missing), later.gaps) if missing else later
 
 
@@ -160,4 +160,4 @@ def recurrence_key(finding: Finding) -> Hashable:
     location = locate(finding.subject)
     names_node = any(each.node for each in (*location.places, *location.targets))
     path = replace(location, traffic=()), frozenset(each.port for each in location.traffic)
-    return path if names_node and location.has_both_ends else finding.subject, finding.advisory
+    return path if names_node and location.has_both_ends else finding.subject, finding.advisory, finding.controls

@@ -63,7 +63,14 @@ def import_suite_module(path: Path) -> ModuleType:
         raise SuiteError(f"{path}: cannot be imported: {type(error).__name__}: {error}") from error
 
 
-def suite_modules(pattern: str) -> Iterator[ModuleType]:
-    """Import the files of all suites that match a glob pattern. Raises SuiteError."""
+def may_name(path: Path, requirement: str) -> bool:
+    """Return whether a file of a suite may have a check of this requirement or area. An added one may compute ids."""
+    return not is_built_in(path.parent) or requirement in path.read_text(encoding="utf-8")
+
+
+def suite_modules(pattern: str, requirement: str = "") -> Iterator[ModuleType]:
+    """Import the files of all suites that match a glob pattern, and may name the requirement. Raises SuiteError."""
     for folder in (*sorted(SUITES.glob("*/")), *added_suites()):
-        yield from map(import_suite_module, sorted(folder.glob(pattern)))
+        for path in sorted(folder.glob(pattern)):
+            if may_name(path, requirement):
+                yield import_suite_module(path)

@@ -7,6 +7,7 @@ from enum import Enum
 from typing import Literal, Protocol
 
 from meshproof.model.layer import Layer
+from meshproof.model.subjects import Location
 
 
 class Outcome(str, Enum):
@@ -37,6 +38,41 @@ class GapReason(str, Enum):
     """A replay needs facts that its recording lacks."""
     BUG = "bug"
     """An observer, a scenario or a check raised an unexpected exception. run.log has the traceback."""
+
+
+class Status(str, Enum):
+    """What a finding means for the default gate. Members are ordered best to worst."""
+
+    WAIVED = "waived"
+    ADVISORY_GAP = "advisory-gap"
+    """A missing fact that could show no more than an advisory."""
+    ADVISORY = "advisory"
+    UNDECIDED = "undecided"
+    """Any other missing fact. It fails the gate if its requirement is in scope."""
+    FAILS = "fails"
+
+    @property
+    def rank(self) -> int:
+        """The position from best (0) to worst."""
+        return list(Status).index(self)
+
+    @property
+    def is_advisory(self) -> bool:
+        """Whether it fails the gate only with `--gate all`."""
+        return self in (Status.ADVISORY, Status.ADVISORY_GAP)
+
+    @property
+    def is_gap(self) -> bool:
+        """Whether a fact is missing."""
+        return self in (Status.UNDECIDED, Status.ADVISORY_GAP)
+
+
+@dataclass(frozen=True)
+class Decision:
+    """The status of a finding, and the rule that gave it as a clause that can follow "because"."""
+
+    status: Status
+    reason: str
 
 
 @dataclass(frozen=True)
@@ -78,10 +114,11 @@ class Finding:
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
         symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
-            default, the requirement's `level` and `overruled_by` decide. A gap is one if it is in our reading of a
-            design whose effect was measured to work.
-        contradicted_by: for a timeout, the requirements that measure the same path. If all are met, it is a gap.
+            default, the findings of a SHOULD requirement do.
+        controls: the requirements that measure the traffic which it puts in doubt. If they are met, it is an advisory.
+            By default, they are those of its requirement; an empty tuple means that no measurement overrules it.
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
+        decision: set by the run, in `meshproof.model.decision`.
     """
 
     subject: str
@@ -94,12 +131,18 @@ class Finding:
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
     advisory: bool | None = None
-    contradicted_by: tuple[str, ...] = ()
+    controls: tuple[str, ...] | None = None
     refutes: tuple[str, ...] | None = None
+    decision: Decision | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         if self.setting:
             object.__setattr__(self, "cause", str(self.setting))
+
+    @property
+    def status(self) -> Status:
+        """That of its decision. Nothing excuses a finding that has not been decided."""
+        return self.decision.status if self.decision else Status.FAILS
 
 
 class MissingFact(Protocol):
@@ -131,6 +174,7 @@ class Verdict:
         opt_in: not tested only because an optional feature is off; see `not_tested`.
         needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
         prerequisites: the number of missing prerequisites that a not-tested verdict names.
+        paths: what a control measured to work, from nodes to nodes. None are given if it measured whole regions.
     """
 
     outcome: Outcome
@@ -146,6 +190,7 @@ class Verdict:
     opt_in: bool = False
     needs_all_outages: bool = False
     prerequisites: int = 1
+    paths: tuple[Location, ...] = ()
 
     def __post_init__(self) -> None:
         VERDICT_USED.set(True)
@@ -159,6 +204,11 @@ class Verdict:
         """The findings of a violated verdict that are not gaps."""
         gaps = set(self.gaps)
         return tuple(each for each in self.findings if each not in gaps and self.outcome is Outcome.VIOLATED)
+
+    @property
+    def decisions(self) -> tuple[Decision, ...]:
+        """The distinct decisions of its findings."""
+        return tuple(dict.fromkeys(each.decision for each in self.findings if each.decision))
 
 
 def conclude(

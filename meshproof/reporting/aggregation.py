@@ -1,7 +1,8 @@
 """The results of checks, aggregated into one verdict per requirement, with violations linked to their causes."""
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Self
 
 from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import (
@@ -15,13 +16,14 @@ from meshproof.analysis.diagnosis.root_cause import (
 )
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.model.catalogue import Catalogue, Question, Requirement
+from meshproof.model.decision import decide_outcome
 from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
-from meshproof.model.subjects import InOutage, Location
-from meshproof.model.verdict import Finding, GapReason, Outcome, worst_outcome
+from meshproof.model.subjects import InOutage, Location, locate
+from meshproof.model.verdict import Decision, Finding, GapReason, Outcome, Status, Verdict, worst_outcome
 from meshproof.reporting.model import count_verdicts
 from meshproof.storage.evidence import EvidenceRecord
 from meshproof.storage.selection import SelectedCheck
@@ -51,7 +53,8 @@ class CheckResult:
         ended: False if it did not start, or its worker was lost.
         prerequisites: as in `Verdict`.
         violations: all findings of a violated verdict that are not gaps.
-        has_gaps: a violated verdict also lacks facts.
+        decisions: the distinct decisions of all its findings.
+        supplementary: the other checks of its requirement suffice without it.
     """
 
     nodeid: str
@@ -80,12 +83,51 @@ class CheckResult:
     ended: bool = True
     prerequisites: int = 1
     violations: tuple[LocatedFinding, ...] = ()
-    has_gaps: bool = False
+    decisions: tuple[Decision, ...] = ()
+    supplementary: bool = False
+
+    @classmethod
+    def of(cls, nodeid: str, requirement: str, verdict: Verdict) -> Self:
+        """Return the result of a call that ended with this decided verdict."""
+        subjects = [finding.subject for finding in verdict.findings]
+        return cls(
+            nodeid=nodeid,
+            requirement=requirement,
+            phase="call",
+            verdict=verdict.outcome,
+            reason=verdict.observed,
+            seconds=0.0,
+            expected=verdict.expected,
+            cause=verdict.cause or "",
+            warnings=verdict.warnings,
+            remedy=verdict.remedy or "",
+            subjects=tuple(dict.fromkeys(subjects)),
+            locations=tuple(dict.fromkeys(map(locate, subjects))),
+            gap_reason=verdict.findings[0].reason if verdict.findings else None,
+            layer=verdict.layer,
+            opt_in=verdict.opt_in,
+            needs_all_outages=verdict.needs_all_outages,
+            examined=verdict.examined,
+            findings=verdict.findings[:MAX_FINDINGS],
+            prerequisites=verdict.prerequisites,
+            violations=tuple(LocatedFinding(each, locate(each.subject)) for each in verdict.violations),
+            decisions=verdict.decisions,
+        )
+
+    def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
+        """Return the decisions of its findings, or else that of its verdict."""
+        return self.decisions or decide_outcome(self.verdict, requirement)
 
     @property
     def advisory(self) -> bool:
-        """Whether it has violations, and all of them are advisories."""
-        return bool(self.violations) and all(each.finding.advisory for each in self.violations)
+        """Whether the findings that give it its verdict are all advisories."""
+        binding = Status.FAILS if self.verdict is Outcome.VIOLATED else Status.UNDECIDED
+        return bool(self.decisions) and all(each.status is not binding for each in self.decisions)
+
+    @property
+    def is_omitted(self) -> bool:
+        """Whether it is a supplementary check that was skipped, which leaves the verdict to the others."""
+        return self.supplementary and self.opt_in
 
 
 @dataclass(frozen=True)
@@ -96,6 +138,7 @@ class RequirementResult:
         checks: the worst phase of each check, with the total duration of its phases.
         follows_from: violated requirements that can explain this result, lowest layer first.
         opt_in: not tested only because an optional feature is off.
+        partial: an applicable check was not selected.
     """
 
     requirement: Requirement
@@ -104,6 +147,19 @@ class RequirementResult:
     checks: tuple[CheckResult, ...] = ()
     follows_from: tuple[str, ...] = ()
     opt_in: bool = False
+    partial: bool = False
+
+    @property
+    def statuses(self) -> frozenset[Status]:
+        """Those of the findings of its checks, or else that of its verdict."""
+        checks = (check for check in self.checks if not check.is_omitted)
+        decisions = [each for check in checks for each in check.decisions_in(self.requirement)]
+        return frozenset(each.status for each in decisions or decide_outcome(self.verdict, self.requirement))
+
+    @property
+    def advisory(self) -> bool:
+        """Whether it is violated, and no violation fails the default gate."""
+        return self.verdict is Outcome.VIOLATED and Status.FAILS not in self.statuses
 
     @property
     def deciding_check(self) -> CheckResult | None:
@@ -124,15 +180,6 @@ class RequirementResult:
         """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
         check = self.deciding_check if self.verdict is Outcome.INCONCLUSIVE else None
         return check is not None and check.gap_reason is GapReason.UNOBSERVED
-
-    @property
-    def only_advisory_gaps(self) -> bool:
-        """Whether it is inconclusive only because a design that was measured to work cannot be evaluated."""
-        return self.verdict is Outcome.INCONCLUSIVE and all(
-            0 < len(check.findings) < MAX_FINDINGS and all(each.advisory for each in check.findings)
-            for check in self.checks
-            if check.verdict in (Outcome.INCONCLUSIVE, Outcome.NOT_TESTED) and not check.opt_in
-        )
 
     @property
     def bug(self) -> bool:
@@ -222,8 +269,7 @@ def aggregate_results(
             entry = catalogue.get(check.requirement)
             phases = phases_by_check.get(check.nodeid) or [_not_started(check, entry, fleet, problem)]
             result = _merge_phases(check.nodeid, check.requirement, phases, lost.get(check.nodeid))
-            results.setdefault(check.requirement, []).append(result)
-    supplementary = {check.nodeid for check in selected if check.supplementary}
+            results.setdefault(check.requirement, []).append(replace(result, supplementary=check.supplementary))
     partial = {
         check.requirement
         for check in deselected
@@ -234,31 +280,16 @@ def aggregate_results(
     included = {each.id for each in catalogue.select(requested)} if requested else set()
     included -= {check.requirement for check in deselected}
     rows = [
-        _row(each, tuple(results[each.id]), supplementary, partial=each.id in partial)
+        _row(each, tuple(results[each.id]), partial=each.id in partial)
         if each.id in results
         else _unselected_row(each, fleet, narrowed=narrowed and each.id not in included)
         for each in catalogue.requirements
     ]
-    met = {row.requirement.id for row in rows if row.verdict is Outcome.MET}
-    rows = [_without_contradicted_timeouts(row, met) for row in rows]
     topology = topology or Topology()
     violated = _divide_violations(catalogue, rows, topology, traces)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
     causes = find_root_causes(violated)
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
-
-
-def _without_contradicted_timeouts(row: RequirementResult, met: set[str]) -> RequirementResult:
-    """Make a requirement inconclusive if all its violations are timeouts on paths that other measurements passed."""
-    controls = [each.finding.contradicted_by for check in row.checks for each in check.violations]
-    if not controls or not all(ids and met.issuperset(ids) for ids in controls):
-        return row
-    reason = f"{row.reason}; {format_list(controls[0])} found no fault of the path, so the server may be slow"
-    checks = (
-        replace(check, verdict=Outcome.INCONCLUSIVE, violations=(), cause="", remedy="") if check.violations else check
-        for check in row.checks
-    )
-    return replace(row, verdict=Outcome.INCONCLUSIVE, reason=reason, checks=tuple(checks))
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
@@ -279,21 +310,22 @@ def _merge_phases(nodeid: str, requirement: str, phases: Sequence[CheckResult], 
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 
 
-def _row(
-    requirement: Requirement, checks: tuple[CheckResult, ...], supplementary: Container[str], *, partial: bool
-) -> RequirementResult:
+def _row(requirement: Requirement, checks: tuple[CheckResult, ...], *, partial: bool) -> RequirementResult:
     """Combine a requirement's checks. `partial` means that an applicable check was deselected."""
-    deciding = [check for check in checks if not (check.opt_in and check.nodeid in supplementary)] or list(checks)
+    deciding = [check for check in checks if not check.is_omitted] or list(checks)
     verdict = worst_outcome(check.verdict for check in deciding)
-    if verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) and partial:
-        return RequirementResult(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
+    found_nothing = verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) or deciding[0].is_omitted
+    if partial and found_nothing:
+        return RequirementResult(
+            requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks, partial=True
+        )
     deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.advisory)
     if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
         deciding.sort(key=lambda check: (check.opt_in, -check.prerequisites, check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
     # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
     reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]
-    return RequirementResult(requirement, verdict, reason, checks, opt_in=deciding[0].opt_in)
+    return RequirementResult(requirement, verdict, reason, checks, opt_in=deciding[0].opt_in, partial=partial)
 
 
 def _unselected_row(requirement: Requirement, fleet: Fleet | None, *, narrowed: bool) -> RequirementResult:

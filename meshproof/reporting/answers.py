@@ -1,6 +1,8 @@
 """The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Self
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
@@ -8,15 +10,14 @@ from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import Question
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Plan
-from meshproof.model.verdict import Finding, Outcome
+from meshproof.model.verdict import Finding, Outcome, Status
 from meshproof.reporting.aggregation import RequirementResult, RunResults
-from meshproof.reporting.gate import count_advisories, is_advisory
+from meshproof.reporting.gate import count_advisories
 from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry
 
 MAX_TITLE_PORTS = 3
 SURVIVAL = "survival"
 
-_UNDECIDED = (Outcome.INCONCLUSIVE, Outcome.NOT_TESTED, Outcome.NOT_COVERED)
 _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
 
 
@@ -34,52 +35,99 @@ def answer_questions(
     return tuple(_answer(question, results, plan, stand_ins, outages) for question in results.questions)
 
 
+@dataclass(frozen=True)
+class _Basis:
+    """The results that bear on a question, by their effect on the answer. `violated` omits the advisories."""
+
+    essential: list[RequirementResult]
+    met: list[RequirementResult]
+    undecided: list[RequirementResult]
+    waived: list[RequirementResult]
+    advisories: list[RequirementResult]
+    violated: list[RequirementResult]
+    refuting: list[RequirementResult]
+
+    @classmethod
+    def of(cls, question: Question, results: RunResults) -> Self:
+        decisive = dict.fromkeys((*question.refuted_by, *question.essential))
+        rows = [results.row(each) for each in decisive | dict.fromkeys(question.related)]
+        essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
+        violated = [row for row in rows if Status.FAILS in row.statuses]
+        refuting = [row for row in violated if _refutes(row, question)]
+        undecided = [row for row in essential if _is_undecided(row, question)]
+        return cls(
+            essential=essential,
+            met=[row for row in essential if row.verdict is Outcome.MET],
+            undecided=[row for row in undecided if row not in refuting],
+            waived=[row for row in map(results.row, decisive) if row.verdict is Outcome.WAIVED],
+            advisories=[row for row in rows if row.advisory],
+            violated=violated,
+            refuting=refuting,
+        )
+
+    @property
+    def answer(self) -> Answer:
+        if self.refuting:
+            return Answer.NO
+        if self.waived:
+            return Answer.PARTLY
+        if self.undecided == self.essential:
+            return Answer.NOT_TESTED
+        if self.undecided:
+            return Answer.PARTLY
+        return Answer.YES if self.met else Answer.NOT_TESTED
+
+    def next_step(self, results: RunResults) -> str:
+        if self.violated:
+            return _fix(self.violated[0], results)
+        if self.undecided:
+            return _complete(self.undecided)
+        if self.waived:
+            return f"fix {self.waived[0].requirement.id}, which is waived"
+        return "" if self.met else "does not apply to this design"
+
+    def counts(self) -> Iterator[str]:
+        """Count the violations that leave the question's sentence true."""
+        if self.refuting:
+            return
+        if self.violated:
+            yield pluralize(len(self.violated), "related violation")
+        if self.advisories:
+            yield count_advisories(len(self.advisories))
+
+
 def _answer(
     question: Question, results: RunResults, plan: Plan, stand_ins: Collection[str], outages: Sequence[OutageEntry]
 ) -> AnswerEntry:
-    ids = dict.fromkeys((*question.refuted_by, *question.essential, *question.related))
-    rows = [results.row(each) for each in ids]
-    essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
-    advisories = [row for row in rows if is_advisory(row, results)]
-    violated = [row for row in rows if row.verdict is Outcome.VIOLATED and row not in advisories]
-    refuting = [row for row in violated if _refutes(row, question)]
-    decisive = {*question.refuted_by, *question.essential}
-    waived = [row for row in rows if row.verdict is Outcome.WAIVED and row.requirement.id in decisive]
-    met = [row for row in essential if row.verdict is Outcome.MET]
-    undecided = [row for row in essential if row not in refuting and _is_undecided(row, question)]
-    fix = _fix(violated[0], results) if violated else ""
-    if refuting:
-        answer, step = Answer.NO, fix
-    elif undecided:
-        answer = Answer.NOT_TESTED if undecided == essential and not waived else Answer.PARTLY
-        step = fix or _complete(undecided)
-    elif waived:
-        answer, step = Answer.PARTLY, fix or f"fix {waived[0].requirement.id}, which is waived"
-    elif met:
-        answer, step = Answer.YES, fix
-    else:
-        answer, step = Answer.NOT_TESTED, fix or "does not apply to this design"
-    if plan.database and answer is not Answer.NO and any(row.requirement.outages for row in met):
-        step = "; ".join(filter(None, (step, *coverage_remarks(plan))))
-    shown = next(iter(refuting or waived or met), None)
-    simulated = [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]
-    notes = (
-        *(_survival_scope(plan, outages) if shown and question.name == SURVIVAL else ()),
-        pluralize(len(violated), "related violation") if violated and not refuting else "",
-        count_advisories(len(advisories)) if not refuting else "",
-        f"{format_list(simulated)} stand-in{'s' * (len(simulated) > 1)}" if simulated and shown else "",
-    )
-    source = shown or next(iter(undecided), None)
+    basis = _Basis.of(question, results)
+    steps = [basis.next_step(results)]
+    rests_on_outages = any(row.requirement.outages for row in basis.met)
+    if plan.database and rests_on_outages and not basis.refuting:
+        steps += coverage_remarks(plan)
+    shown = next(iter((*basis.refuting, *basis.waived, *basis.met)), None)
+    notes: list[str] = []
+    if shown and question.name == SURVIVAL:
+        notes += _survival_scope(plan, outages)
+    notes += basis.counts()
+    if shown:
+        notes += _stand_in_note(question, stand_ins)
+    source = shown or next(iter(basis.undecided), None)
     return AnswerEntry(
         question=question.name,
         title=question.title.replace("{ports}", _declared_ports(plan)),
-        answer=answer,
+        answer=basis.answer,
         figure=_figure(question, shown, outages) if shown else "",
-        notes=tuple(filter(None, notes)),
-        step=step,
+        notes=tuple(notes),
+        step="; ".join(filter(None, steps)),
         requirement=source.requirement.id if source else None,
-        unmet=tuple(row.requirement.id for row in (*refuting, *waived, *undecided)),
+        unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.waived, *basis.undecided)),
     )
+
+
+def _stand_in_note(question: Question, stand_ins: Collection[str]) -> Iterator[str]:
+    if names := [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]:
+        noun = "stand-ins" if len(names) > 1 else "stand-in"
+        yield f"{format_list(names)} {noun}"
 
 
 def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]:
@@ -97,15 +145,17 @@ def _refutes(row: RequirementResult, question: Question) -> bool:
 
 
 def _refutations(row: RequirementResult, question: Question) -> list[Finding]:
-    findings = (each.finding for check in row.checks for each in check.violations if not each.finding.advisory)
+    findings = (
+        each.finding for check in row.checks for each in check.violations if each.finding.status is Status.FAILS
+    )
     return [each for each in findings if each.refutes is None or question.name in each.refutes]
 
 
 def _is_undecided(row: RequirementResult, question: Question) -> bool:
     """A violation that leaves the sentence true must not hide the gaps that could make it false."""
-    if row.verdict is Outcome.VIOLATED and row.requirement.id in question.refuted_by:
-        return any(check.has_gaps for check in row.checks)
-    return row.verdict in _UNDECIDED and not row.only_advisory_gaps
+    if row.verdict is Outcome.VIOLATED and row.requirement.id not in question.refuted_by:
+        return False
+    return Status.UNDECIDED in row.statuses or row.partial
 
 
 def _figure(question: Question, row: RequirementResult, outages: Sequence[OutageEntry]) -> str:
@@ -126,7 +176,7 @@ def _figure(question: Question, row: RequirementResult, outages: Sequence[Outage
 
 def _fix(row: RequirementResult, results: RunResults) -> str:
     """Name the lowest cause that is no advisory."""
-    causes = (each for each in row.follows_from if not is_advisory(results.row(each), results))
+    causes = (each for each in row.follows_from if not results.row(each).advisory)
     return f"fix {next(causes, row.requirement.id)}"
 
 

@@ -43,7 +43,7 @@ from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command, ends_to_inspect, show_setting_command
-from meshproof.reporting.gate import Gate, describe_risk, is_advisory
+from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import read_optional
 from meshproof.reporting.model import (
     AreaTotals,
@@ -101,10 +101,13 @@ class Report:
     @property
     def coverage(self) -> str:
         """The counts of the headline, after the reason for a stop."""
-        if self.stopped:
-            return f"stopped because {self.stopped}; {self.gate.coverage}"
-        # Without the plan, it is unknown which requirements apply.
-        return "no requirement was checked" if self.problem and not self.fleet else self.gate.coverage
+        if self.problem and not self.fleet:  # without the plan, it is unknown which requirements apply
+            return "no requirement was checked"
+        parts = [f"stopped because {self.stopped}"] if self.stopped else []
+        parts.append(self.gate.coverage)
+        if self.fleet and self.fleet.provider == "lab" and not self.replay:  # as in a CI job that lacks --env
+            parts.append("verified a lab, not your clusters")
+        return "; ".join(parts)
 
     def confirm(self, row: RequirementResult, findings: Sequence[LocatedFinding] = ()) -> str:
         """Return the command that confirms a violation, or these of its findings; "" if there is none."""
@@ -246,8 +249,9 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         area=requirement.area,
         severity=requirement.severity,
         level=requirement.level,
-        advisory=is_advisory(row, report.gate.results),
-        risk=describe_risk(row, report.gate.results),
+        advisory=row.advisory,
+        risk=describe_risk(requirement) if row.advisory else "",
+        gate=report.gate.effect_of(row).text,
         in_scope=report.gate.in_scope(row),
         verdict=row.verdict,
         expected=row.expected,
@@ -264,9 +268,14 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         outages=row.outages,
         unobserved=row.unobserved,
         bug=row.bug,
-        tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),
+        tests=tuple(_check_entry(check, row, report.gate) for check in row.checks),
         evidence=(*row.evidence, *shared),
     )
+
+
+def _check_entry(check: CheckResult, row: RequirementResult, gate: Gate) -> CheckEntry:
+    fails_gate = bool(gate.effect_of_check(row.requirement, check).exit_code)
+    return CheckEntry.model_validate(check, from_attributes=True).model_copy(update={"fails_gate": fails_gate})
 
 
 def _user() -> str:

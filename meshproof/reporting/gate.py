@@ -1,14 +1,16 @@
 """The gate: whether a run passes, given its verdicts, the scope and the waivers (docs/reference/gate.md). No I/O."""
 
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from datetime import date
 
 from meshproof.analysis.diagnosis.root_cause import RootCause
-from meshproof.model.catalogue import ALL, Level
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.catalogue import ALL, Requirement
+from meshproof.model.decision import decide_outcome
+from meshproof.model.formatting import pluralize
 from meshproof.model.plan import GateScope, Waiver
-from meshproof.model.verdict import Outcome, met_controls
-from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.model.verdict import Decision, Outcome, Status
+from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.model import format_counts
 
 EXIT_MET = 0
@@ -25,22 +27,11 @@ WAIVER_LINE = "{status}: {requirement} for objects '{object}', until {expiry}, b
 EXCLUSIONS_LINE = "scope.exclude no longer needs {}; until you remove that, an inconclusive verdict passes the gate"
 
 
-def is_advisory(row: RequirementResult, results: RunResults) -> bool:
-    """Return whether a requirement is violated without a ground to fail the default gate."""
-    if row.verdict is not Outcome.VIOLATED:
-        return False
-    if any(each.finding.advisory is False for check in row.checks for each in check.violations):
-        return False
-    only_risks = row.deciding_check is not None and row.deciding_check.advisory
-    return row.requirement.level is Level.SHOULD or only_risks or bool(_overruling(row, results))
-
-
-def describe_risk(row: RequirementResult, results: RunResults) -> str:
-    """Return the harm that an advisory risks, and the measurements that overrule it; "" for any other result."""
-    if not is_advisory(row, results):
-        return ""
-    met = _overruling(row, results)
-    return row.requirement.risk + (f" The traffic works now ({format_list(met)})." if met else "")
+def describe_risk(requirement: Requirement) -> str:
+    """Return the harm that an advisory of this requirement risks, and whether it refuses outages."""
+    if requirement.refuses_outage:
+        return f"{requirement.risk} Database outages are refused until you fix or waive it."
+    return requirement.risk
 
 
 def count_advisories(count: int) -> str:
@@ -48,18 +39,27 @@ def count_advisories(count: int) -> str:
     return f"{count} {'advisory' if count == 1 else 'advisories'}" if count else ""
 
 
-def _overruling(row: RequirementResult, results: RunResults) -> list[str]:
-    return met_controls(row.requirement.overruled_by, {each.requirement.id: each.verdict for each in results.rows})
+@dataclass(frozen=True)
+class GateEffect:
+    """What a result contributes to the exit code, and why. `reason` can follow "because"; it is "" if all is met."""
+
+    exit_code: int = EXIT_MET
+    reason: str = ""
+
+    @property
+    def text(self) -> str:
+        """Such as "fails the gate because it was measured"; "" without a reason."""
+        effect = "fails" if self.exit_code else "does not fail"
+        return f"{effect} the gate because {self.reason}" if self.reason else ""
 
 
-def _has_gaps(row: RequirementResult) -> bool:
-    """Return whether a violated requirement would be undecided without its violations."""
-    return any(
-        check.verdict is Outcome.INCONCLUSIVE
-        or (check.verdict is Outcome.NOT_TESTED and not check.opt_in)
-        or (check.advisory and check.has_gaps)
-        for check in row.checks
-    )
+def _has_accepted_finding(check: CheckResult) -> bool:
+    return check.gap_reason is None and any(each.status is not Status.UNDECIDED for each in check.decisions)
+
+
+def _worst(effects: Iterable[GateEffect]) -> GateEffect:
+    order = (EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED)
+    return max(effects, key=lambda each: (order.index(each.exit_code), bool(each.reason)), default=GateEffect())
 
 
 @dataclass(frozen=True)
@@ -83,32 +83,64 @@ class Gate:
 
     def in_scope(self, row: RequirementResult) -> bool:
         """Return whether the run has to verify this requirement."""
-        requirement = row.requirement
-        if row.verdict is Outcome.NOT_APPLICABLE:
+        return self._in_scope(row.requirement, row.verdict, opt_in=row.opt_in)
+
+    def _in_scope(self, requirement: Requirement, outcome: Outcome, *, opt_in: bool) -> bool:
+        if outcome is Outcome.NOT_APPLICABLE:
+            return False
+        if requirement.id in self.requested:
+            return True
+        if self.requested and requirement.area not in self.requested:
             return False
         questions = (each.name for each in self.results.questions if requirement.id in each.essential)
         names = (requirement.id, *questions, requirement.area, ALL)
-        if self.requested:
-            by_area = requirement.area in self.requested and requirement.id not in self.scope.exclude
-            required = not row.opt_in or any(name in self.scope.include for name in names)
-            return (by_area and required) or requirement.id in self.requested
+        if self.requested:  # the area counts as included, except for its opt-ins
+            is_required = not opt_in or any(name in self.scope.include for name in names)
+            return is_required and requirement.id not in self.scope.exclude
         for name in names:
             if name in self.scope.include + self.scope.exclude:
                 return name in self.scope.include
-        return not self.filters if row.verdict is Outcome.NOT_COVERED else not row.opt_in
+        if outcome is Outcome.NOT_COVERED:
+            return not self.filters
+        return not opt_in
+
+    def _effect(self, decision: Decision, *, in_scope: bool) -> GateEffect:
+        """Apply the level and the scope. A violation fails the gate outside the scope too."""
+        status = decision.status
+        if status is Status.WAIVED:
+            return GateEffect(EXIT_MET, decision.reason)
+        if status.is_gap and not in_scope:
+            return GateEffect(EXIT_MET, "the requirement is not in scope")
+        code = EXIT_UNDECIDED if status.is_gap else EXIT_VIOLATED
+        if not status.is_advisory:
+            return GateEffect(code, decision.reason)
+        if self.level == "all":
+            return GateEffect(code, "--gate all includes advisories")
+        return GateEffect(EXIT_MET, decision.reason)
+
+    def effect_of_check(self, requirement: Requirement, check: CheckResult) -> GateEffect:
+        """Return the effect of a check's worst finding. It depends on no other result."""
+        if check.is_omitted:
+            return GateEffect()
+        in_scope = self._in_scope(requirement, check.verdict, opt_in=check.opt_in)
+        return _worst(self._effect(each, in_scope=in_scope) for each in check.decisions_in(requirement))
+
+    def effect_of(self, row: RequirementResult) -> GateEffect:
+        """Return the effect of a requirement's worst check, or that of the checks which it lacks."""
+        checks = sorted(row.checks, key=lambda check: check is not row.deciding_check)
+        effects = [self.effect_of_check(row.requirement, check) for check in checks]
+        if row.partial or all(check.is_omitted for check in checks):
+            outcome = Outcome.NOT_COVERED if row.partial else row.verdict
+            in_scope = self._in_scope(row.requirement, outcome, opt_in=row.opt_in)
+            effects += (self._effect(each, in_scope=in_scope) for each in decide_outcome(outcome, row.requirement))
+        return _worst(effects)
 
     def blocks(self, row: RequirementResult) -> bool:
-        """Return whether this requirement fails the gate. A violation does so outside the scope too."""
-        must_be_decided = self.level == "all" or (row.requirement.level is Level.MUST and not row.only_advisory_gaps)
-        return self._is_failure(row) or (must_be_decided and self._is_undecided(row) and self.in_scope(row))
+        """Return whether this requirement fails the gate."""
+        return self.effect_of(row).exit_code != EXIT_MET
 
     def _is_failure(self, row: RequirementResult) -> bool:
-        return row.verdict is Outcome.VIOLATED and (self.level == "all" or not is_advisory(row, self.results))
-
-    def _is_undecided(self, row: RequirementResult) -> bool:
-        if row.verdict is Outcome.VIOLATED:  # an advisory must not hide that the rest is unknown
-            return _has_gaps(row) and not _overruling(row, self.results)
-        return row.verdict in (Outcome.INCONCLUSIVE, *_UNTESTED)
+        return self.effect_of(row).exit_code == EXIT_VIOLATED
 
     @property
     def causes(self) -> tuple[RootCause, ...]:
@@ -170,7 +202,15 @@ class Gate:
         """EXIT_MET, EXIT_VIOLATED or EXIT_UNDECIDED."""
         if self.expired or any(map(self._is_failure, self.results.rows)):
             return EXIT_VIOLATED
-        return EXIT_UNDECIDED if self.blocking or not self.verified else EXIT_MET
+        if self.blocking or not (self.verified or self._has_evaluated_facts):
+            return EXIT_UNDECIDED
+        return EXIT_MET
+
+    @property
+    def _has_evaluated_facts(self) -> bool:
+        """Whether a check was met or had findings. A selection of only advisories passes, as in a whole run."""
+        checks = (check for row in self.results.rows for check in row.checks)
+        return any(check.verdict is Outcome.MET or _has_accepted_finding(check) for check in checks)
 
     def result(self, exit_code: int) -> str:
         """Return FAILED or INTERRUPTED for a nonzero exit code, INCOMPLETE for a partial result, or else PASSED.

@@ -7,6 +7,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from meshproof.reporting.model import Compliance, RequirementEntry
 from meshproof.reporting.status import (
     GATE_CASE,
+    describe_finding,
     gate_error,
     requirement_details,
     requirement_status,
@@ -43,7 +44,7 @@ def _case(compliance: Compliance, row: RequirementEntry) -> Element:
     lines = [f"{label}: {text}" for label, text in requirement_details(row)]
     for check in row.tests:
         lines += [f"{check.nodeid}: {check.verdict.value}", *check.traceback.splitlines()]
-        lines += [f"  {each.subject}: expected {each.expected}; observed {each.observed}" for each in check.findings]
+        lines += [f"  {describe_finding(each)}" for each in check.findings]
     tag = _ELEMENTS.get(requirement_status(compliance, row))
     body = SubElement(case, tag, message=status_message(compliance, row)) if tag else SubElement(case, "system-out")
     body.text = "\n".join(lines)

@@ -124,6 +124,7 @@ class CheckEntry(_Model):
     examined: int = Field(description="The number of objects that the check examined.")
     findings: tuple[Finding, ...] = Field(description="The first violations and gaps; verdict.json has all of them.")
     traceback: str = Field(description="Set if the check ended with an unexpected exception.")
+    fails_gate: bool = False
 
 
 class RequirementEntry(_Model):
@@ -136,6 +137,7 @@ class RequirementEntry(_Model):
     level: Level
     advisory: bool = Field(default=False, description="Violated, but that fails the gate only with `--gate all`.")
     risk: str = Field(default="", description="The harm that an advisory risks.")
+    gate: str = Field(default="", description="Whether it fails the gate, and why; empty if it is met.")
     in_scope: bool
     verdict: Outcome
     expected: str = Field(description="The required state, with the plan's values; the title if no check ran.")

@@ -4,7 +4,7 @@ from typing import Literal
 
 from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.formatting import format_list, format_megabytes
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.gate import WAIVER_LINE
 from meshproof.reporting.model import Compliance, EnvironmentInfo, GateInfo, RequirementEntry
 
@@ -16,25 +16,29 @@ GATE_CASE = "The run completes and passes the gate."
 FIGURE_LENGTH = 110
 """Characters of an answer's key figure. compliance.json has the complete text."""
 
-_STATUSES: dict[Outcome, Status] = {Outcome.MET: "passed", Outcome.VIOLATED: "failed", Outcome.INCONCLUSIVE: "broken"}
+
+def step_status(verdict: Outcome, *, fails_gate: bool) -> Status:
+    """Return the status of a verdict. It is failed or broken if and only if the verdict fails the gate."""
+    if fails_gate:
+        return "failed" if verdict is Outcome.VIOLATED else "broken"
+    return "passed" if verdict is Outcome.MET else "skipped"
 
 
-def verdict_status(verdict: Outcome) -> Status:
-    """Return the status of a verdict, regardless of the gate."""
-    return _STATUSES.get(verdict, "skipped")
+def describe_finding(finding: Finding) -> str:
+    """Return a finding and its decision in one line."""
+    text = f"{finding.subject}: expected {finding.expected}; observed {finding.observed}"
+    return f"{text} [{finding.status.value}: {finding.decision.reason}]" if finding.decision else text
 
 
 def requirement_status(compliance: Compliance, row: RequirementEntry) -> Status:
-    """Return the status of a requirement. It is failed or broken if and only if the requirement fails the gate."""
-    if row.id in compliance.gate.blocking:
-        return _STATUSES.get(row.verdict, "broken")
-    return "passed" if row.verdict is Outcome.MET else "skipped"
+    """Return the status of a requirement."""
+    return step_status(row.verdict, fails_gate=row.id in compliance.gate.blocking)
 
 
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
     """Return "VERDICT: reason", with a note if a violated or inconclusive requirement is reported as skipped."""
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
-    return f"{row.verdict.value}: {row.reason}" + (" (does not fail the gate)" if tolerated else "")
+    return f"{row.verdict.value}: {row.reason}" + (f" ({row.gate or 'does not fail the gate'})" if tolerated else "")
 
 
 def gate_error(compliance: Compliance) -> str | None:
@@ -67,6 +71,7 @@ def requirement_details(row: RequirementEntry) -> list[tuple[str, str]]:
     details = (
         ("Expected", row.expected),
         ("Observed", row.reason),
+        ("Gate", row.gate),
         ("Risk", row.risk),
         ("Likely cause", row.cause),
         ("Follows from", ", ".join(row.follows_from)),

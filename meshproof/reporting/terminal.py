@@ -146,9 +146,8 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
 
 def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row, effects = compliance.requirement(cause.requirement), compliance.consequences(cause)
-    tolerated = "" if row.id in compliance.gate.blocking else " (does not fail the gate)"
     yield _Field(label, [cause.observed], 3, 0, "yellow" if compliance.passed else "red")
-    yield _Field("  violates", [f"{row.id}{tolerated}, layer {cause.layer.label}"])
+    yield _Field("  violates", [f"{row.id}, layer {cause.layer.label}; {row.gate}"], 2)
     yield _Field("  risk", [row.risk], None, 1)
     if cause.text != cause.observed and (cause.setting or effects or not row.risk):  # a guess presumes a failure
         yield _Field(f"  {cause.text_label}", [cause.text], None, 1)

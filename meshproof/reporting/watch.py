@@ -4,13 +4,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from meshproof.model.catalogue import Catalogue
+from meshproof.model.decision import Context, decide_verdict
 from meshproof.model.facts import Outage
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
-from meshproof.model.subjects import locate
 from meshproof.model.verdict import Verdict
-from meshproof.model.waivers import apply_waivers
-from meshproof.reporting.aggregation import MAX_FINDINGS, CheckResult, aggregate_results
+from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.outages import REPORTS, write_report
 from meshproof.storage.evidence import EvidenceRecord, describe_file
@@ -41,30 +40,10 @@ def watch_gate(
     checks = []
     for requirement, found in verdicts.items():
         remedied = catalogue.get(requirement).with_remedy(found, fleet.plan.cni)
-        verdict, applied = apply_waivers(requirement, remedied, waivers, today)
-        checks.append(replace(_result(requirement, verdict), evidence=evidence, waivers=applied))
+        verdict, applied = decide_verdict(remedied, Context(catalogue.get(requirement), waivers, today))
+        result = CheckResult.of(f"suites/survival/watch.py::{requirement}", requirement, verdict)
+        checks.append(replace(result, evidence=evidence, waivers=applied))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
     verified = replace(catalogue, requirements=catalogue.select(verdicts), questions=())
     results = aggregate_results(verified, selected, checks, lost={}, fleet=fleet, narrowed=False)
     return Gate(results, "must", GateScope(), waivers, today)
-
-
-def _result(requirement: str, verdict: Verdict) -> CheckResult:
-    subjects = tuple(dict.fromkeys(finding.subject for finding in verdict.findings))
-    return CheckResult(
-        nodeid=f"suites/survival/watch.py::{requirement}",
-        requirement=requirement,
-        phase="call",
-        verdict=verdict.outcome,
-        reason=verdict.observed,
-        seconds=0.0,
-        expected=verdict.expected,
-        cause=verdict.cause or "",
-        remedy=verdict.remedy or "",
-        warnings=verdict.warnings,
-        subjects=subjects,
-        locations=tuple(dict.fromkeys(map(locate, subjects))),
-        gap_reason=verdict.findings[0].reason if verdict.findings else None,
-        examined=verdict.examined,
-        findings=verdict.findings[:MAX_FINDINGS],
-    )

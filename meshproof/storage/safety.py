@@ -1,13 +1,17 @@
 """What a run has learned that forbids further disruptions. All its processes share this through the run folder."""
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
+from meshproof.model.verdict import Status
 from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import Run
+from meshproof.storage.serialization import from_json, to_json
 
 _STOP = "stop-reason.txt"
-_VIOLATIONS = "violations"
+_UNMET = "unmet"
 
 
 def stop_disruptions(run: Run, reason: str) -> None:
@@ -22,22 +26,32 @@ def stop_reason(run: Run) -> str:
     return path.read_text(encoding="utf-8") if path.exists() else ""
 
 
-def record_violation(run: Run, requirement: str, check: str) -> None:
-    """Record that a check has found its requirement violated, and not waived."""
-    path = _marker(run, requirement, check)
-    path.parent.mkdir(exist_ok=True)
-    path.touch()
+@dataclass(frozen=True)
+class Unmet:
+    """A decided finding that may forbid a disruption. `subject` is "" if no waiver can cover it."""
+
+    requirement: str
+    status: Status
+    subject: str
+    observed: str
 
 
-def forget_violation(run: Run, requirement: str, check: str) -> None:
-    """Withdraw a violation, if there is one, because its check has run again and was met."""
-    _marker(run, requirement, check).unlink(missing_ok=True)
+def record_unmet(run: Run, check: str, findings: Sequence[Unmet]) -> None:
+    """Replace what a check (by its pytest node id) has found, which may be nothing when it runs again."""
+    path = run.folder / _UNMET / f"{sha256(check.encode()).hexdigest()[:12]}.json"
+    if findings:
+        path.parent.mkdir(exist_ok=True)
+        write_text(path, to_json(_Record(tuple(findings))))
+    else:
+        path.unlink(missing_ok=True)
 
 
-def violated_requirements(run: Run) -> frozenset[str]:
-    """Return the ids of the requirements with a recorded violation."""
-    return frozenset(path.stem for path in (run.folder / _VIOLATIONS).glob("*"))
+def read_unmet(folder: Path) -> list[Unmet]:
+    """Return what the checks of the run in this folder have recorded."""
+    records = (from_json(_Record, path.read_bytes()) for path in sorted(folder.glob(f"{_UNMET}/*.json")))
+    return [finding for record in records for finding in record.findings]
 
 
-def _marker(run: Run, requirement: str, check: str) -> Path:
-    return run.folder / _VIOLATIONS / f"{requirement}.{sha256(check.encode()).hexdigest()[:12]}"
+@dataclass(frozen=True)
+class _Record:
+    findings: tuple[Unmet, ...]

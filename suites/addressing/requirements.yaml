@@ -8,7 +8,7 @@ requirements:
     title: The VPC CIDRs that the regions use do not overlap.
     severity: critical
     ground: proven
-    overruled_by: [NET-POD-002]
+    controls: [NET-POD-002]
     risk: A new node in the common range can be unreachable from the other region.
     confirm: vpcs
     needs: [cloud-network]
@@ -162,6 +162,7 @@ requirements:
     ground: declared
     risk: The node is not verified, and may return with a fault.
     confirm: nodes
+    refuses_outage: true
     method:
       observation: >-
         Lists the nodes of every cluster, control plane included, and reads their Ready condition. Windows, Fargate and

@@ -8,10 +8,11 @@ requirements:
     title: The CNI components are healthy in every cluster.
     severity: normal
     ground: measured
-    overruled_by: [NET-POD-002, NET-POD-006]
+    controls: [NET-POD-002, NET-POD-006]
     risk: Later changes to nodes, pods or policies may not take effect.
     confirm: cni-pods
     cni: [calico, cilium]
+    refuses_outage: true
     method:
       observation: >-
         Reads the CNI's DaemonSets and Deployments, Calico's TigeraStatus objects and `cilium-dbg status` of every
@@ -258,7 +259,7 @@ requirements:
     title: All cilium-health probes succeed, or all of Calico's BGP sessions are declared and established.
     severity: normal
     ground: measured
-    overruled_by: [NET-POD-002, NET-POD-006]
+    controls: [NET-POD-002, NET-POD-006]
     risk: >-
       The CNI's own health status cannot show a failure. With Cilium, look for a cluster-wide policy that selects the
       endpoints `reserved:health`.
@@ -293,6 +294,7 @@ requirements:
     level: should
     risk: A new pod can get its address from the other plugin, outside the mesh.
     confirm: interfaces
+    refuses_outage: true
     method:
       observation: >-
         Matches interface names and host-network pod names against known CNI plugins, and reads the Flannel and k3s

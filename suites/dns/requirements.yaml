@@ -8,7 +8,7 @@ requirements:
     title: Within the cluster domains, every cluster forwards the zones of the other regions and no wrong zone.
     severity: critical
     ground: proven
-    overruled_by: [NET-DNS-006, NET-DNS-012, NET-POD-008]
+    controls: [NET-DNS-006, NET-DNS-012, NET-POD-008]
     risk: Other names can resolve wrongly, and so can all after DNS servers load a changed configuration.
     confirm: corefile
     needs: [shared-dns]
@@ -39,7 +39,7 @@ requirements:
     title: No cluster forwards queries for existing names of its own zone, and clusters form no forwarding loop.
     severity: critical
     ground: proven
-    overruled_by: [NET-DNS-006, NET-DNS-012]
+    controls: [NET-DNS-006, NET-DNS-012]
     risk: Other names can fail, and so can all after DNS servers load a changed configuration.
     confirm: corefile
     method:

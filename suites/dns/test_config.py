@@ -63,6 +63,8 @@ _NO_SERVERS = skips.not_applicable_if(
 _NO_FORWARDING = skips.not_applicable_if(
     lambda plan: plan.uses_clusterset, "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
 )
+_RESOLUTION = ("NET-DNS-006",)
+"""The control of a gap in our reading of the configuration, such as a VPC resolver."""
 
 
 @requirement("NET-DNS-001", skip_if=[_NO_SERVERS, _NO_FORWARDING])
@@ -91,15 +93,17 @@ def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> F
     subject = zone_ref(plan, client, zone)
     expected = f"to be forwarded to {owner}"
     found = Findings()
+    controls: tuple[str, ...] | None
     match = trace_from_pod(dns, client, f"name.{zone}")[-1]
     if reason := _why_undecidable(plan, dns, client, owner, match):
-        found.gaps.append(Finding(subject, expected, reason, advisory=_resolves(dns, client, owner)))
+        controls = _RESOLUTION if _resolves(dns, client, owner) else ()
+        found.gaps.append(Finding(subject, expected, reason, controls=controls))
     elif match.zone == zone or domain_owner(plan, match.zone or ".") == owner:
         found.violations.append(Finding(subject, expected, _describe_handling(match)))
     else:
-        advisory = False if _fails_after_restart(plan, dns, client, owner, match) else None
+        controls = () if _fails_after_restart(plan, dns, client, owner, match) else None
         found.violations.append(
-            Finding(subject, expected, "no server block", _describe_handling(match), advisory=advisory)
+            Finding(subject, expected, "no server block", _describe_handling(match), controls=controls)
         )
     return found
 
@@ -132,7 +136,7 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
         expected = f"only the zones {format_list(planned)} to be forwarded"
         # These namespaces always have a Service, whose name now resolves to that of another cluster.
         hides_service = name in ("default", "kube-system") and domain == plan.region(client).cluster_domain
-        found.violations.append(Finding(subject, expected, observed, advisory=False if hides_service else None))
+        found.violations.append(Finding(subject, expected, observed, controls=() if hides_service else None))
     elif owner not in namespaces:
         found.gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
     elif name and name not in namespaces[owner]:
@@ -176,7 +180,7 @@ def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
     resolved = all(_resolves(dns, client.name, owner.name) for client, owner in plan.ordered_pairs())
     if not resolved or plan.uses_clusterset or any(planned_forwards(plan, dns)):
         return []
-    return [Finding("the remote zones", "to be forwarded", "they resolve without a forward", advisory=True)]
+    return [Finding("the remote zones", "to be forwarded", "they resolve without a forward", controls=_RESOLUTION)]
 
 
 def _describe_resolver(forward: Forward) -> str:
@@ -184,7 +188,7 @@ def _describe_resolver(forward: Forward) -> str:
 
 
 def _intermediary_gap(subject: str, owner: str, forward: Forward) -> Finding:
-    return Finding(subject, f"DNS addresses of {owner}", _describe_resolver(forward), advisory=True)
+    return Finding(subject, f"DNS addresses of {owner}", _describe_resolver(forward), controls=_RESOLUTION)
 
 
 def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> bool:

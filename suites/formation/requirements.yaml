@@ -166,6 +166,7 @@ requirements:
     risk: A replaced pod can run another version, or fail to pull its image.
     confirm: database-spec
     needs: [database]
+    refuses_outage: true
     method:
       observation: >-
         Reads the version of every node that was not replaced, and the database image of every StatefulSet and pod. No
@@ -234,6 +235,7 @@ requirements:
     ground: measured
     risk: A store that is nearly full cannot take over the replicas of a lost node, and a full one stops its node.
     needs: [database-workload]
+    refuses_outage: true
     method:
       observation: >-
         Reads the range gauges from every pod's `/_status/vars`, or else from `crdb_internal.kv_store_status`, and again

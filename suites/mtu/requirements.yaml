@@ -205,6 +205,8 @@ requirements:
     title: A large row written in each region is read intact in another.
     severity: normal
     ground: measured
+    controls: [NET-MTU-002, NET-MTU-003, NET-POD-022]
+    risk: The path carries large packets, but the database is too slow with large rows, and statements can time out.
     needs: [database]
     method:
       observation: >-
@@ -214,7 +216,6 @@ requirements:
       violated: A large row is missing or altered, or fails twice, although small rows arrive.
       inconclusive: >-
         A region was not tested, the small rows failed too, or the runner's own connection to the pods is too slow.
-        So is a write or read that fails although NET-MTU-002, NET-MTU-003 and NET-POD-022 are met.
     remedy: Check NET-MTU-001 to NET-MTU-003 for the path between the reported regions.
     layer: mtu
     symptom_of: [pod-traffic-loss]

@@ -626,7 +626,7 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
                     read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
                     "full-size packets are dropped (PMTU black hole), or throughput is too low",
                     Layer.MTU,
-                    contradicted_by=("NET-MTU-002", "NET-MTU-003", "NET-POD-022") if read.seen is None else (),
+                    controls=None if read.seen is None else (),  # only a timeout can be due to a slow server
                 )
             )
     return conclude(
@@ -635,6 +635,6 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
         what="large rows",
         measured=format_values(f"{read.size} bytes" for read in reads.values()),
         violations=violations,
-        gaps=gaps,
+        gaps=[replace(gap, controls=()) for gap in gaps],  # the controls send no SQL
         warnings=warnings,
     )

@@ -21,8 +21,9 @@ from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix
-from meshproof.model.formatting import missing_pair_gaps, qualify_name
+from meshproof.model.formatting import grouped, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_durations
+from meshproof.model.subjects import Location, Place, Traffic
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.pod_churn import PodChurn
@@ -37,7 +38,8 @@ REUSE_ATTEMPTS = 3
 def test_pods_reach_each_other_across_clusters(
     plan: Plan, reachability: ReachabilityMatrix, inventory: Inventory
 ) -> Verdict:
-    return check_each_family(plan, reachability, partial(check_between_clusters, plan, inventory))
+    verdict = check_each_family(plan, reachability, partial(check_between_clusters, plan, inventory))
+    return _with_paths(verdict, reachability, ProbeScope.BETWEEN_CLUSTERS)
 
 
 @requirement("NET-POD-004")
@@ -47,7 +49,21 @@ def test_no_snat_across_clusters(plan: Plan, reachability: ReachabilityMatrix, i
 
 @requirement("NET-POD-006", skip_if=[skips.SINGLE_NODES])
 def test_pods_reach_each_other_inside_clusters(plan: Plan, reachability: ReachabilityMatrix) -> Verdict:
-    return check_each_family(plan, reachability, partial(check_inside_clusters, plan))
+    verdict = check_each_family(plan, reachability, partial(check_inside_clusters, plan))
+    return _with_paths(verdict, reachability, ProbeScope.INSIDE_CLUSTER)
+
+
+def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope) -> Verdict:
+    """Add the node pairs that a met verdict has probed. As a control, it overrules findings only on those."""
+    if verdict.outcome is not Outcome.MET:
+        return verdict
+    nodes = [Place(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
+    targets = grouped(sorted(matrix.select(scope, ProbeProtocol.TCP).open_pairs))
+    traffic = (Traffic("TCP"), Traffic("UDP"))  # it is met even if ping is filtered
+    paths = []
+    for source, reached in targets.items():
+        paths.append(Location((nodes[source],), tuple(nodes[each] for each in reached), traffic=traffic))
+    return replace(verdict, paths=tuple(paths))
 
 
 def check_each_family(

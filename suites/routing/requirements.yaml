@@ -260,11 +260,12 @@ requirements:
     title: Every remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT.
     severity: normal
     ground: proven
-    overruled_by: [NET-POD-002, NET-POD-004, NET-POD-008]
+    controls: [NET-POD-002, NET-POD-004, NET-POD-008]
     risk: A new pod can get an address of another cluster, or a route without the tunnel.
     confirm: ip-pools
     cni: [calico]
     needs: [bgp]
+    refuses_outage: true
     method:
       observation: Reads the IPPools of every cluster. Service CIDRs are included only with `cni.services_routed`.
       met: >-
@@ -285,7 +286,7 @@ requirements:
     title: The CNI applies SNAT neither to remote IP pools nor to traffic for pods of another cluster.
     severity: normal
     ground: proven
-    overruled_by: [NET-POD-004]
+    controls: [NET-POD-004]
     risk: Traffic of other address ranges than the probed ones can lose its source address.
     confirm: ip-pools
     needs: [probe-traffic]
@@ -448,6 +449,7 @@ requirements:
     confirm: identities
     cni: [cilium]
     needs: [federation]
+    refuses_outage: true
     method:
       observation: >-
         Lists every agent's security identities by cluster and compares them with those on that cluster's own agents.

@@ -35,10 +35,11 @@ requirements:
     title: For every other region, each VPC has an active peering or an active transit gateway attachment.
     severity: blocker
     ground: proven
-    overruled_by: [NET-POD-002]
+    controls: [NET-POD-002]
     risk: The traffic between the regions depends on a path that was not examined.
     confirm: vpc-peerings
     needs: [cloud-network]
+    refuses_outage: true
     method:
       observation: >-
         Reads the peerings of every VPC or VNet from the cloud API or the file that `underlay.cloud_facts` names.
@@ -63,10 +64,11 @@ requirements:
     title: Every node and pod subnet routes remote node subnets to their VPC, and discards no planned address.
     severity: blocker
     ground: proven
-    overruled_by: [NET-POD-002]
+    controls: [NET-POD-002]
     risk: A new node in the affected range can be unreachable.
     confirm: vpc-routes
     needs: [cloud-network]
+    refuses_outage: true
     method:
       observation: >-
         Reads route tables and peerings from the cloud API or the file that `underlay.cloud_facts` names. Applies
@@ -93,7 +95,7 @@ requirements:
     title: Every node replies to pings from every node of the other regions at its private address.
     severity: normal
     ground: measured
-    overruled_by: [NET-POD-002]
+    controls: [NET-POD-002]
     risk: Only ping is filtered, so monitoring that uses it reports working nodes as down.
     confirm: ping
     needs: [node-probes, probe-traffic]
@@ -311,7 +313,7 @@ requirements:
       The source/destination check is off, unless pod traffic is always encapsulated or uses VPC-assigned addresses.
     severity: normal
     ground: proven
-    overruled_by: [NET-POD-002, NET-POD-006]
+    controls: [NET-POD-002, NET-POD-006]
     risk: The VPC drops pod traffic that leaves such an instance unencapsulated.
     cloud: aws
     needs: [cloud-network]

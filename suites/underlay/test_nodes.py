@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Address
-from itertools import combinations
+from itertools import combinations, product
 from operator import itemgetter
 from statistics import median
 from typing import NamedTuple, TypeAlias
@@ -61,7 +61,7 @@ from meshproof.model.formatting import (
     qualify_name,
 )
 from meshproof.model.measurements import format_counts, format_durations, format_groups, format_values
-from meshproof.model.plan import BgpTopology, Cni, Plan
+from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan
 from meshproof.model.sampling import NodePair, NodeSample, coverage_note, group_pairs, required_pairs
 from meshproof.model.verdict import Finding, Verdict, conclude
 
@@ -90,25 +90,48 @@ def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachabilit
         for (source, target), result in results.items()
         if result is not None and result[0] not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
     ]
+    closed = {(source, target) for source, (target, _) in failed} - _pairs_with_tcp(reachability)
     return conclude(
         expected="every node replies to pings from every node of the other regions at its private address",
         examined=sum(result is not None for result in results.values()),
         what=f"ordered cross-region node pairs{coverage_note(results)}",
         measured=format_durations(reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
         violations=[
-            Finding(
-                describe_node_path(sources, targets, inventory),
-                "an ICMP echo reply",
-                OUTCOME_TEXT[outcome],
-                "a route, peering or security group blocks traffic between the VPCs, or the node is down",
-            )
-            for sources, targets, outcome in _group_failures(failed, reachability.node_sample, results)
+            _failed_pings(plan, inventory, group, closed)
+            for group in _group_failures(failed, reachability.node_sample, results)
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *reachability.gaps]),
             *_pair_gaps(results, inventory, "a conclusive ping"),
         ],
     )
+
+
+def _pairs_with_tcp(reachability: ReachabilityMatrix) -> set[NodePair]:
+    nodes = [(endpoint.region, endpoint.node) for endpoint in reachability.endpoints]
+    connections = reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.TCP)
+    return {(nodes[source], nodes[target]) for source, target in connections.open_pairs}
+
+
+def _failed_pings(
+    plan: Plan,
+    inventory: Inventory,
+    group: tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome],
+    closed: set[NodePair],
+) -> Finding:
+    """Describe the failed pings from some nodes to others. TCP fails too between the pairs in `closed`."""
+    sources, targets, outcome = group
+    subject, observed = describe_node_path(sources, targets, inventory), OUTCOME_TEXT[outcome]
+    # To conntrack, both directions of such a tunnel are one flow. VXLAN and Geneve have one for each direction.
+    is_one_flow = plan.encapsulation is Encapsulation.IPIP or plan.encrypted
+    if is_one_flow and not closed.isdisjoint(product(sources, targets)):
+        cause = (
+            "a route, peering, security group or host filter blocks traffic to these nodes, or they are down. "
+            "If pods connect, their probes in the other direction may have opened a stateful filter for the tunnel"
+        )
+        return Finding(subject, "an ICMP echo reply", observed, cause, controls=())
+    cause = "a route, peering or security group blocks traffic between the VPCs, or the node is down"
+    return Finding(subject, "an ICMP echo reply", observed, cause)
 
 
 @requirement("NET-UNDR-007")

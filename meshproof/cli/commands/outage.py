@@ -1,5 +1,6 @@
 """`meshproof outage plan`: describe the outages of a run for a change request, without injecting any."""
 
+import subprocess
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -7,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from pathlib import Path
 from secrets import token_hex
+from tempfile import TemporaryDirectory
 from textwrap import indent
 
 import click
@@ -18,16 +20,16 @@ from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.cli.coverage import disruptive_checks
 from meshproof.cli.output import StatusLine
-from meshproof.cli.pytest_runner import OUTAGE_OPTIONS
+from meshproof.cli.pytest_runner import OUTAGE_OPTIONS, pytest_command
 from meshproof.fixtures.checks import Check
 from meshproof.gathering.live import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.disruption import DATABASE_CAN_REJOIN, DELETE_DATABASE_POD, RECREATED, STOP_DNS
+from meshproof.model.disruption import DELETE_DATABASE_POD, RECREATED, STOP_DNS
 from meshproof.model.facts import Database, DatabasePod, Gap, Impact, NodeLoad
 from meshproof.model.fleet import Fleet, OutageMode
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import escape_controls, format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.probes.database.factory import open_database
@@ -42,8 +44,10 @@ from meshproof.provision.outages.components import component_ttl, plan_scale_dow
 from meshproof.provision.outages.guard import Guard
 from meshproof.provision.outages.lease import DisruptionLease
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
+from meshproof.reporting.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED
 from meshproof.reporting.html.outages import TITLES
 from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy
+from meshproof.scenarios.refusals import Prerequisites
 from meshproof.scenarios.restarts import RestartHistory
 from meshproof.scenarios.survival.experiments import (
     Experiment,
@@ -53,6 +57,7 @@ from meshproof.scenarios.survival.experiments import (
     experiments_for,
     trial_regions,
 )
+from meshproof.storage.safety import Unmet, read_unmet
 
 _ROLLBACKS = {
     OutageMode.PODS: "the StatefulSets, and any operator, are scaled back",
@@ -90,19 +95,23 @@ def plan(
 ) -> int:
     """Print all that a run with the same options would disrupt: targets, impact, rollback and why it is safe.
 
-    Nothing is disrupted. Temporary probe pods read the replica placement. Exits with 1 if an outage could be refused.
+    Nothing is disrupted. The checks that bear on the outages run, as they would before them, and temporary probe pods
+    read the replica placement. Exits with 1 if an outage could be refused.
     """
     selection = OutageSelection(outages == "all", outage, region)
     selected = {each.id for each in load_catalogue().select(requirement)}
     with StatusLine(str(file)) as status:
-        status.stage("reading the replica placement")
+        status.stage("verifying the prerequisites")
         environment = load_environment(file)
         fleet = connect_existing(environment)
         fleet = allow_disruption(fleet, fleet.plan.name)
         checks = [check for check in disruptive_checks(fleet) if check.requirement in selected]
         others = [check for check in checks if "outages" not in check.inputs and not selection.is_narrow]
         experiments = _needed_experiments(fleet, selection, checks)
-        writer = PlanWriter(fleet, provider_for(environment), accept_quorum_loss)
+        requirements = _requirements_to_verify(fleet, others, selected, has_outages=bool(experiments))
+        findings = verify(file, fleet, selection, requirements) if requirements else []
+        status.stage("reading the replica placement")
+        writer = PlanWriter(fleet, provider_for(environment), accept_quorum_loss, findings)
         sections = [(check.requirement, list(writer.describe_check(check))) for check in others]
         sections += [(each.name, list(writer.describe_outage(each))) for each in experiments]
     counts = f"{pluralize(len(experiments), 'outage')}, {pluralize(len(others), 'other disruption')}"
@@ -131,6 +140,52 @@ def _needed_experiments(fleet: Fleet, selection: OutageSelection, checks: Iterab
     return [each for each in possible if each in needed]
 
 
+def _requirements_to_verify(
+    fleet: Fleet, checks: Iterable[Check], selected: set[str], *, has_outages: bool
+) -> set[str]:
+    """Return the ids whose results the guard of a run with this selection would have."""
+    prerequisites = [Prerequisites.of(load_catalogue(), check.disruption) for check in checks]
+    if has_outages:
+        prerequisites.append(Prerequisites.of_outage(load_catalogue()))
+    requirements: set[str] = set()
+    for each in prerequisites:
+        requirements |= each.in_fleet(fleet).required | (each.related & selected)
+    return requirements
+
+
+def verify(file: Path, fleet: Fleet, selection: OutageSelection, requirements: Iterable[str]) -> list[Unmet]:
+    """Run the non-disruptive checks of some requirements with the access of a disruptive run; return their findings.
+
+    Raises:
+        ProvisionError: the run did not reach its end.
+    """
+    with TemporaryDirectory(prefix="meshproof-plan-") as reports:
+        options: dict[str, str | tuple[str, ...] | None] = {
+            "env": str(file),
+            "reports": reports,
+            "requirement": tuple(sorted(requirements)),
+            "allow_disruption": fleet.plan.name,
+            "outage": selection.names,
+            "region": selection.region,
+        }
+        command = pytest_command(options, ["-q", "-m", "not disruptive", "--maxfail=0", "--junitxml=", "--alluredir="])
+        code, output = _run_to_end(command)
+        if code not in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED):
+            raise ProvisionError("the prerequisites could not be verified", where=str(file), observed=output.strip())
+        return read_unmet(Path(reports) / "latest")
+
+
+def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
+    """Return the exit code and the output. After Ctrl-C, `subprocess.run` would kill a run before it has cleaned up."""
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        try:
+            output, _ = process.communicate()
+        except KeyboardInterrupt:  # the terminal has sent the signal to both processes
+            process.communicate()
+            raise
+    return process.returncode, output
+
+
 @dataclass(frozen=True)
 class DatabaseState:
     """What the preconditions read from the database. `health` is the error if that or the load is not established."""
@@ -144,11 +199,12 @@ class DatabaseState:
 class PlanWriter:
     """Describes disruptions. `refused` tells whether a run could refuse one of those described so far."""
 
-    def __init__(self, fleet: Fleet, provider: Provider, accepted: Collection[str]) -> None:
+    def __init__(self, fleet: Fleet, provider: Provider, accepted: Collection[str], findings: Sequence[Unmet]) -> None:
         self.refused = False
         self._fleet = fleet
         self._provider = provider
         self._accepted = accepted
+        self._findings = findings
 
     @cached_property
     def _state(self) -> DatabaseState:
@@ -165,7 +221,7 @@ class PlanWriter:
         yield from describe(self._fleet, self._state.placement, experiment, impacts, self._accepted)
         if experiment.mode in _SIDE_EFFECTS:
             yield f"   Others:    {_SIDE_EFFECTS[experiment.mode]}"
-        yield _requires(DATABASE_CAN_REJOIN)
+        yield from self._prerequisites(Prerequisites.of_outage(load_catalogue()))
         yield from self._health(experiment.mode, impacts)
         for regions in impacts:
             yield from self._dry_run(OutageRequest(experiment.mode, regions, FaultDurations.of(plan, experiment).ttl))
@@ -183,8 +239,7 @@ class PlanWriter:
         yield f"   Impact:    {declared.impact}"
         timer = component_ttl(plan) if declared.has_timer and self._fleet.outage_timer else None
         yield f"   Rollback:  {declared.rollback}{'' if declared.has_timer is None else _without_runner(timer)}"
-        if declared.requires:
-            yield _requires(declared.requires)
+        yield from self._prerequisites(Prerequisites.of(load_catalogue(), declared))
         if declared is STOP_DNS:
             stop = partial(plan_scale_down, self._fleet, regions[0], plan.dns.namespace, plan.dns.deployment)
             yield from self._establish(lambda: stop().verify_targets())
@@ -195,6 +250,13 @@ class PlanWriter:
                 yield f"   REFUSED:   without {options}: {describe_impact(impact)}"
             yield from self._health(OutageMode.SHUTDOWN, [regions])
             yield from self._dry_run(OutageRequest(OutageMode.SHUTDOWN, regions))
+
+    def _prerequisites(self, prerequisites: Prerequisites) -> Iterator[str]:
+        if prerequisites.required:
+            yield f"   Requires:  {', '.join(sorted(prerequisites.required))}; the run verifies that again"
+        for refusal in prerequisites.in_fleet(self._fleet).refusals(self._findings):
+            self.refused = True
+            yield f"   REFUSED:   {escape_controls(refusal)}"
 
     def _dry_run(self, request: OutageRequest) -> Iterator[str]:
         guard = Guard(self._fleet, DisruptionLease(self._fleet.clusters, "plan"), refusal=lambda: "this is only a plan")
@@ -218,10 +280,6 @@ class PlanWriter:
         except (OutageError, PreconditionError) as error:
             self.refused = True
             yield indent(f"REFUSED:   {error}", "   ")
-
-
-def _requires(requirements: Iterable[str]) -> str:
-    return f"   Requires:  {', '.join(sorted(requirements))}; the run verifies that first"
 
 
 def _without_runner(timer: timedelta | None) -> str:

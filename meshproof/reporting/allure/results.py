@@ -30,12 +30,13 @@ from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import CheckEntry, Compliance, RequirementEntry
 from meshproof.reporting.status import (
     GATE_CASE,
+    describe_finding,
     gate_error,
     requirement_details,
     requirement_status,
     run_properties,
     status_message,
-    verdict_status,
+    step_status,
 )
 
 PREFIX = "meshproof-"
@@ -124,9 +125,9 @@ def _requirement_test(compliance: Compliance, area: str, row: RequirementEntry) 
 
 
 def _step(compliance: Compliance, check: CheckEntry) -> TestStepResult:
-    status = verdict_status(check.verdict)
+    status = step_status(check.verdict, fails_gate=check.fails_gate)
     values = {"expected": check.expected, "observed": check.reason}
-    findings = (f"{each.subject}: expected {each.expected}; observed {each.observed}" for each in check.findings)
+    findings = map(describe_finding, check.findings)
     return TestStepResult(
         name=check.nodeid,
         status=status,

@@ -15,7 +15,6 @@ from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.model.facts import Gap, PeerKind, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
 from meshproof.model.plan import DATABASE, Waiver
 from meshproof.model.verdict import Outcome
-from meshproof.model.waivers import apply_waivers
 from meshproof.suites.policy.test_allowed import (
     test_database_pods_reach_peers_and_dependencies,
     test_declared_clients_reach_sql,
@@ -26,6 +25,7 @@ from meshproof.suites.policy.test_denied import (
     test_undeclared_ingress_is_denied,
 )
 from meshproof.suites.policy.test_propagation import test_policy_applies_to_changed_pods
+from tests.checks import with_waivers
 from tests.unit.analysis.policy.conformance import policy_world as world
 from tests.unit.analysis.policy.conformance.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 
@@ -213,7 +213,7 @@ def test_unmodelled_policy_requires_confirmed_witness():
 
 def after_waiving(accepted, later):
     waivers = [Waiver("NET-POL", finding.subject, "backups", "dba", date.max) for finding in accepted.findings]
-    return apply_waivers("NET-POL", later, waivers, date.min)[0].outcome
+    return with_waivers("NET-POL", later, waivers).outcome
 
 
 def with_egress(*destinations):

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
-from datetime import date
 
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.plan import Cni
 from meshproof.model.verdict import Outcome, Verdict
-from meshproof.model.waivers import apply_waivers
-from tests.checks import by_requirement, checks_on
+from tests.checks import by_requirement, checks_on, with_waivers
 from tests.unit.analysis.world import World
 
 Judges = Mapping[str, Callable[[World], Verdict]]
@@ -64,4 +62,4 @@ def verdicts(world: World) -> dict[str, Verdict]:
     judged = {
         name: load_catalogue().get(name).with_remedy(judge(world), world.plan.cni) for name, judge in judges.items()
     }
-    return {name: apply_waivers(name, verdict, world.plan.waivers, date.min)[0] for name, verdict in judged.items()}
+    return {name: with_waivers(name, verdict, world.plan.waivers) for name, verdict in judged.items()}

@@ -17,7 +17,6 @@ from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import PolicyPlan, PolicyRole, Waiver
 from meshproof.model.verdict import Outcome
-from meshproof.model.waivers import apply_waivers
 from meshproof.probes.agent.batch import Batch
 from meshproof.probes.observers import flows as observer
 from meshproof.probes.observers.policy.flows import PROTOCOLS, TrialBatch
@@ -26,6 +25,7 @@ from meshproof.probes.preflight import roles
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.flows import test_flows as checks
+from tests.checks import with_waivers
 from tests.topologies import aws_calico
 from tests.unit.analysis.test_trace import FLOW, attempt
 
@@ -326,7 +326,7 @@ def test_checks_name_every_flow_and_one_can_be_waived(network):
         [f"bad from {EAST}", "violated"],
     ]
     waiver = Waiver("NET-FLOW-001", "bad from *", "known", "team", date.max)
-    assert apply_waivers("NET-FLOW-001", verdict, [waiver], date.min)[0].outcome is Outcome.WAIVED
+    assert with_waivers("NET-FLOW-001", verdict, [waiver]).outcome is Outcome.WAIVED
     assert checks.test_closed_flows_are_blocked(*facts).outcome is Outcome.NOT_APPLICABLE
 
 

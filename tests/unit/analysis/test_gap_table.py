@@ -26,7 +26,7 @@ RECORDINGS = [
 CHECKS = {
     f"{check.requirement} {check.function.__name__}": check
     for check in all_checks()
-    if check.is_pure(check.inputs.intersection(families()))
+    if check.families and check.is_pure
 }
 
 

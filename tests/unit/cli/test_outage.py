@@ -10,8 +10,10 @@ from meshproof.cli.main import main
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import Budgets, DatabasePlan, OutageSettings
 from meshproof.model.preconditions import Established
+from meshproof.model.verdict import Status
 from meshproof.provision.outages.guard import GuardedOutages, OutageSteps
 from meshproof.provision.providers.attach import AttachProvider
+from meshproof.storage.safety import Unmet
 from tests.unit.scenarios.survival.model import EAST, PLAN, WEST, Model, modelled
 from tests.unit.scenarios.survival.virtual_time import Clock
 
@@ -35,6 +37,7 @@ def plan(monkeypatch, capsys):
     monkeypatch.setattr(outage, "provider_for", lambda _environment: AttachProvider())
     state = outage.DatabaseState(placement, Established("Health", "all is well"), model.read_load())
     monkeypatch.setattr(outage, "read_state", lambda _fleet: state)
+    monkeypatch.setattr(outage, "verify", lambda *_: [])
     monkeypatch.setattr(outage, "plan_scale_down", lambda *_: OutageSteps((), tuple))
     monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: ())
     return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
@@ -118,3 +121,19 @@ def test_prints_the_evidence(plan, monkeypatch, tmp_path, change, code, text):
     monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: [Established("Store", "on a claim")])
     exit_code, output = plan("--outage", f"pods-{WEST}")
     assert (exit_code, text in output) == (code, True), output
+
+
+@pytest.mark.parametrize(
+    ("requirement", "status", "options", "code"),
+    [
+        ("NET-UNDR-006", Status.ADVISORY, (), 0),
+        ("NET-UNDR-006", Status.FAILS, (), 1),
+        ("NET-UNDR-006", Status.FAILS, ("--requirement=DB-SURV",), 0),
+        ("DB-FORM-007", Status.UNDECIDED, ("--requirement=DB-SURV",), 1),
+    ],
+)
+def test_refuses_for_the_findings_that_the_run_would_have(plan, monkeypatch, requirement, status, options, code):
+    found = [Unmet(requirement, status, "east", "east: no answer")]
+    monkeypatch.setattr(outage, "verify", lambda _file, _fleet, _selection, ids: found * (requirement in ids))
+    result, text = plan(f"--outage=pods-{WEST}", *options)
+    assert (result, f"REFUSED:   {requirement}" in text) == (code, bool(code))

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshproof.fixtures import evaluation
 from meshproof.gathering import scheduler
 from meshproof.gathering.cache import FactCache, Prefetch, needed_families
 from meshproof.model.bugs import Bug
@@ -148,9 +149,12 @@ def test_gathering_holds_the_lease_and_cancelled_families_leave_no_facts(run):
         assert [path.name for path in run.facts.iterdir() if path.suffix != ".lock"] == []
 
 
-def test_families_of_skipped_checks_are_not_needed():
+@pytest.mark.parametrize(("requirement", "controls"), [("NET-ADDR-005", set()), ("NET-UNDR-006", {"reachability"})])
+def test_families_of_controls_are_needed_and_those_of_skipped_checks_are_not(monkeypatch, requirement, controls):
     checks = [
-        SelectedCheck("a", "NET-ADDR-001", True, families=frozenset({"inventory"})),
-        SelectedCheck("b", "NET-ADDR-001", True, frozenset({Capability.POLICY}), families=frozenset({"policies"})),
+        SelectedCheck("a", requirement, True, families=frozenset({"inventory"})),
+        SelectedCheck("b", "NET-DNS-001", True, frozenset({Capability.POLICY}), families=frozenset({"policies"})),
     ]
-    assert needed_families(checks, load_catalogue(), fleet_of(capabilities=ALL - {Capability.POLICY})) == {"inventory"}
+    monkeypatch.setattr(evaluation, "read_selection", lambda _run: checks)
+    evaluated = evaluation.evaluated_checks(None, load_catalogue(), fleet_of(capabilities=ALL - {Capability.POLICY}))
+    assert needed_families(evaluated) == {"inventory", *controls}

@@ -10,7 +10,7 @@ from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcom
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
 from meshproof.model.subjects import locate
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.compliance import Report, build_compliance
 from meshproof.reporting.gate import Gate
@@ -20,6 +20,7 @@ from meshproof.storage.evidence import describe_file
 from meshproof.storage.facts import facts_file, read_facts, write_facts
 from meshproof.storage.run_folder import Run
 from meshproof.storage.selection import SelectedCheck
+from tests.checks import decided
 
 RECORDINGS = Path(__file__).parents[2] / "recordings"
 PLAN = read_facts(RECORDINGS / "aws-calico/fleet.json", Fleet).plan
@@ -56,6 +57,7 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
             remedy=text,
             subjects=(text,),
             locations=(locate(text),),
+            decisions=decided(name, Verdict(Outcome.VIOLATED, "", "", (Finding(text, "", ""),))).decisions,
         )
         if (text := (violated or {}).get(name))
         else CheckResult(name, name, "call", Outcome.MET, "fine", 0, evidence=evidence)

@@ -5,18 +5,17 @@ from datetime import date
 
 import pytest
 
-from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.fixtures.checks import checks_of
 from meshproof.lab.faults import CATALOGUES
 from meshproof.model.catalogue import Ground, Level, Severity
 from meshproof.model.plan import GateScope
-from meshproof.model.subjects import Location
 from meshproof.model.verdict import Finding, Outcome, conclude
-from meshproof.reporting.aggregation import CheckResult, aggregate_results
+from meshproof.reporting.aggregation import CheckResult
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.markdown import render_markdown
 from meshproof.reporting.terminal import format_summary
-from meshproof.storage.selection import SelectedCheck
+from tests.checks import decided
 from tests.unit.reporting.html_samples import finished_run
 from tests.unit.reporting.test_answers import CATALOGUE, answer, results, row
 
@@ -47,13 +46,18 @@ def exit_code(*changed, level="must"):
     return Gate(results(*changed), level, GateScope(), (), date.min).exit_code
 
 
-def violated(identifier, *advisory, refutes=None, **fields):
-    """Return a violated requirement with one finding for each flag."""
-    result = row(identifier, Outcome.VIOLATED)
-    findings = tuple(
-        LocatedFinding(Finding("a", "b", "c", advisory=each, refutes=refutes), Location()) for each in advisory
-    )
-    return replace(result, checks=(replace(result.checks[0], violations=findings, **fields),))
+def concluded(identifier, violations=(), gaps=(), controls=Outcome.MET):
+    verdict = decided(identifier, conclude(expected="", examined=0, violations=violations, gaps=gaps), controls)
+    return replace(row(identifier, verdict.outcome), checks=(CheckResult.of("test", identifier, verdict),))
+
+
+def violated(identifier, *advisory, refutes=None, has_gaps=False, controls=Outcome.MET):
+    """Return a violated requirement with one finding for each flag. No control overrules one that is False."""
+    findings = [
+        Finding("a", "b", "c", advisory=each, refutes=refutes, controls=() if each is False else None)
+        for each in advisory
+    ]
+    return concluded(identifier, findings, [Finding("gap", "", "")] * has_gaps, controls)
 
 
 def test_no_harmful_fault_passes_the_default_gate():
@@ -72,21 +76,18 @@ def test_no_harmful_fault_passes_the_default_gate():
 def test_every_requirement_has_a_ground_or_a_risk():
     for each in CATALOGUE.requirements:
         assert (each.level is Level.SHOULD) == (each.ground is None) == (each.severity is Severity.MINOR), each.id
-        assert each.risk or (each.ground and not each.overruled_by), each.id
-        for measurement in map(CATALOGUE.get, each.overruled_by):
-            assert (measurement.ground, measurement.risk) == (Ground.MEASURED, ""), each.id
+        assert each.risk or (each.ground and not each.controls), each.id
+        for measurement in map(CATALOGUE.get, each.controls):
+            assert (measurement.ground, measurement.controls) == (Ground.MEASURED, ()), each.id
+            assert all(check.is_pure for check in checks_of(measurement.id)), each.id
+        assert each.risk or not each.refuses_outage, each.id
 
 
-@pytest.mark.parametrize("verdict", [each for each in Outcome if each is not Outcome.NOT_APPLICABLE])
-def test_only_measurements_that_are_all_met_overrule(verdict):
+@pytest.mark.parametrize("verdict", Outcome)
+def test_only_measurements_that_are_met_overrule(verdict):
     for each in CATALOGUE.requirements:
-        for measurement in each.overruled_by:
-            assert exit_code(violated(each.id), row(measurement, verdict)) == (verdict is not Outcome.MET)
-
-
-@pytest.mark.parametrize(("absent", "code"), [(["NET-POD-006"], 0), (["NET-POD-002", "NET-POD-006"], 1)])
-def test_one_measurement_must_apply(absent, code):
-    assert exit_code(violated("MESH-CP-015"), *(row(each, Outcome.NOT_APPLICABLE) for each in absent)) == code
+        if each.controls:
+            assert exit_code(violated(each.id, None, controls=verdict)) == (verdict is not Outcome.MET)
 
 
 @pytest.mark.parametrize(
@@ -109,33 +110,12 @@ def test_a_declared_budget_binds_a_should_requirement(advisory, code):
     assert exit_code(violated("NET-POD-018", advisory)) == code
 
 
-@pytest.mark.parametrize(
-    ("control", "other_findings", "verdict"),
-    [
-        (Outcome.MET, (), Outcome.INCONCLUSIVE),
-        (Outcome.MET, (Finding("a", "b", "altered"),), Outcome.VIOLATED),
-        (Outcome.NOT_TESTED, (), Outcome.VIOLATED),
-        (Outcome.VIOLATED, (), Outcome.VIOLATED),
-    ],
-)
-def test_a_contradicted_timeout_is_no_measurement(control, other_findings, verdict):
-    findings = (Finding("a", "b", "timed out", contradicted_by=("NET-MTU-003",)), *other_findings)
-    located = tuple(LocatedFinding(each, Location()) for each in findings)
-    checks = [
-        CheckResult("rows", "NET-MTU-010", "call", Outcome.VIOLATED, "", 0, violations=located),
-        CheckResult("transfers", "NET-MTU-003", "call", control, "", 0),
-    ]
-    selected = [SelectedCheck(each.nodeid, each.requirement, False) for each in checks]
-    rows = aggregate_results(CATALOGUE, selected, checks, lost={}, fleet=None, narrowed=True)
-    assert rows.row("NET-MTU-010").verdict is verdict
-
-
-@pytest.mark.parametrize(("advisory", "code"), [([True], 0), ([True, None], 11), ([], 11)])
-def test_a_working_design_need_not_be_understood(advisory, code):
-    result = row("NET-DNS-005", Outcome.INCONCLUSIVE)
-    gaps = tuple(Finding("a", "b", "c", advisory=each) for each in advisory)
-    result = replace(result, checks=(replace(result.checks[0], findings=gaps),))
+@pytest.mark.parametrize(("measured", "others", "code"), [(1, 0, 0), (20, 0, 0), (20, 1, 11), (0, 0, 11)])
+def test_a_working_design_need_not_be_understood(measured, others, code):
+    gaps = [Finding(f"zone {number}", "", "", controls=("NET-DNS-006",)) for number in range(measured)]
+    result = concluded("NET-DNS-005", gaps=gaps + [Finding("a", "", "")] * others)
     assert (exit_code(result), exit_code(result, level="all")) == (code, 11)
+    assert answer("dns", result).answer.value == ("partly" if code else "yes")
 
 
 def test_reports_state_the_risk_of_filtered_ping(tmp_path):

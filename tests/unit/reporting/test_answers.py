@@ -28,8 +28,8 @@ UNDECIDED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED, Outcome.INCONCLUSIVE)
 
 
 def row(identifier, verdict, reason="", *, prerequisites=1, **fields):
-    check = CheckResult("test", identifier, "call", verdict, reason, 0, prerequisites=prerequisites)
     opt_in = verdict is Outcome.NOT_TESTED
+    check = CheckResult("test", identifier, "call", verdict, reason, 0, opt_in=opt_in, prerequisites=prerequisites)
     return RequirementResult(CATALOGUE.get(identifier), verdict, reason, (check,), opt_in=opt_in, **fields)
 
 
@@ -95,7 +95,8 @@ def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
     ("name", "violated", "note", "step"),
     [
         ("routes", ["NET-ROUTE-020"], "1 advisory", ""),
-        ("dns", ["NET-DNS-001", "NET-DNS-013"], "2 advisories", ""),
+        ("dns", ["NET-DNS-013"], "1 advisory", ""),
+        ("routes", ["NET-ROUTE-002", "NET-ROUTE-020"], "2 advisories", ""),
         ("routes", ["NET-ROUTE-006"], "1 related violation", "fix NET-ROUTE-006"),
         ("mtu", ["NET-MTU-010"], "1 related violation", "fix NET-MTU-010"),
     ],

@@ -88,7 +88,7 @@ def test_a_first_run_has_one_next_step(tmp_path):
 def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
     compliance = finished_run(tmp_path, {"NET-ROUTE-004": "one route reflector"}).compliance
     lines = format_summary(compliance, "report", "meshproof run prod.yaml --rerun-failed", 120, plain)
-    assert compliance.summary.endswith("requirements met, 1 advisory")
+    assert compliance.summary.endswith("requirements met, 1 advisory; verified a lab, not your clusters")
     assert "Advisory      one route reflector" in lines
     assert [line for line in lines if line.startswith(("Root cause", "Rerun", "  run again"))] == []
 

@@ -15,12 +15,14 @@ from meshproof.fixtures.guard import guard_of
 from meshproof.kube.errors import ApiError
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import CloudAccount, OutageMode
+from meshproof.model.verdict import Status
 from meshproof.provision.outages import OutageError, OutageRequest, lease
 from meshproof.provision.outages.guard import OutageSteps
 from meshproof.provision.outages.recovery import Recovery, exclusive_disruption, recorded_outages
 from meshproof.scenarios.preconditions import survival_requirements
+from meshproof.scenarios.refusals import Prerequisites
 from meshproof.storage.run_folder import Run
-from meshproof.storage.safety import record_violation, stop_disruptions, stop_reason
+from meshproof.storage.safety import Unmet, record_unmet, stop_disruptions, stop_reason
 from tests.unit.provision.outages.api_double import Client
 from tests.unit.scenarios.survival.model import CENTRE, EAST, REGIONS, WEST
 from tests.unit.scenarios.survival.virtual_time import Thread
@@ -203,13 +205,15 @@ def test_heal_resumes_after_its_own_death_at_any_request(servers, die, monkeypat
 def test_no_fault_follows_one_whose_pods_did_not_return(servers, tmp_path):
     run = Run("first", tmp_path, datetime.now(UTC))
     steps = OutageSteps((), tuple, settle=Mock(side_effect=OutageError("the pods were not Ready in time")))
-    guard = guard_of(run, servers.fleet("first"), ())
+    guard = guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue()))
     guard.begin("DNS outage", lambda: steps, ttl=REQUEST.ttl, precondition=lambda: None)
     with pytest.raises(OutageError):
         guard.heal()
     assert stop_reason(run) == "a rollback did not succeed: the pods were not Ready in time"
     with pytest.raises(OutageError, match="no fault was injected: a rollback"):
-        servers.outages("first", guard=guard_of(run, servers.fleet("first"), ())).begin(REQUEST)
+        servers.outages("first", guard=guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue()))).begin(
+            REQUEST
+        )
 
 
 CHANGES = {
@@ -218,7 +222,7 @@ CHANGES = {
     "unreachable": lambda servers, _: servers.unreachable.add(WEST),
     "does not hold": lambda servers, _: servers.leases.pop(WEST),
     "a canary fails": lambda _, run: stop_disruptions(run, "a canary fails"),
-    "NET-POD-002 violated": lambda _, run: record_violation(run, "NET-POD-002", "check"),
+    "NET-POD-002 is violated": lambda _, run: record_unmet(run, "check", [Unmet("NET-POD-002", Status.FAILS, "", "")]),
 }
 
 
@@ -230,7 +234,7 @@ def test_refusals(servers, tmp_path, reason, while_timer_starts):
         CHANGES[reason](servers, run)
 
     run = Run("first", tmp_path, datetime.now(UTC))
-    guard = guard_of(run, servers.fleet("first"), survival_requirements(load_catalogue()))
+    guard = guard_of(run, servers.fleet("first"), Prerequisites.of_outage(load_catalogue()))
     servers.on_scale = lambda *_: pytest.fail("nothing may be scaled")
     if not while_timer_starts:
         change()
@@ -268,7 +272,9 @@ def test_a_stopped_run_does_not_even_plan(servers, tmp_path):
     run = Run("first", tmp_path, datetime.now(UTC))
     stop_disruptions(run, "a canary fails")
     with pytest.raises(OutageError, match="a canary fails"):
-        guard_of(run, servers.fleet("first"), ()).begin("", pytest.fail, ttl=REQUEST.ttl, precondition=pytest.fail)
+        guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue())).begin(
+            "", pytest.fail, ttl=REQUEST.ttl, precondition=pytest.fail
+        )
 
 
 @pytest.mark.usefixtures("first_run")
@@ -276,7 +282,9 @@ def test_no_fault_follows_one_that_failed_midway(servers, tmp_path):
     run = Run("first", tmp_path, datetime.now(UTC))
     servers[EAST].kill_result = None
     with pytest.raises(OutageError):
-        servers.outages("first", guard=guard_of(run, servers.fleet("first"), ())).begin(REQUEST)
+        servers.outages("first", guard=guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue()))).begin(
+            REQUEST
+        )
     assert "failed midway" in stop_reason(run)
 
 

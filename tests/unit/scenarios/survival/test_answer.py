@@ -13,7 +13,7 @@ from meshproof.model.facts import SurvivalGoal
 from meshproof.model.fleet import OutageMode
 from meshproof.model.plan import Canary, GateScope, OutageSettings
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.aggregation import CheckResult, LocatedFinding, Location, RequirementResult, RunResults
+from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.model import Answer, OutageEntry
@@ -22,6 +22,7 @@ from meshproof.scenarios.preconditions import QuorumLossError
 from meshproof.scenarios.survival.experiments import Experiment
 from meshproof.suites.formation import test_placement
 from meshproof.suites.survival import test_failover
+from tests.checks import decided
 from tests.unit.scenarios.survival.model import EAST, NODES, PLAN, REGIONS, SPREAD, WEST, Model, record
 from tests.unit.scenarios.survival.virtual_time import Clock
 
@@ -34,8 +35,7 @@ def row(requirement, verdict):
     """A requirement without a verdict counts as met, so that it cannot prevent a wrong yes."""
     if verdict is None:
         return RequirementResult(requirement, Outcome.MET, "")
-    violations = tuple(LocatedFinding(each, Location()) for each in verdict.violations)
-    check = CheckResult("test", requirement.id, "call", verdict.outcome, verdict.observed, 0, violations=violations)
+    check = CheckResult.of("test", requirement.id, decided(requirement.id, verdict))
     return RequirementResult(requirement, verdict.outcome, verdict.observed, (check,))
 
 

@@ -1,0 +1,208 @@
+"""Decide what each finding means for a run (docs/reference/gate.md). No I/O.
+
+pytest, the reports, the gate, the answers, repetition and the guard of outages all use the result of `decide`.
+"""
+
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import date
+
+from meshproof.model.catalogue import Ground, Level, Requirement
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Waiver
+from meshproof.model.subjects import Location, Place, locate
+from meshproof.model.verdict import (
+    Decision,
+    Finding,
+    Outcome,
+    Status,
+    Verdict,
+    conclude,
+    met_controls,
+    worst_outcome,
+)
+
+_GROUNDS = {
+    Ground.MEASURED: "it was measured",
+    Ground.DECLARED: "it differs from the environment file",
+    Ground.PROVEN: "the objects prove it",
+    None: "the requirement is a MUST",
+}
+
+
+@dataclass(frozen=True)
+class Context:
+    """What decides the findings of a requirement, apart from the findings. None of it depends on the selection.
+
+    Attributes:
+        waivers: all those of the environment file.
+        today: the day (UTC) against which waivers expire.
+        verdicts_of: returns the verdicts of the checks of a control, by its id.
+    """
+
+    requirement: Requirement
+    waivers: Sequence[Waiver] = ()
+    today: date = date.min
+    verdicts_of: Callable[[str], Sequence[Verdict]] = lambda _control: ()
+
+
+def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
+    """Decide one violation or gap. The first rule that matches wins."""
+    advisory = Status.ADVISORY_GAP if is_gap else Status.ADVISORY
+    if waivers := _waivers_for(finding, context, is_gap=is_gap):
+        return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
+    if _is_only_a_risk(finding, context.requirement):
+        return Decision(advisory, "it concerns only a risk")
+    if controls := _overruling_controls(finding, context):
+        return Decision(advisory, f"{format_list(controls)} measured that the traffic works")
+    if is_gap:
+        return Decision(Status.UNDECIDED, "facts are missing")
+    return Decision(Status.FAILS, _GROUNDS[_ground_of(context.requirement)])
+
+
+def _waivers_for(finding: Finding, context: Context, *, is_gap: bool) -> list[Waiver]:
+    own = [waiver for waiver in context.waivers if waiver.requirement == context.requirement.id]
+    valid = [waiver for waiver in own if context.today <= waiver.expiry]
+    if not is_gap:
+        return [waiver for waiver in valid if _matches(waiver.object, finding.subject)]
+    if finding.reason:  # a failure of the run itself can hide any object
+        return []
+    return [waiver for waiver in valid if waiver.object == finding.subject]
+
+
+def _matches(pattern: str, subject: str) -> bool:
+    # Not fnmatch: subjects contain brackets, as in "ingress[2]".
+    return re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), subject) is not None
+
+
+def _is_only_a_risk(finding: Finding, requirement: Requirement) -> bool:
+    if finding.advisory is None:
+        return requirement.level is Level.SHOULD
+    return finding.advisory
+
+
+def _ground_of(requirement: Requirement) -> Ground | None:
+    """Only a budget in the environment file makes a SHOULD binding."""
+    return Ground.DECLARED if requirement.level is Level.SHOULD else requirement.ground
+
+
+def _overruling_controls(finding: Finding, context: Context) -> list[str]:
+    """Return the controls of a finding that apply, if all are met and they measured what the finding is about."""
+    if finding.reason:
+        return []
+    controls = context.requirement.controls if finding.controls is None else finding.controls
+    outcomes: dict[str, Outcome] = {}
+    paths: list[Location] = []
+    for control in controls:
+        verdicts = context.verdicts_of(control)
+        outcomes[control] = worst_outcome(verdict.outcome for verdict in verdicts)
+        paths += (path for verdict in verdicts for path in verdict.paths)
+    if not _is_measured(locate(finding.subject), paths):
+        return []
+    return met_controls(controls, outcomes)
+
+
+def _is_measured(location: Location, paths: Sequence[Location]) -> bool:
+    """Return whether the paths include the nodes of a location, in its direction and with its traffic.
+
+    A control without paths has measured the regions as a whole, and so says nothing about one node or protocol.
+    """
+    ends = (*location.places, *location.targets)
+    if not paths:
+        return not location.traffic and not any(place.node for place in ends)
+    paths = [path for path in paths if set(location.traffic) <= set(path.traffic)]
+    if location.targets:
+        return _connects(paths, location.places, location.targets)
+    if location.is_link:
+        return _connects(paths, ends, ends)
+    return _connects(paths, ends, ()) and _connects(paths, (), ends)
+
+
+def _connects(paths: Iterable[Location], sources: Sequence[Place], targets: Sequence[Place]) -> bool:
+    """Return whether each source has a path to some target, and each target from some source. No place means any."""
+    starts: list[Place] = []
+    ends: list[Place] = []
+    for path in paths:
+        if _has_any(path.places, sources) and _has_any(path.targets, targets):
+            starts += path.places
+            ends += path.targets
+    has_sources = all(_has(starts, place) for place in sources)
+    has_targets = all(_has(ends, place) for place in targets)
+    return bool(starts) and has_sources and has_targets
+
+
+def _has_any(nodes: Sequence[Place], places: Sequence[Place]) -> bool:
+    return not places or any(_has(nodes, place) for place in places)
+
+
+def _has(nodes: Iterable[Place], place: Place) -> bool:
+    """Return whether one of the nodes is the place, or in its region if it names no node."""
+    return any(node.region == place.region and place.node in ("", node.node) for node in nodes)
+
+
+def decide_verdict(verdict: Verdict, context: Context) -> tuple[Verdict, tuple[Waiver, ...]]:
+    """Give each finding its decision, and remove those that are waived.
+
+    Returns:
+        The new verdict, which states its worst finding, and the waivers that matched. If all findings are waived, the
+        verdict keeps them and is waived. It is never met.
+    """
+    if verdict.outcome not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or not verdict.findings:
+        return verdict, ()
+    violations = set(verdict.violations)
+    findings: list[Finding] = []
+    used: dict[Waiver, None] = {}
+    for finding in verdict.findings:
+        is_gap = finding not in violations
+        findings.append(replace(finding, decision=decide(finding, context, is_gap=is_gap)))
+        used |= dict.fromkeys(_waivers_for(finding, context, is_gap=is_gap))
+    verdict = replace(verdict, findings=tuple(findings))
+    notes = [f"{waiver.object} waived until {waiver.expiry} by {waiver.owner}: {waiver.reason}" for waiver in used]
+    remaining = [finding for finding in findings if finding.status is not Status.WAIVED]
+    if not remaining:
+        return replace(verdict, outcome=Outcome.WAIVED, observed="; ".join([verdict.observed, *notes])), tuple(used)
+    remaining.sort(key=lambda finding: (finding not in violations, finding.status.is_advisory))
+    return _with_findings(replace(verdict, warnings=(*verdict.warnings, *notes)), remaining), tuple(used)
+
+
+def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision, ...]:
+    """Decide a result that has no findings, such as an error or a skipped check. A met one needs no decision."""
+    if outcome in (Outcome.MET, Outcome.NOT_APPLICABLE, Outcome.WAIVED):
+        return ()
+    return (decide(Finding("", "", ""), Context(requirement), is_gap=outcome is not Outcome.VIOLATED),)
+
+
+def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:
+    """Remove the findings that concern only other places. No places means no limit.
+
+    A verdict that loses all its findings is not covered. It is never met: a check can stop at the first fault.
+    """
+    if not places or verdict.outcome not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
+        return verdict
+    kept = [finding for finding in verdict.findings if _concerns(finding, places)]
+    if verdict.findings and not kept:
+        return Verdict(Outcome.NOT_COVERED, verdict.expected, f"{verdict.outcome.value} elsewhere: {verdict.observed}")
+    return _with_findings(verdict, kept)
+
+
+def _concerns(finding: Finding, places: Collection[Place]) -> bool:
+    """A finding without a place concerns all, and one about a cluster or pod concerns every node of its region."""
+    location = locate(finding.subject)
+    named = (*location.places, *location.targets)
+    return _has_any(tuple(places), named) or _has_any(named, tuple(places))
+
+
+def _with_findings(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
+    """Return the verdict for some of its findings. If they are the same, the check's own summary stays."""
+    if tuple(findings) == verdict.findings:
+        return verdict
+    violations = set(verdict.violations)
+    return conclude(
+        expected=verdict.expected,
+        examined=verdict.examined,
+        violations=(finding for finding in findings if finding in violations),
+        gaps=(finding for finding in findings if finding not in violations),
+        remedy=verdict.remedy,
+        warnings=verdict.warnings,
+    )

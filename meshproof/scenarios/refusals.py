@@ -1,0 +1,84 @@
+"""Which findings refuse a disruption, for the guard of a run and for `meshproof outage plan`. No I/O."""
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Self
+
+from meshproof.model.catalogue import Catalogue, Requirement
+from meshproof.model.decision import decide_outcome
+from meshproof.model.disruption import DATABASE_CAN_REJOIN, Disruption
+from meshproof.model.fleet import Fleet
+from meshproof.model.verdict import Status, Verdict
+from meshproof.scenarios.preconditions import survival_requirements
+from meshproof.storage.safety import Unmet
+
+
+@dataclass(frozen=True)
+class Prerequisites:
+    """The ids of the requirements that bear on a disruption.
+
+    Attributes:
+        related: a violation refuses it, if the run has selected the check.
+        required: these are evaluated whatever is selected, and a missing fact refuses it too.
+    """
+
+    catalogue: Catalogue
+    related: frozenset[str] = frozenset()
+    required: frozenset[str] = frozenset()
+
+    @classmethod
+    def of_outage(cls, catalogue: Catalogue) -> Self:
+        """Return those of a regional outage."""
+        required = frozenset(DATABASE_CAN_REJOIN)
+        return cls(catalogue, required | survival_requirements(catalogue), required)
+
+    @classmethod
+    def of(cls, catalogue: Catalogue, disruption: Disruption | None) -> Self:
+        """Return those of the disruption that a check declares, if it declares one."""
+        if disruption is None:
+            return cls(catalogue)
+        required = frozenset(disruption.requires)
+        survival = survival_requirements(catalogue) if disruption.affects_database else frozenset()
+        return cls(catalogue, required | survival, required)
+
+    def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
+        """Require neither `exempt`, nor that the idle pods of a lab without a database can rejoin one."""
+        idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
+        return type(self)(self.catalogue, self.related, self.required.difference(exempt, idle))
+
+    def refusals(self, findings: Iterable[Unmet]) -> Iterator[str]:
+        """Yield a reason and a way forward for each finding that refuses the disruption, worst first."""
+        for finding in sorted(findings, key=lambda each: (-each.status.rank, each.requirement)):
+            if self._refuses(finding):
+                yield _describe(finding, self.catalogue.get(finding.requirement))
+
+    def _refuses(self, finding: Unmet) -> bool:
+        if finding.status.is_gap:  # before a disruption, unknown is unsafe
+            return finding.requirement in self.required
+        if finding.requirement not in self.related:
+            return False
+        return finding.status is Status.FAILS or self.catalogue.get(finding.requirement).refuses_outage
+
+
+def unmet_findings(requirement: Requirement, verdict: Verdict) -> list[Unmet]:
+    """Return the first finding of each status in a decided verdict, other than those that are waived."""
+    if not verdict.decisions:
+        decisions = decide_outcome(verdict.outcome, requirement)
+        return [Unmet(requirement.id, each.status, "", verdict.observed) for each in decisions]
+    first: dict[Status, Unmet] = {}
+    for finding in verdict.findings:
+        subject = "" if finding.reason else str(finding.subject)
+        unmet = Unmet(requirement.id, finding.status, subject, f"{finding.subject}: {finding.observed}")
+        first.setdefault(finding.status, unmet)
+    return [each for each in first.values() if each.status is not Status.WAIVED]
+
+
+def _describe(finding: Unmet, requirement: Requirement) -> str:
+    if finding.status.is_gap:
+        text = f"{requirement.id} must be met first, and is not verified: {finding.observed}. Make it verifiable"
+    elif finding.status is Status.ADVISORY:
+        text = f"{requirement.id} has an advisory: {finding.observed}. {requirement.risk} Fix it"
+    else:
+        text = f"{requirement.id} is violated: {finding.observed}. Fix it"
+    text += f" (see `meshproof explain {requirement.id}`)"
+    return f"{text}, or add a waiver for the object '{finding.subject}'" if finding.subject else text
