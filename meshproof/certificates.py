@@ -1,12 +1,17 @@
-"""Build X.509 certificates with P-256 keys, encode them as PEM, and verify signatures."""
+"""Build X.509 certificates with P-256 keys, encode them as PEM, and verify chains."""
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+
+T = TypeVar("T", bound=x509.ExtensionType)
+
 
 HOUR = timedelta(hours=1)
 
@@ -55,3 +60,46 @@ def key_pem(key: PrivateKey) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
+
+
+def find_chain_error(
+    certificate: x509.Certificate, trusted: list[x509.Certificate], presented: list[x509.Certificate], depth: int = 0
+) -> str:
+    """Return why no path leads to a trust anchor (RFC 5280, 6.1, without name constraints); "" if one does.
+
+    The verifier of `cryptography` enforces the Web PKI profile, which private CAs need not follow.
+    """
+    problems = [
+        find_validity_error(ca)
+        for ca in trusted
+        if is_signed_by(certificate, ca) and (not depth or _may_issue(ca, depth))
+    ]
+    issuers = [ca for ca in presented if _may_issue(ca, depth) and is_signed_by(certificate, ca)]
+    rest = [ca for ca in presented if ca not in issuers]
+    problems += [find_validity_error(ca) or find_chain_error(ca, trusted, rest, depth + 1) for ca in issuers]
+    issuer = certificate.issuer.rfc4514_string()
+    return min(problems, default=f"not signed by any of {len(trusted)} trusted CAs (issuer: {issuer})")
+
+
+def _may_issue(ca: x509.Certificate, intermediates_below: int) -> bool:
+    if (constraints := find_extension(ca, x509.BasicConstraints)) is None:
+        return False
+    return constraints.ca and (constraints.path_length is None or constraints.path_length >= intermediates_below)
+
+
+def find_validity_error(certificate: x509.Certificate) -> str:
+    """Return why a certificate is not valid now; "" if it is."""
+    now, subject = datetime.now(UTC), certificate.subject.rfc4514_string()
+    if now > certificate.not_valid_after_utc:
+        return f"{subject} expired at {certificate.not_valid_after_utc.isoformat()}"
+    if now < certificate.not_valid_before_utc:
+        return f"{subject} is not valid before {certificate.not_valid_before_utc.isoformat()}"
+    return ""
+
+
+def find_extension(certificate: x509.Certificate, kind: Callable[..., T]) -> T | None:
+    """Return the value of the extension of a class, or None."""
+    try:
+        return certificate.extensions.get_extension_for_class(kind).value  # type: ignore[arg-type]
+    except x509.ExtensionNotFound:
+        return None

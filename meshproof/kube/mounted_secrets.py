@@ -4,15 +4,14 @@ A running pod keeps what it has loaded, so a deleted or replaced Secret shows on
 """
 
 from base64 import b64decode
-from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Iterator
 from http import HTTPStatus
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from meshproof.certificates import is_signed_by
+from meshproof.certificates import find_chain_error, find_validity_error
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import volume_secrets
 from meshproof.kube.errors import suppress_status
@@ -74,12 +73,12 @@ def _certificate_problem(stem: str, entries: dict[str, str], ca_file: Path) -> s
     leaf, *issuers = x509.load_pem_x509_certificates(b64decode(entries[f"{stem}.crt"]))
     own_cas = x509.load_pem_x509_certificates(b64decode(entries["ca.crt"])) if entries.get("ca.crt") else []
     running_cas = x509.load_pem_x509_certificates(ca_file.read_bytes())
-    if not leaf.not_valid_before_utc <= datetime.now(UTC) <= leaf.not_valid_after_utc:
+    if find_validity_error(leaf):
         return "is not valid now"
-    if not _is_trusted(leaf, issuers + own_cas, running_cas):
-        return "is not signed by the CA of the running nodes (database.access.ca_file)"
-    if own_cas and not _is_trusted(leaf, issuers + running_cas, own_cas):
-        return "is not signed by the Secret's own ca.crt, so the node would not trust its peers"
+    if error := find_chain_error(leaf, running_cas, issuers + own_cas):
+        return f"is not valid under the CA of the running nodes (database.access.ca_file): {error}"
+    if own_cas and find_chain_error(leaf, own_cas, issuers + running_cas):
+        return "is not valid under the Secret's own ca.crt, so the node would not trust its peers"
     if (key := entries.get(f"{stem}.key")) and not _is_key_of(leaf, key):
         return f"does not match {stem}.key"
     return ""
@@ -90,13 +89,3 @@ def _is_key_of(certificate: x509.Certificate, key: str) -> bool:
         return load_pem_private_key(b64decode(key), password=None).public_key() == certificate.public_key()
     except (TypeError, ValueError):  # the message might contain key material
         return False
-
-
-def _is_trusted(
-    certificate: x509.Certificate, issuers: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate]
-) -> bool:
-    if any(is_signed_by(certificate, ca) for ca in trusted):
-        return True
-    signers = [each for each in issuers if is_signed_by(certificate, each)]
-    others = [each for each in issuers if each not in signers]
-    return any(_is_trusted(signer, others, trusted) for signer in signers)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.members import count_planned_nodes, database_of
 from meshproof.analysis.service.headroom import require_headroom
 from meshproof.analysis.service.health import describe_failure
 from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
@@ -21,7 +21,7 @@ from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError, reading
 from meshproof.polling import poll
-from meshproof.probes.database.canaries import run_canary
+from meshproof.probes.database.canaries import run_canaries
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.scenarios.restarts import RestartHistory
 
@@ -59,12 +59,10 @@ def unready_reason(plan: Plan, pods: Sequence[DatabasePod]) -> str:
 
 
 def failing_canary(plan: Plan, database: DatabaseAdapter) -> str:
-    """Run each canary once from each region. Return the first failure, or ""."""
-    for canary in database_of(plan).canaries:
-        for region in plan.regions:
-            result = run_canary(database, canary, region.name)
-            if not result.succeeded:
-                return f"in {region.name}, {describe_failure(result)}"
+    """Run the canaries from each region. Return the first failure, or ""."""
+    for result in run_canaries(plan, database):
+        if not result.succeeded:
+            return f"in {result.region}, {describe_failure(result)}"
     return ""
 
 
@@ -89,9 +87,8 @@ def require_healthy(
         raise PreconditionError(
             f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s", observed=reason
         )
-    pods = sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
     state = ", their nodes are live, and all data is fully replicated and has a leader" if database else ""
-    return Established("Health", f"all {pods} database pods are Ready{state}")
+    return Established("Health", f"all {count_planned_nodes(plan)} database pods are Ready{state}")
 
 
 def read_load(database: DatabaseAdapter) -> Sequence[NodeLoad]:

@@ -19,16 +19,16 @@ def run_canaries(plan: Plan, database: DatabaseAdapter) -> tuple[CanaryResult, .
 
     def run(client: tuple[Canary, str]) -> CanaryResult:
         for _ in range(ATTEMPTS):
-            result = run_canary(database, *client)
+            result = _run_canary(database, *client)
             if result.succeeded:
                 break
         return result
 
     clients = product(database_of(plan).canaries, (region.name for region in plan.regions))
-    return tuple(result for _, result in map_concurrently(run, clients))
+    return tuple(result for _, result in map_concurrently(run, list(clients)))
 
 
-def run_canary(database: DatabaseAdapter, canary: Canary, region: str) -> CanaryResult:
+def _run_canary(database: DatabaseAdapter, canary: Canary, region: str) -> CanaryResult:
     """Log in from a region and run a canary once. Errors are returned."""
     timeout = OPERATION_TIMEOUTS[database.engine]
     try:

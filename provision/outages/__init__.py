@@ -59,8 +59,8 @@ class Outages(Protocol):
             OutageError: the outage was refused, or the injection failed and was rolled back.
         """
 
-    def try_restart(self, request: OutageRequest, region: str, precondition: Callable[[], None]) -> None:
-        """Restart one database pod of a region that the outage will kill, and wait until it is Ready.
+    def try_restart(self, request: OutageRequest, region: str, pod: str, precondition: Callable[[], None]) -> None:
+        """Restart the named database pod of a region that the outage will kill, and wait until it is Ready.
 
         Raises:
             OutageError: a precondition of the outage fails, so nothing was restarted; or the pod did not return.

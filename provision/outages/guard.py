@@ -39,7 +39,7 @@ class OutageSteps:
         prepare: slow steps that precede it, such as starting timers. The preconditions are checked again after each.
         verify_rollback: establishes, without a change, that the rollbacks are permitted and stay so until a given time.
         settle: waits until the rollbacks have taken effect.
-        restart_pod: restarts one database pod of a region gracefully, and waits until it is Ready.
+        restart_pod: restarts a database pod, given its region and name, gracefully, and waits until it is Ready.
     """
 
     rollbacks: tuple[Rollback, ...]
@@ -48,7 +48,7 @@ class OutageSteps:
     verify_rollback: Callable[[datetime], object] = lambda _until: None
     settle: Callable[[], None] = lambda: None
     verify_targets: Callable[[], Sequence[Established]] = tuple
-    restart_pod: Callable[[str], None] | None = None
+    restart_pod: Callable[[str, str], None] | None = None
 
 
 OutagePlanner = Callable[[OutageRequest], OutageSteps]
@@ -211,7 +211,7 @@ class GuardedOutages:
         """Inject the outage through the guard."""
         return self._guard.begin(str(request), partial(self._plan, request), ttl=request.ttl, precondition=precondition)
 
-    def try_restart(self, request: OutageRequest, region: str, precondition: Callable[[], None]) -> None:
+    def try_restart(self, request: OutageRequest, region: str, pod: str, precondition: Callable[[], None]) -> None:
         """Restart one pod through the guard, with the preconditions of the outage itself."""
 
         def plan() -> OutageSteps:
@@ -220,7 +220,7 @@ class GuardedOutages:
             def restart() -> tuple[()]:
                 assert outage.restart_pod, "the planner of an outage that kills a region must provide the restart"
                 try:
-                    outage.restart_pod(region)
+                    outage.restart_pod(region, pod)
                 except OutageError as error:
                     self._guard.stop(f"{error.where}: {error.what}")
                     raise

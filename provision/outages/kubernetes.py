@@ -45,7 +45,7 @@ from meshproof.provision.outages.replicas import (
     verify_scaling,
     with_timer,
 )
-from meshproof.provision.outages.trial_restart import restart_last_pod
+from meshproof.provision.outages.trial_restart import restart_database_pod
 
 OPERATOR_DELAY = timedelta(seconds=30)
 """An operator's timer fires this much later, so that it finds its StatefulSet as it left it."""
@@ -172,9 +172,9 @@ class KubernetesOutages:
         restart_pod = partial(self._restart_before_kill, targets)
         return OutageSteps((), inject, verify_targets=verify_targets, restart_pod=restart_pod)
 
-    def _restart_before_kill(self, targets: Sequence[TargetPods], region: str) -> None:
+    def _restart_before_kill(self, targets: Sequence[TargetPods], region: str, pod: str) -> None:
         require_shells(targets)
-        restart_last_pod(self._fleet, region)
+        restart_database_pod(self._fleet, region, pod)
 
     def _routing(self, request: OutageRequest) -> OutageSteps:
         """Delete the mesh control plane's pods; their controllers recreate them."""
@@ -208,7 +208,7 @@ def with_verified_pods(fleet: Fleet, planner: OutagePlanner) -> OutagePlanner:
         return [*require_recreation(targets), *require_rest(fleet, lost=request.regions)]
 
     def plan(request: OutageRequest) -> OutageSteps:
-        restart_pod = partial(restart_last_pod, fleet)
+        restart_pod = partial(restart_database_pod, fleet)
         return replace(planner(request), verify_targets=partial(verify_targets, request), restart_pod=restart_pod)
 
     if fleet.database is None:  # a run injects no outage then

@@ -23,15 +23,17 @@ CREATION_TIMEOUT = timedelta(seconds=60)
 """A controller that has not created the pod by then is being refused."""
 
 
-def restart_last_pod(fleet: Fleet, region: str) -> None:
-    """Delete a region's last database pod by name gracefully, and wait until its successor is Ready.
+def restart_database_pod(fleet: Fleet, region: str, name: str) -> None:
+    """Delete a database pod gracefully, and wait until its successor is Ready.
 
     Raises:
-        OutageError: it was not created, or was not Ready within `budgets.rejoin`. The remedy says how to get it back.
+        OutageError: the pod does not exist, or its successor was not created or not Ready within `budgets.rejoin`.
     """
     members = find_database_pods(fleet.cluster(region), database_of(fleet.plan))
     known = set(map(uid_of, members.pods))
-    target = replace(members, pods=members.pods[-1:])
+    target = replace(members, pods=tuple(pod for pod in members.pods if pod["metadata"]["name"] == name))
+    if not target.pods:
+        raise OutageError(f"pod {name} was deleted before its trial restart; no pod was stopped", where=region)
     delete_targets(target)
     wait_for_termination([target])
     with connected(target.handle, OutageError) as api:

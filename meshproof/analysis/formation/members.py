@@ -62,6 +62,11 @@ def expected_members(plan: Plan, workloads: Workloads) -> tuple[PlannedMember, .
     return planned_members(plan, [(pod.region, pod.name) for pod in workloads.pods])
 
 
+def count_planned_nodes(plan: Plan) -> int:
+    """Return the planned number of database nodes in all regions together."""
+    return sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
+
+
 def describe_replicas(plan: Plan) -> str:
     """Return "3 per region", or each region's number if they differ."""
     counts = {region.name: database_of(plan).replicas_in(region.name) for region in plan.regions}

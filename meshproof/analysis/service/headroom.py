@@ -5,7 +5,7 @@ The limit on CPU is that of "Essential Metrics" in CockroachDB's manual. The fre
 
 from collections.abc import Collection, Sequence
 
-from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.members import count_planned_nodes, database_of
 from meshproof.analysis.survival.availability import HITLESS_MODES
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES
 from meshproof.model.facts import POSTGRESQL, NodeLoad
@@ -28,7 +28,7 @@ def require_headroom(plan: Plan, loads: Sequence[NodeLoad], mode: OutageMode, re
     database = database_of(plan)
     if database.engine == POSTGRESQL:
         return Established("Headroom", "does not apply to the stand-in, in which one member serves all clients")
-    planned = sum(database.replicas_in(region.name) for region in plan.regions)
+    planned = count_planned_nodes(plan)
     if len(loads) != planned:
         raise PreconditionError(_NO_HEADROOM, observed=f"{len(loads)} nodes are live, and {planned} are planned")
     fullest = min(loads, key=lambda load: load.free_disk)

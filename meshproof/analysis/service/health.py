@@ -10,7 +10,13 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import permutations, product
 
-from meshproof.analysis.formation.members import current_nodes, database_of, has_primary, region_of_node
+from meshproof.analysis.formation.members import (
+    count_planned_nodes,
+    current_nodes,
+    database_of,
+    has_primary,
+    region_of_node,
+)
 from meshproof.analysis.formation.refusals import explain_rejection, with_sqlstate
 from meshproof.model.facts import CanaryResult, Database, NodeRole, RangeSample, ReplicationCount
 from meshproof.model.facts.findings import gap_findings
@@ -64,9 +70,9 @@ def membership_problem(plan: Plan, database: Database) -> str:
     known = [node.live for node in database.nodes if node.live is not None]
     ready = [reply for reply in database.health if reply.status == HTTPStatus.OK]
     live = sum(known) if known else len(ready)
-    if live < _planned_nodes(plan):
+    if live < count_planned_nodes(plan):
         basis = "" if known else ", by readiness replies that the database's CA verifies; liveness is not readable"
-        return f"{live} of {_planned_nodes(plan)} nodes are live{basis}"
+        return f"{live} of {count_planned_nodes(plan)} nodes are live{basis}"
     for node in database.nodes:
         if node.decommissioning:
             return f"node {node.name} is decommissioning"
@@ -84,10 +90,6 @@ def replication_problem(plan: Plan, database: Database) -> str:
     ranges = check_ranges(plan, database)
     findings = (*ranges.violations, *check_links(plan, database).findings, *ranges.gaps)
     return f"{findings[0].subject}: {findings[0].observed}" if findings else ""
-
-
-def _planned_nodes(plan: Plan) -> int:
-    return sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
 
 
 def check_links(plan: Plan, database: Database) -> Verdict:
@@ -176,7 +178,7 @@ def _unreported_nodes(plan: Plan, database: Database, counts: Sequence[Replicati
     live = {node.name for node in database.nodes if node.live}
     for name in sorted(live - reporting):
         yield Finding(node_subject(database, name), "range metrics", "range metrics not collected")
-    due = max([_planned_nodes(plan), *(count.live_nodes or 0 for count in counts)])
+    due = max([count_planned_nodes(plan), *(count.live_nodes or 0 for count in counts)])
     if not live and len(reporting) < due:
         yield Finding("the database", "range metrics", f"{len(reporting)} of {due} nodes report their ranges")
 

@@ -299,7 +299,7 @@ class _ExperimentRun:
             self._report(f"restarting one pod of {region} as a trial")
             nodes = _live_nodes(context.database)
             pod = target_pods(context.monitor.pods(), OutageMode.PODS, [region])[-1]
-            context.outages.try_restart(request, region, precondition)
+            context.outages.try_restart(request, region, pod.name, precondition)
             context.restarts.record([pod])
             _require_rejoin(context, pod, nodes)
             log.info("precondition Restart: pod %s/%s was restarted, and has rejoined", region, pod.name)

@@ -10,7 +10,7 @@ from itertools import zip_longest
 from typing import Any, TypeVar
 
 from meshproof.analysis.dns.zones import zone_of
-from meshproof.analysis.formation.members import WORKLOADS_DATABASE, region_of_node
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE, count_planned_nodes, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection
 from meshproof.analysis.service.health import membership_problem, replication_problem
@@ -106,7 +106,6 @@ class CockroachDB:
         }
         self.database = temporary.unique_name()
         self._members = members
-        self._planned_nodes = sum(map(self._plan.replicas_in, self._regions))
         self._dialer = dialer
         self._ddl_timeout = max(DDL_TIMEOUT, self._plan.query_timeout)
         self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
@@ -173,7 +172,7 @@ class CockroachDB:
 
         Until then a range has fewer voters, or a majority of them in one region.
         """
-        voters = VOTERS if self._planned_nodes >= VOTERS else 3
+        voters = VOTERS if count_planned_nodes(self._mesh_plan) >= VOTERS else 3
 
         def settled(ranges: Sequence[Placement]) -> bool:
             return bool(ranges) and not any(

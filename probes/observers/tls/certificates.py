@@ -6,11 +6,9 @@ Private keys are only fingerprinted. Negative tests use forged credentials.
 import base64
 import hashlib
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from ipaddress import IPv4Address, ip_address
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -19,7 +17,16 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from meshproof.certificates import certificate_pem, is_signed_by, key_pem, named, new_key
+from meshproof.certificates import (
+    certificate_pem,
+    find_chain_error,
+    find_extension,
+    find_validity_error,
+    is_signed_by,
+    key_pem,
+    named,
+    new_key,
+)
 from meshproof.model.facts import Certificate, DatastoreCertificate
 from meshproof.probes.messages import Handshake, HandshakesResult
 from meshproof.probes.runtime import ops
@@ -38,8 +45,6 @@ PRIVATE_KEY = "PRIVATE KEY-----"
 """The end of the PEM header of every private key type."""
 
 _KEY = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*?-----END \1PRIVATE KEY-----", re.DOTALL)
-
-T = TypeVar("T", bound=x509.ExtensionType)
 
 
 @dataclass(frozen=True)
@@ -158,10 +163,10 @@ def verify_certificate(
     """
     certificate = x509.load_der_x509_certificate(der)
     names = _sans(certificate)
-    chain_error = _chain_error(
+    chain_error = find_chain_error(
         certificate, trusted, [x509.load_der_x509_certificate(encoded) for encoded in chain or ()]
     )
-    problem = "; ".join(filter(None, (chain_error, _hostname_error(names, name), _validity_error(certificate))))
+    problem = "; ".join(filter(None, (chain_error, _hostname_error(names, name), find_validity_error(certificate))))
     undecided = chain is None and problem == chain_error and all(ca.subject != certificate.issuer for ca in trusted)
     return CertificateCheck(
         names,
@@ -169,38 +174,15 @@ def verify_certificate(
         certificate.not_valid_after_utc.isoformat(),
         problem,
         None if undecided else not problem,
-        bool(_validity_error(certificate)),
+        bool(find_validity_error(certificate)),
     )
 
 
 def _sans(certificate: x509.Certificate) -> tuple[str, ...]:
-    if (names := _extension(certificate, x509.SubjectAlternativeName)) is None:
+    if (names := find_extension(certificate, x509.SubjectAlternativeName)) is None:
         return ()
     addresses = (str(address) for address in names.get_values_for_type(x509.IPAddress))
     return (*names.get_values_for_type(x509.DNSName), *addresses)
-
-
-def _chain_error(
-    certificate: x509.Certificate, trusted: list[x509.Certificate], presented: list[x509.Certificate], depth: int = 0
-) -> str:
-    """Return why no path leads to a trust anchor (RFC 5280, 6.1, without name constraints); "" if one does.
-
-    The verifier of `cryptography` enforces the Web PKI profile, which private CAs need not follow.
-    """
-    problems = [
-        _validity_error(ca) for ca in trusted if is_signed_by(certificate, ca) and (not depth or _may_issue(ca, depth))
-    ]
-    issuers = [ca for ca in presented if _may_issue(ca, depth) and is_signed_by(certificate, ca)]
-    rest = [ca for ca in presented if ca not in issuers]
-    problems += [_validity_error(ca) or _chain_error(ca, trusted, rest, depth + 1) for ca in issuers]
-    issuer = certificate.issuer.rfc4514_string()
-    return min(problems, default=f"not signed by any of {len(trusted)} trusted CAs (issuer: {issuer})")
-
-
-def _may_issue(ca: x509.Certificate, intermediates_below: int) -> bool:
-    if (constraints := _extension(ca, x509.BasicConstraints)) is None:
-        return False
-    return constraints.ca and (constraints.path_length is None or constraints.path_length >= intermediates_below)
 
 
 def _hostname_error(names: tuple[str, ...], name: str) -> str:
@@ -216,15 +198,6 @@ def _is_address(name: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def _validity_error(certificate: x509.Certificate) -> str:
-    now, subject = datetime.now(UTC), certificate.subject.rfc4514_string()
-    if now > certificate.not_valid_after_utc:
-        return f"{subject} expired at {certificate.not_valid_after_utc.isoformat()}"
-    if now < certificate.not_valid_before_utc:
-        return f"{subject} is not valid before {certificate.not_valid_before_utc.isoformat()}"
-    return ""
 
 
 def load_certificates(pem: str) -> list[x509.Certificate]:
@@ -277,9 +250,9 @@ def forged_credential(real_ca: x509.Certificate, common_name: str) -> ClientCred
 
 
 def _describe(certificate: x509.Certificate, known: Sequence[x509.Certificate]) -> Certificate:
-    names = _extension(certificate, x509.SubjectAlternativeName)
-    constraints = _extension(certificate, x509.BasicConstraints)
-    usages = _extension(certificate, x509.ExtendedKeyUsage)
+    names = find_extension(certificate, x509.SubjectAlternativeName)
+    constraints = find_extension(certificate, x509.BasicConstraints)
+    usages = find_extension(certificate, x509.ExtendedKeyUsage)
     addresses = names.get_values_for_type(x509.IPAddress) if names else ()
     key = certificate.public_key()
     is_pss_key = certificate.public_key_algorithm_oid == x509.PublicKeyAlgorithmOID.RSASSA_PSS
@@ -342,13 +315,6 @@ def _key_type(key: PublicKeyTypes) -> str:
     if isinstance(key, ec.EllipticCurvePublicKey):
         return key.curve.name
     return type(key).__name__.removesuffix("PublicKey").strip("_").lower()
-
-
-def _extension(certificate: x509.Certificate, kind: Callable[..., T]) -> T | None:
-    try:
-        return certificate.extensions.get_extension_for_class(kind).value  # type: ignore[arg-type]
-    except x509.ExtensionNotFound:
-        return None
 
 
 def _common_name(name: x509.Name) -> str:

@@ -171,7 +171,9 @@ class ApiServers(dict):
         planners = KubernetesOutages(fleet).planners
         if start_timer:
             plan = planners[OutageMode.PODS]
-            planners[OutageMode.PODS] = lambda request: replace(plan(request), prepare=(start_timer,), restart_pod=str)
+            planners[OutageMode.PODS] = lambda request: replace(
+                plan(request), prepare=(start_timer,), restart_pod=lambda *_: None
+            )
         return GuardedOutages(guard or Guard(fleet, lease.DisruptionLease(fleet.clusters, machine)), planners)
 
 

@@ -25,13 +25,21 @@ def try_restart(servers, east, outages, monkeypatch):
     monkeypatch.setattr(Client, "watch", lambda *args, **keys: east.reconcile(east[NAME]) or watch(*args, **keys))
     outages.guard.stop = Mock()
     request = OutageRequest(OutageMode.PODS, (EAST,))
-    return lambda: servers.outages("runner", guard=outages.guard).try_restart(request, EAST, lambda: None)
+    return lambda pod=PODS[-1]: servers.outages("runner", guard=outages.guard).try_restart(
+        request, EAST, pod, lambda: None
+    )
 
 
 def test_the_trial_deletes_the_last_pod_with_its_grace_period(east, outages, try_restart):
     try_restart()
     assert (east.log, east.pods_of(NAME)) == ([f"deleted {PODS[-1]}"], PODS)
     outages.guard.stop.assert_not_called()
+
+
+def test_no_other_pod_takes_the_place_of_one_that_is_gone(east, try_restart):
+    with pytest.raises(OutageError, match="pod gone was deleted before"):
+        try_restart("gone")
+    assert east.log == []
 
 
 def test_a_pod_that_admission_rejects_is_the_only_loss(east, outages, try_restart):

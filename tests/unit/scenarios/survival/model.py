@@ -345,10 +345,11 @@ class ModelOutages:
         self.model, self.broken, self.log, self.ttl = model, None, [], timedelta(0)
         self.trials = []
 
-    def try_restart(self, _order, region, precondition):
+    def try_restart(self, _order, region, pod, precondition):
         precondition()
         self.trials.append(region)
         last = max(node for node, at in NODES.items() if at == region)
+        assert pod == pod_name(last)
         self.model.restart(last)
         if "cannot join" in self.model.defects:
             self.model.dead.add(last)

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 import tenacity
 
+from meshproof.probes.database import canaries
 from meshproof.probes.database.cockroachdb import adapter
 from meshproof.provision.outages import guard, lease, recovery, replicas
 from meshproof.scenarios import restarts
@@ -150,7 +151,7 @@ def virtual_time():
             patch.setattr(module, "time", time)
         for module in (lease, runner, workload):
             patch.setattr(module, "threading", threads)
-        for module in (lease, recovery, runner):
+        for module in (canaries, lease, recovery, runner):
             patch.setattr(module, "map_concurrently", clock.map_concurrently)
         patch.setattr(history, "POLL_INTERVAL_S", 1.0)
         yield clock
