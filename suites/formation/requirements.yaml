@@ -266,6 +266,7 @@ requirements:
       met: >-
         Every range spans at least three regions, or all if there are fewer, and keeps a majority of its voters without
         any one region. Dropped tables and `database.single_region` are exempt. PostgreSQL needs one surviving voter.
+        An exemption that matches no database or table produces a remark.
       violated: >-
         A range spans too few regions or loses quorum with one, or PostgreSQL commits do not require a synchronous
         standby.

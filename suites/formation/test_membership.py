@@ -34,7 +34,7 @@ from meshproof.analysis.formation.members import (
     region_of_node,
 )
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
-from meshproof.analysis.service.health import check_links
+from meshproof.analysis.service.health import check_links, missing_nodes
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import check_file_first, format_list, grouped, pluralize
@@ -74,7 +74,8 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
         what="database nodes",
         measured=f"{len(live)} live, {describe_replicas(plan)}",
         violations=[
-            *_wrong_node_counts(plan, database, node_regions),
+            *missing_nodes(plan, database),
+            *_surplus_nodes(plan, live),
             *_nodes_in_unplanned_regions(plan, live, node_regions),
         ],
         gaps=gaps,
@@ -86,26 +87,14 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def _wrong_node_counts(plan: Plan, database: Database, node_regions: Mapping[str, str]) -> Iterator[Finding]:
-    if not database.nodes:
-        return
-    by_region = grouped((node_regions[node.name], node) for node in database.nodes)
-    # A live node without a descriptor may be in any region.
-    unlocated = sum(not node.has_descriptor for node in database.nodes if node.live)
+def _surplus_nodes(plan: Plan, live: Iterable[DatabaseNode]) -> Iterator[Finding]:
+    """These differ from the plan, but do not make the database unhealthy."""
+    counts = Counter(region_of_node(plan, node) for node in live)
     for region in plan.regions:
-        replicas = database_of(plan).replicas_in(region.name)
-        by_liveness = grouped((node.live, node) for node in by_region[region.name])
-        live = len(by_liveness[True])
-        dead = by_liveness[False]
-        too_few = live + unlocated < replicas and not by_liveness[None]
-        if too_few or live > replicas:
-            detail = f"; {format_list(describe_database_node(plan, node) for node in dead)} not live" if dead else ""
-            yield Finding(
-                "database in " + RegionRef(region.name),
-                f"{pluralize(replicas, 'live node')}",
-                f"{pluralize(live, 'live node')}{detail}",
-                "a pod is down or cannot reach its peers" if live < replicas else None,
-            )
+        planned = database_of(plan).replicas_in(region.name)
+        if counts[region.name] > planned:
+            subject = "database in " + RegionRef(region.name)
+            yield Finding(subject, pluralize(planned, "live node"), pluralize(counts[region.name], "live node"))
 
 
 def _nodes_in_unplanned_regions(

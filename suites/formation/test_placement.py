@@ -25,9 +25,10 @@ from meshproof.model.facts import (
     Placement,
     ZoneConfiguration,
 )
-from meshproof.model.facts.database import count_ranges
+from meshproof.model.facts.database import count_ranges, split_owner
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.measurements import format_counts
+from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
 
@@ -94,7 +95,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
         ),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=list(_exemption_warnings(plan)),
+        warnings=[*_exemption_warnings(plan), *_unused_exemptions(plan, database)],
         remedy=None if has_primary(database) else survival_remedy(plan, database),
     )
 
@@ -119,6 +120,19 @@ def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placemen
 def _exemption_warnings(plan: Plan) -> Iterator[str]:
     if names := database_of(plan).single_region:
         yield f"{format_list(sorted(names))} need not survive the loss of a region: declared in database.single_region"
+
+
+def _unused_exemptions(plan: Plan, database: Database) -> Iterator[str]:
+    if has_primary(database) or database.gaps_in("goals", "placement"):
+        return
+    known = {goal.database for goal in database.goals}
+    for unit in database.placement:
+        known |= unit.databases
+        known |= {".".join(split_owner(owner)) for owner in unit.owners}
+    for name in database_of(plan).single_region:
+        if name not in known:
+            suggestion = did_you_mean(name, sorted(known))
+            yield f"{name} in database.single_region matches no database or table that the SQL user sees{suggestion}"
 
 
 def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:

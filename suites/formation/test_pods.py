@@ -20,6 +20,7 @@ from meshproof.analysis.formation.members import (
     pod_templates,
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
+from meshproof.analysis.service.health import check_readiness
 from meshproof.model.facts import (
     COCKROACHDB,
     Crashes,
@@ -45,9 +46,6 @@ LENIENT_S = 5
 DRAIN_S = 60
 """The shortest grace period that produces no remark: what CockroachDB's manual has allowed a node to shut down."""
 
-REJECTED_REQUEST = range(300, 500)
-"""HTTP statuses that concern the request, and not the node's health."""
-
 STORE_REMEDY = (
     "put every store on a PersistentVolumeClaim; replace one pod at a time, and wait for full replication after each"
 )
@@ -68,7 +66,8 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     unready = {region: found for region in regions if (found := _readiness_finding(plan, workloads, region, healthy))}
     # Without pods, the names that were probed are a guess: an operator chooses its own.
     empty = unready.keys() - {pod.region for pod in workloads.pods}
-    unhealthy = [*unready.values(), *_failed_health_checks(database, skip_regions=empty)]
+    endpoints = check_readiness(response for response in database.health if response.region not in empty)
+    unhealthy = [*unready.values(), *endpoints.violations]
     warnings = list(_repeated_health_checks(database))
     if database_of(plan).engine == COCKROACHDB:
         warnings += _recovery_remarks(workloads)
@@ -80,20 +79,9 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
         + format_groups(((response.path, response.status) for response in database.health), "HTTP"),
         violations=[*unhealthy, *_ephemeral_stores(workloads)],
         remedy=None if unhealthy else STORE_REMEDY,
-        gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + _health_gaps(plan, database),
+        gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + endpoints.gaps + _health_gaps(plan, database),
         warnings=warnings,
     )
-
-
-def _failed_health_checks(database: Database, *, skip_regions: set[str]) -> Iterator[Finding]:
-    for response in database.health:
-        if response.status not in (HTTPStatus.OK, *REJECTED_REQUEST) and response.region not in skip_regions:
-            yield Finding(
-                PodRef(response.region, response.pod),
-                f"200 at {response.path}",
-                response.describe(),
-                None if response.status is None else "the node is starting, is draining or has lost quorum",
-            )
 
 
 def _repeated_health_checks(database: Database) -> Iterator[str]:
@@ -106,9 +94,6 @@ def _health_gaps(plan: Plan, database: Database) -> list[Finding]:
     gaps = gap_findings(database.gaps, "health")
     if gaps:
         return gaps
-    for response in database.health:
-        if response.status in REJECTED_REQUEST:
-            gaps.append(Finding(PodRef(response.region, response.pod), f"200 at {response.path}", response.describe()))
     probed = {(response.region, response.pod) for response in database.health}
     for member in planned_members(plan, database.pods):
         if (member.region, member.pod) not in probed:

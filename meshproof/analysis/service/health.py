@@ -5,7 +5,7 @@ met. The measure of service follows the same symptoms over time.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import permutations, product
@@ -14,17 +14,21 @@ from meshproof.analysis.formation.members import (
     count_planned_nodes,
     current_nodes,
     database_of,
+    describe_database_node,
     has_primary,
     region_of_node,
 )
 from meshproof.analysis.formation.refusals import explain_rejection, with_sqlstate
-from meshproof.model.facts import CanaryResult, Database, NodeRole, RangeSample, ReplicationCount
+from meshproof.model.facts import CanaryResult, Database, HealthResponse, NodeRole, RangeSample, ReplicationCount
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.formatting import pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import PathRef, RegionRef
+from meshproof.model.subjects import PathRef, PodRef, RegionRef
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+
+REJECTED_REQUEST = range(300, 500)
+"""HTTP statuses that concern the request, and not the node's health."""
 
 LEADER_SKEW = 0.01
 """Nodes refresh at different times, so the sum misses up to this share of leaders while they move."""
@@ -63,10 +67,12 @@ UNDER_REPLICATED = Symptom(
 
 
 def membership_problem(plan: Plan, database: Database) -> str:
-    """Return "" if the planned number of nodes is live, ready and staying; otherwise the reason.
+    """Return "" if every region has its planned nodes, and they are live, ready and staying; otherwise the reason.
 
     `database.health` has the replies of the readiness endpoints. They are counted if no liveness record is readable.
     """
+    if missing := list(missing_nodes(plan, database)):
+        return f"{missing[0].subject}: {missing[0].observed}; expected {missing[0].expected}"
     known = [node.live for node in database.nodes if node.live is not None]
     ready = [reply for reply in database.health if reply.status == HTTPStatus.OK]
     live = sum(known) if known else len(ready)
@@ -76,20 +82,72 @@ def membership_problem(plan: Plan, database: Database) -> str:
     for node in database.nodes:
         if node.decommissioning:
             return f"node {node.name} is decommissioning"
-    # A node that drains, or has just died, is still live. If no pod of a region is ready, the runner may not reach the
-    # HTTP port. The pods' Ready condition then tells.
-    answering = {reply.region for reply in ready}
-    for reply in database.health:
-        if reply not in ready and reply.region in answering:
-            return f"{reply.region}/{reply.pod} is not ready"
-    return ""
+    found = check_readiness(_conclusive_replies(database))
+    unready = [*found.violations, *found.gaps]
+    return f"{unready[0].subject} is not ready: {unready[0].observed}" if unready else ""
+
+
+def _conclusive_replies(database: Database) -> Sequence[HealthResponse]:
+    """If no pod of a region is ready, the runner may not reach CockroachDB's HTTP port. The Ready condition tells."""
+    if has_primary(database):
+        return database.health
+    answering = {reply.region for reply in database.health if reply.status == HTTPStatus.OK}
+    return [reply for reply in database.health if reply.region in answering]
+
+
+def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
+    """Yield a violation for each region that is known to have fewer live nodes than planned."""
+    if not database.nodes:
+        return
+    nodes = grouped(((region_of_node(plan, node), node.live), node) for node in database.nodes)
+    unlocated = len(nodes["", True])  # they may be in any region
+    for region in (each.name for each in plan.regions):
+        planned = database_of(plan).replicas_in(region)
+        live = len(nodes[region, True])
+        if live + unlocated >= planned or nodes[region, None] or nodes["", None]:
+            continue
+        dead = format_list(describe_database_node(plan, node) for node in nodes[region, False])
+        observed = pluralize(live, "live node") + (f"; {dead} not live" if dead else "")
+        cause = "a pod is down or cannot reach its peers"
+        yield Finding("database in " + RegionRef(region), pluralize(planned, "live node"), observed, cause)
+
+
+def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
+    """Check the replies of the health endpoints. A node that drains, or has just died, is still live but fails here."""
+    found = Findings()
+    for reply in replies:
+        finding = Finding(PodRef(reply.region, reply.pod), f"200 at {reply.path}", reply.describe())
+        if reply.status is None:
+            found.violations.append(finding)
+        elif reply.status in REJECTED_REQUEST:
+            found.gaps.append(finding)
+        elif reply.status != HTTPStatus.OK:
+            found.violations.append(replace(finding, cause="the node is starting, is draining or has lost quorum"))
+    return found
 
 
 def replication_problem(plan: Plan, database: Database) -> str:
-    """Return "" if the listed nodes are connected and all ranges are healthy; otherwise what is broken or unknown."""
-    ranges = check_ranges(plan, database)
-    findings = (*ranges.violations, *check_links(plan, database).findings, *ranges.gaps)
+    """Return "" if the listed nodes are connected and all data is replicated; otherwise what is broken or unknown."""
+    data = _check_standbys(database) if has_primary(database) else check_ranges(plan, database)
+    findings = (*data.violations, *check_links(plan, database).findings, *data.gaps)
     return f"{findings[0].subject}: {findings[0].observed}" if findings else ""
+
+
+def _check_standbys(database: Database) -> Findings:
+    """Check the leader and the replication of an engine with a primary, as `check_ranges` does for ranges."""
+    live = [node for node in database.nodes if node.live]
+    roles = [node.role for node in live]
+    timelines = {node.timeline for node in live}
+    needs_standby = database.synchronous and len(live) > 1
+    if roles.count(NodeRole.PRIMARY) != 1:
+        observed = "there is no primary"
+    elif needs_standby and NodeRole.SYNCHRONOUS not in roles:
+        observed = "there is no synchronous standby"
+    elif len(timelines) > 1:
+        observed = f"members are on several timelines: {sorted(map(str, timelines))}"
+    else:
+        return Findings()
+    return Findings(violations=[Finding("the database", "one primary, which all standbys follow", observed)])
 
 
 def check_links(plan: Plan, database: Database) -> Verdict:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.members import PlannedMember
+from meshproof.analysis.service.health import membership_problem, replication_problem
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL, NodeLoad, NodeRole, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
@@ -15,7 +16,7 @@ from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError, EngineTimings
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
-from meshproof.probes.database.postgresql.observation import observe, read_placement
+from meshproof.probes.database.postgresql.observation import observe, read_health, read_placement
 from meshproof.probes.database.workload import LEDGER_INDEX, TABLES
 
 ELECTION_S, SETTLE_S = 15.0, 60.0
@@ -57,32 +58,14 @@ class PostgreSQL(PatroniClient):
         return ""
 
     def unhealthy_reason(self) -> str:
-        """Return "" if healthy, or else the reason. The DCS may be stale, so each member is also queried directly."""
+        """Return "" if all planned members are live, ready and replicating, or else the reason."""
         if reason := self.members.incomplete_reason():
             return reason
         try:
-            members, settings = self.list_members(), self.settings()
+            facts = read_health(self)
         except DatabaseError as error:
             return str(error)
-        by_host = {member.host: member for member in members}
-        for planned in self.members:
-            member = by_host.get(planned.name)
-            if member is None or not member.serving:
-                return f"{planned} is not serving: {member.state if member else 'Patroni does not list it'}"
-        roles = [member.role for member in members]
-        if roles.count(NodeRole.PRIMARY) != 1:
-            return "there is no primary"
-        if settings.strict and len(roles) > 1 and NodeRole.SYNCHRONOUS not in roles:
-            return "there is no synchronous standby"
-        for planned, reply in self.request_all(self.members, patroni.MEMBER):
-            try:
-                status = patroni.parse_member_status(reply)
-            except ValueError as error:
-                return f"{planned} does not respond: {error}"
-            if not patroni.is_ready(status, settings, reply.date):
-                return f"{planned} is not ready: state {status.state}"
-        timelines = {member.timeline for member in members}
-        return "" if len(timelines) == 1 else f"members are on several timelines: {sorted(map(str, timelines))}"
+        return membership_problem(self.fleet.plan, facts) or replication_problem(self.fleet.plan, facts)
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return nothing: the primary serves all clients."""

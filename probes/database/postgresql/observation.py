@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
+from http import HTTPStatus
 from statistics import fmean
 from threading import Event
 
@@ -29,7 +30,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.probes.database import rows
-from meshproof.probes.database.https import probe_health
+from meshproof.probes.database.https import HttpsResponse, probe_health
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import PatroniClient
@@ -75,7 +76,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         writes = pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         answers = pool.map(partial(_probe_gateway, database), database.regions)
-        statuses = _read_statuses(database)
+        statuses = _parse_statuses(database.request_all(database.members, patroni.MEMBER))
         nodes, names = _nodes(database, statuses, gaps)
         servers = _query_servers(database, names)
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
@@ -108,13 +109,42 @@ def read_placement(database: PatroniClient) -> DatabaseFacts:
     return DatabaseFacts(POSTGRESQL, nodes=nodes, placement=_placement(nodes), pods=pods, gaps=tuple(gaps))
 
 
+def read_health(database: PatroniClient) -> DatabaseFacts:
+    """Collect the nodes, their links and, as the DCS may be stale, each member's own state. Raises DatabaseError."""
+    gaps: list[Gap] = []
+    nodes, names = _nodes(database, {}, gaps)
+    if gaps:
+        raise DatabaseError(gaps[0].error)
+    settings = database.settings()
+    replies = database.request_all(database.members, patroni.MEMBER)
+    links = _links(nodes, _parse_statuses(replies), names, gaps)
+    health = tuple(_readiness(member, reply, settings) for member, reply in replies)
+    return DatabaseFacts(
+        POSTGRESQL, nodes=nodes, links=links, health=health, synchronous=settings.strict, gaps=tuple(gaps)
+    )
+
+
+def _readiness(member: PlannedMember, reply: HttpsResponse, settings: patroni.PatroniConfig) -> HealthResponse:
+    """Express `patroni.is_ready` as a readiness reply. /readiness itself also fails on a busy standby that lags."""
+    response = partial(HealthResponse, member.region, member.pod, patroni.MEMBER)
+    try:
+        status = patroni.parse_member_status(reply)
+    except ValueError as error:
+        return response(None, str(error))
+    if patroni.is_ready(status, settings, reply.date):
+        return response(HTTPStatus.OK)
+    return response(HTTPStatus.SERVICE_UNAVAILABLE, f"state {status.state}")
+
+
 # --- Patroni REST API -----------------------------------------------------------------------------------------------
 
 
-def _read_statuses(database: PatroniClient) -> dict[str, tuple[patroni.MemberStatus, float | None]]:
+def _parse_statuses(
+    replies: Sequence[tuple[PlannedMember, HttpsResponse]],
+) -> dict[str, tuple[patroni.MemberStatus, float | None]]:
     """Return each responding member's status and uptime in seconds, by planned FQDN."""
     statuses = {}
-    for member, reply in database.request_all(database.members, patroni.MEMBER):
+    for member, reply in replies:
         with ignore_errors("reading a status", ValueError):  # /cluster still lists an unresponsive member
             status = patroni.parse_member_status(reply)
             statuses[member.name] = status, (reply.date - status.started).total_seconds() if status.started else None

@@ -51,6 +51,7 @@ def member_status(role="replica", seen=NOW, **changes):
 @pytest.fixture
 def responses():
     """Response bodies by (host, path)."""
+    senders = [{"application_name": f"cockroachdb-0.{region}", "state": "streaming"} for region in REGIONS[1:]]
     return {
         **{
             (host(region), "/cluster"): {
@@ -63,7 +64,7 @@ def responses():
             for region in REGIONS
         },
         **{(host(region), "/config"): SYNCHRONOUS for region in REGIONS},
-        (host(REGIONS[0]), "/patroni"): member_status("master"),
+        (host(REGIONS[0]), "/patroni"): member_status("master", replication=senders),
         (host(REGIONS[1]), "/patroni"): member_status(sync_standby=True),
         (host(REGIONS[2]), "/patroni"): member_status(),
     }
@@ -98,15 +99,15 @@ def test_failover_time_follows_leader_ttl(responses):
         (
             "cluster",
             [cluster_entry(REGIONS[0], "leader"), cluster_entry(REGIONS[1], "sync_standby")],
-            "does not list it",
+            "database in us-west-1: 0 live nodes; expected 1 live node",
         ),
         ("cluster", [cluster_entry(REGIONS[0], "leader"), *map(cluster_entry, REGIONS[1:])], "no synchronous standby"),
         ("cluster", [*map(cluster_entry, REGIONS)], "no primary"),
-        ("state", "starting", "us-west-1/cockroachdb-0 is not serving: starting"),
+        ("state", "starting", "us-west-1/cockroachdb-0 not live"),
         ("timeline", 2, "several timelines"),
         ("status", member_status(seen=NOW - timedelta(seconds=7)), "us-west-1/cockroachdb-0 is not ready"),
         ("status", member_status(replication_state="in archive recovery"), "us-west-1/cockroachdb-0 is not ready"),
-        ("status", None, "us-west-1/cockroachdb-0 does not respond: Connection refused"),
+        ("status", None, "us-west-1/cockroachdb-0 is not ready: no response: Connection refused"),
     ],
 )
 def test_reports_unhealthy_reason(responses, field, body, reason):
@@ -120,6 +121,11 @@ def test_reports_unhealthy_reason(responses, field, body, reason):
     if field == "status":
         responses[host(REGIONS[2]), "/patroni"] = body
     assert reason in database(responses).unhealthy_reason()
+
+
+def test_a_standby_that_the_primary_does_not_serve_is_unhealthy(responses):
+    responses[host(REGIONS[0]), "/patroni"]["replication"].pop()
+    assert database(responses).unhealthy_reason().endswith("1 of 1 connection not healthy: no replication connection")
 
 
 def test_falls_back_to_next_member(responses):

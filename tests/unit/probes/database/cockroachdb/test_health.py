@@ -67,6 +67,22 @@ def test_the_leaders_on_an_unplanned_node_count(cluster, database):
     assert database.unhealthy_reason() == ""
 
 
+def test_a_surplus_in_one_region_does_not_replace_a_node_of_another(cluster, database, plan):
+    cluster.nodes[8].live = False
+    cluster.nodes.append(Node(10, "us-east-1", cluster.tag))
+    assert database.unhealthy_reason().startswith("database in us-west-1: 2 live nodes")
+
+
+def test_an_exemption_that_matches_nothing_is_a_remark(database, plan):
+    names = ("shop", "defaultdb", "shop.orders", "shpo", "shop.order")
+    plan = replace(plan, database=replace(plan.database, single_region=names))
+    assert list(JUDGES["DB-FORM-014"](plan, database.observe()).warnings[1:]) == [
+        "shpo in database.single_region matches no database or table that the SQL user sees, did you mean 'shop'?",
+        "shop.order in database.single_region matches no database or table that the SQL user sees, "
+        "did you mean 'shop.orders'?",
+    ]
+
+
 def test_a_full_store_is_an_advisory(cluster, database, plan):
     cluster.nodes[0].free_disk = 0.02
     [finding] = JUDGES["DB-FORM-013"](plan, database.observe()).violations
