@@ -10,14 +10,15 @@ from datetime import timedelta
 from functools import partial
 from itertools import pairwise
 
-from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.members import count_planned_nodes, database_of
 from meshproof.analysis.service.clients import MIN_EXTRA_LATENCY_S
+from meshproof.analysis.service.health import BROKEN_LINKS, UNDER_REPLICATED, Symptom
 from meshproof.analysis.service.indicator import Window
 from meshproof.analysis.service.measure import Samples, measure_service
 from meshproof.analysis.survival.availability import is_error
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
-from meshproof.model.facts import COCKROACHDB, PodSample, RangeSample
+from meshproof.model.facts import COCKROACHDB, PodSample, PodState, RangeSample
 from meshproof.model.facts.operation import CANARY, Operation, OperationResult, OperationType
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
@@ -60,6 +61,48 @@ class Poll:
     unobserved: frozenset[str] = frozenset()
 
 
+class _LastingSymptom:
+    """Follows a gauge that any restart raises, and that therefore counts only while the same members are all up.
+
+    It must have been 0 since the members last changed, and then above 0 in every poll for `limit` seconds.
+    """
+
+    def __init__(self, plan: Plan, symptom: Symptom, limit: float) -> None:
+        self._planned = count_planned_nodes(plan)
+        self._symptom = symptom
+        self._limit = limit
+        self._pods: set[tuple[str, PodState]] = set()
+        self._was_absent = False
+        self._since = math.inf
+
+    def evaluate(self, samples: Samples, now: float) -> str:
+        """Add a poll. Return a description of the symptom if it has lasted too long, or ""."""
+        values = {each.node: getattr(each, self._symptom.gauge) for each in samples.ranges or ()}
+        total = sum(filter(None, values.values()))
+        if not self._follow_members(samples):
+            self._was_absent = False
+        elif list(values.values()).count(0) >= max(len(values), self._planned):
+            self._was_absent = True
+        if not (total and self._was_absent):
+            self._since = math.inf
+            return ""
+        self._since = min(self._since, now)
+        if now - self._since < self._limit:
+            return ""
+        return (
+            f"{self._symptom.metric}: {self._symptom.what} ({total}) for {now - self._since:.1f} s, with all nodes up"
+        )
+
+    def _follow_members(self, samples: Samples) -> bool:
+        """Remember the pods. Return whether they are those of the last poll, and all nodes are Ready and live."""
+        pods = {(sample.region, pod) for sample in samples.pods or () for pod in sample.pods}
+        is_unchanged = not self._pods or pods == self._pods
+        self._pods = pods
+        ready = sum(pod.ready for _, pod in pods)
+        live = [each.live_nodes for each in samples.ranges or () if each.live_nodes is not None]
+        return is_unchanged and min([ready, *live]) >= max(len(pods), self._planned)
+
+
 class StopCondition:
     """Trips on repeated crashes, or on a symptom that was absent earlier, adds up to the RTO and is still present.
 
@@ -74,6 +117,11 @@ class StopCondition:
         self._baseline = Samples(pods=first_pods)
         self._polls: list[tuple[float, Poll]] = []
         self._queries_from = 0.0
+        self._lasting = (
+            _LastingSymptom(plan, BROKEN_LINKS, self._limit),
+            # An import, a new zone configuration and the run's temporary database all add replicas for minutes.
+            _LastingSymptom(plan, UNDER_REPLICATED, max(plan.budgets.rejoin.total_seconds(), self._limit)),
+        )
 
     def evaluate(self, poll: Poll, now: float) -> str:
         """Add a poll that ended at `now` (s, monotonic). Return the reason to stop, or ""."""
@@ -98,6 +146,9 @@ class StopCondition:
         for each in measure_service(self._plan, self._baseline, samples, window):
             if each.crashes > MAX_CRASHES or (each.streak and each.seconds >= self._limit):
                 return f"the service degraded: {each.subject}: {each.describe()}"
+        for symptom in self._lasting:
+            if description := symptom.evaluate(poll.samples, now):
+                return f"the service degraded: {description}"
         return ""
 
 

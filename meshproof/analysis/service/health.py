@@ -65,6 +65,11 @@ UNDER_REPLICATED = Symptom(
 )
 """Such ranges still serve, as in every rolling restart."""
 
+BROKEN_LINKS = Symptom(
+    "broken_links", "rpc_connection_unhealthy", "broken connections between nodes", "traffic between them is blocked"
+)
+"""What `check_links` finds, as a gauge that can be polled without SQL. It does not name the peers."""
+
 
 def membership_problem(plan: Plan, database: Database) -> str:
     """Return "" if every region has its planned nodes, and they are live, ready and staying; otherwise the reason.

@@ -208,6 +208,7 @@ class ReplicationCount:
         quiescent: its replicas that are idle, and neither send nor expect Raft heartbeats.
         replicas: all its replicas, of which each range has several in the cluster.
         free_disk: the free share of its fullest store; 1 is all. Not read over SQL.
+        broken_links: its connections to other nodes whose heartbeats fail. Not read over SQL.
     """
 
     node: str
@@ -221,6 +222,7 @@ class ReplicationCount:
     quiescent: int | None = None
     replicas: int | None = None
     free_disk: float | None = None
+    broken_links: int | None = None
 
 
 @dataclass(frozen=True)

@@ -132,6 +132,8 @@ class RangeSample:
     live_nodes: int | None = None
     quiescent: int | None = None
     replicas: int | None = None
+    underreplicated: int | None = None
+    broken_links: int | None = None
 
     @classmethod
     def of(cls, at: float, region: str, count: ReplicationCount) -> "RangeSample":

@@ -22,12 +22,12 @@ _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? ?(?
 HEALTH, READY, METRICS = "/health", "/health?ready=1", "/_status/vars"
 
 _STORE_GAUGES = {name: metric.replace(".", "_") for name, metric in STORE_GAUGES.items()}
-_GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes"}
+_GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes", "broken_links": "rpc_connection_unhealthy"}
 CLOCK_OFFSET = "clock_offset_meannanos"
 LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
 EXPECTED_METRICS = (
-    *(metric for name, metric in _GAUGES.items() if name not in ("quiescent", "replicas")),
+    *(metric for name, metric in _GAUGES.items() if name not in ("quiescent", "replicas", "broken_links")),
     CLOCK_OFFSET,
 )
 

@@ -136,6 +136,8 @@ def watch(run, monkeypatch):
         (having(gauges={"ranges": 1000, "leaders": 400}), "without a leader (up to 5400)"),
         (having(gauges={"tripped": 600}), "tripped breakers"),
         (having(gauges={"slow_raft": 1}), "stuck in Raft"),
+        (having(gauges={"broken_links": 2}), "broken connections between nodes (18)"),
+        (having(gauges={"underreplicated": 5}), "under-replicated ranges (45)"),
     ],
 )
 def test_only_a_new_symptom_stops_the_run(watch, event, reason):
@@ -161,6 +163,31 @@ def test_early_and_intermittent_symptoms_stop_the_run(watch, event, start, reaso
 )
 def test_run_goes_on(watch, event):
     assert watch(event, start=2, plan=WITH_CANARY) == ""
+
+
+def restart_one(context, _poll):
+    context.database.restarts[1] = 1
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [restart_in_turn, restart_one, crash_once, inject_outage, having(unready={1}), having(gauges={"live_nodes": 8})],
+)
+def test_links_and_replicas_that_a_restart_costs_do_not_stop_the_run(watch, cause):
+    def event(context, poll):
+        cause(context, poll)
+        context.database.gauges |= {"broken_links": 2, "underreplicated": 100}
+
+    assert watch(event, start=2) == ""
+
+
+@pytest.mark.parametrize(("gauge", "period"), [("broken_links", 3), ("underreplicated", 15)])
+def test_links_and_replicas_that_recover_do_not_stop_the_run(watch, gauge, period):
+    def event(context, poll):
+        context.database.gauges = {gauge: poll % period}
+
+    plan = replace(PLAN, budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=3)))
+    assert watch(event, start=2, plan=plan, steps=32) == ""
 
 
 def test_a_failure_from_before_the_run_may_still_spread(watch):

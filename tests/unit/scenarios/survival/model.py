@@ -248,7 +248,9 @@ class Model(CockroachDB):
         for node, own in counts.items():
             own["replicas"] = sum(node in voters for voters in self.voters.values())
         common = {"live_nodes": sum(self.reaches(region, node) for node in NODES)} | self.gauges
-        zeros = dict.fromkeys(("unavailable", "ranges", "leaders", "tripped", "slow_raft"), 0)
+        zeros = dict.fromkeys(
+            ("unavailable", "ranges", "leaders", "tripped", "slow_raft", "underreplicated", "broken_links"), 0
+        )
         samples = [
             RangeSample(self.clock.now, region, str(n), **{**zeros, **own, **common}) for n, own in counts.items()
         ]
