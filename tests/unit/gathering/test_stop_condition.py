@@ -234,7 +234,9 @@ def test_trip_interrupts_the_run_and_forbids_faults(run, monkeypatch):
     monkeypatch.setattr(stop_condition, "sample_pods", lambda *_: [pods(time.monotonic(), ready=False)])
     monkeypatch.setattr(stop_condition.Tunnels, "responds", lambda *_: False)
     database = replace(PLAN.database, engine="postgresql")
-    plan = replace(PLAN, database=database, budgets=SimpleNamespace(rto=timedelta(0), rtt=timedelta(0)))
+    plan = replace(
+        PLAN, database=database, budgets=SimpleNamespace(rto=timedelta(0), rtt=timedelta(0), rejoin=timedelta(0))
+    )
     fleet = Fleet(plan, "model", (), frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
     watch = DatabaseWatch(run)
     watch.start(

@@ -5,6 +5,7 @@ from datetime import timedelta
 from unittest.mock import Mock
 
 import pytest
+from cryptography.x509 import BasicConstraints
 
 from meshproof.certificates import HOUR, certificate_pem, key_pem, named, new_key
 from meshproof.kube.errors import ApiError
@@ -96,7 +97,14 @@ def test_maintenance_in_another_region(servers, outages, mode, name, part, chang
 
 
 def issued(subject, issuer, remaining=HOUR):
-    return certificate_pem(named(subject), KEYS[subject], named(issuer), KEYS[issuer], remaining=remaining)
+    return certificate_pem(
+        named(subject),
+        KEYS[subject],
+        named(issuer),
+        KEYS[issuer],
+        BasicConstraints(subject != "node", None),
+        remaining=remaining,
+    )
 
 
 @pytest.fixture
@@ -116,7 +124,7 @@ def store(east, entries):
 @pytest.mark.parametrize(
     ("certificate", "reason"),
     [
-        (lambda: issued("node", "other"), "not signed by the CA of the running nodes"),
+        (lambda: issued("node", "other"), "not valid under the CA of the running nodes"),
         (lambda: issued("node", "ca", timedelta(minutes=-1)), "is not valid now"),
         (lambda: b"text", "cannot be evaluated"),
     ],
