@@ -29,7 +29,7 @@ LAST_CHECK = timedelta(seconds=10)
 """The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
 
 FAILOVER = "DB-SURV-001"
-PLACEMENT = frozenset({"DB-FORM-014", "DB-SURV-012"})
+PLACEMENT = frozenset({"DB-FORM-003", "DB-FORM-014", "DB-SURV-012"})
 """These concern the loss of any region. `require_survival` decides for the one that an outage hits."""
 
 

@@ -13,13 +13,13 @@ requirements:
     method:
       observation: >-
         Reads the membership list: `crdb_internal.kv_node_liveness` and `gossip_nodes`, or Patroni's `/cluster`. A node
-        belongs to the region of the pod name that it advertises, or else to that of its locality. Decommissioned nodes
-        are ignored.
+        belongs to the region of the pod that reports its ID at `/_status/vars`. If none does, its advertised name
+        decides, or else its locality. Decommissioned nodes are ignored.
       met: >-
         Every region has as many live nodes as `database.replicas` or `replicas_by_region` plans. A dead node that was
         replaced but not decommissioned produces a remark.
       violated: A region has too few or too many live nodes, or a live node is in no planned region.
-      inconclusive: The list could not be read, or a node's liveness or gossip entry is missing.
+      inconclusive: The list could not be read, or a node's liveness, gossip entry or region is unknown.
     remedy: >-
       Check `database.replicas` in the environment file. If the file is correct, check that the pod is running and
       search its log for errors in connecting to its peers.
@@ -54,6 +54,7 @@ requirements:
     title: Every live database node's locality names its region, and the database has exactly the planned regions.
     severity: normal
     ground: declared
+    risk: No survival goal can name these regions, so replicas may move to where the loss of one costs their quorum.
     confirm: database-spec
     needs: [database]
     method:
@@ -61,10 +62,12 @@ requirements:
         Reads every node's locality and `SHOW REGIONS FROM CLUSTER`, or Patroni's `region` tags. Replaced nodes are
         ignored.
       met: >-
-        The `region` tier of every node is the region of its pod, or any planned region if it advertises no planned pod
-        name. The database's regions equal `regions[].name`. Tiers that differ between nodes, or a zone before the
+        The `region` tier of every node is the region of its pod, or any planned region if its pod is
+        unknown. The database's regions equal `regions[].name`. Tiers that differ between nodes, or a zone before the
         region, produce a remark.
-      violated: A node's `region` tier is missing or wrong, or the database has a missing or unplanned region.
+      violated: >-
+        A node's `region` tier is missing or wrong, or the database has a missing or unplanned region. It is an advisory
+        if no locality names a planned region and no two regions share a locality; DB-FORM-014 then decides.
       inconclusive: Nodes or regions could not be read, or a node is not in gossip.
     remedy: >-
       Check `regions[].name` in the environment file. If the file is correct, start the nodes with

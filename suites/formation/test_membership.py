@@ -18,12 +18,14 @@ from meshproof import (
 )
 from meshproof.analysis.formation.members import (
     PlannedMember,
+    advertised_member,
     current_nodes,
     database_of,
     database_region_gaps,
     describe_database_node,
     describe_replicas,
     expected_members,
+    has_other_localities,
     host_of,
     is_external_name,
     is_stand_in,
@@ -65,6 +67,9 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
     for node in database.nodes:
         if node.live is None:
             gaps.append(Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported"))
+        elif node.live and node.has_descriptor and not region_of_node(plan, node):
+            observed = "no pod reported its ID, and its locality has no region"
+            gaps.append(Finding(describe_database_node(plan, node), "a known region", observed))
     gaps += gossip_gaps(plan, database)
     node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
     live = [node for node in database.nodes if node.live]
@@ -102,7 +107,7 @@ def _nodes_in_unplanned_regions(
 ) -> Iterator[Finding]:
     names = [region.name for region in plan.regions]
     for node in live:
-        if node.has_descriptor and node_regions[node.name] not in names:
+        if node_regions[node.name] not in ("", *names):
             yield Finding(
                 describe_database_node(plan, node),
                 f"to be in one of {format_list(names)}",
@@ -157,8 +162,28 @@ def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Ver
 def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
     """Verify the region tier of every node's locality and the cluster's list of regions."""
     names = [region.name for region in plan.regions]
-    violations = []
     nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
+    gaps = gap_findings(database.gaps, "nodes", "regions") + gossip_gaps(plan, database)
+    if has_other_localities(plan, database):
+        violations = [_describe_other_localities(plan, nodes)]
+    else:
+        violations = _wrong_region_tiers(plan, nodes, set(database.regions))
+        if not database.regions and not gaps:
+            gaps.append(Finding("the database", "a list of regions", "no regions reported"))
+    return conclude(
+        expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
+        examined=len(nodes),
+        what="node localities",
+        measured=format_counts(node.locality for node in nodes),
+        violations=violations,
+        gaps=gaps,
+        warnings=list(_tier_remarks(nodes)),
+    )
+
+
+def _wrong_region_tiers(plan: Plan, nodes: Iterable[DatabaseNode], known: set[str]) -> list[Finding]:
+    names = [region.name for region in plan.regions]
+    violations = []
     for node in nodes:
         member = member_of(plan, node)
         if node.region != member.region if member else node.region not in names:
@@ -171,10 +196,6 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
                     "the pod has a wrong --locality" if node.region else "the region tier is missing",
                 )
             )
-    known = set(database.regions)
-    gaps = gap_findings(database.gaps, "nodes", "regions") + gossip_gaps(plan, database)
-    if not known and not gaps:
-        gaps.append(Finding("the database", "a list of regions", "no regions reported"))
     unplanned = sorted(known - set(names))
     if known and known != set(names):
         missing = [name for name in names if name not in known]
@@ -182,15 +203,20 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
         parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
         subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
         violations.append(Finding(subject, f"exactly {format_list(names)}", "; ".join(parts)))
-    return conclude(
-        expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
-        examined=len(nodes),
-        what="node localities",
-        measured=format_counts(node.locality for node in nodes),
-        violations=violations,
-        gaps=gaps,
-        warnings=list(_tier_remarks(nodes)),
-    )
+    return violations
+
+
+def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Finding:
+    """CockroachDB spreads replicas by tiers of any name. DB-FORM-014 verifies the result."""
+    subject = "the database's localities"
+    by_locality = grouped((node.locality, region_of_node(plan, node)) for node in nodes)
+    for locality, located in by_locality.items():
+        regions = sorted(set(located) - {""})
+        if len(regions) > 1:
+            observed = f"nodes in {format_list(regions)} have the same locality, {locality!r}"
+            return Finding(subject, "to differ by region", observed, "nothing spreads replicas over these regions")
+    observed = f"none names a planned region: {format_list(map(repr, by_locality))}"
+    return Finding(subject, "a region tier with the name of the region", observed, advisory=True)
 
 
 def _tier_remarks(nodes: list[DatabaseNode]) -> Iterator[str]:
@@ -226,7 +252,7 @@ def _check_advertised_address(plan: Plan, database: Database, node: DatabaseNode
     port = database_of(plan).rpc_port
     host = host_of(node.advertised)
     advertised_port = node.advertised.rpartition(":")[2]
-    member = member_of(plan, node)
+    member = advertised_member(plan, node)
     subject = ObjectRef(node.region, f"node {node.name}") if node.region else f"node {node.name}"
     found = Findings()
     if member is None and node.live and is_external_name(plan, host):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, not_tested, requirement
-from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.formation.members import database_of, has_other_localities
 from meshproof.analysis.formation.placement import check_zone_goals
 from meshproof.analysis.history.anomaly import AnomalyKind
 from meshproof.analysis.service.measure import coverage_remarks
@@ -201,6 +201,8 @@ def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Fi
     goals = check_zone_goals(plan, database)
     violations = list(goals.violations)
     gaps = [finding for finding in goals.findings if finding not in violations]
+    if has_other_localities(plan, database):  # no goal can name the planned regions, so the placement decides
+        return violations, gaps
     expected = "to accept SURVIVE REGION FAILURE"
     if database.accepts_region_goal is None:
         gaps.append(Finding(subject, expected, "the statement could not be run"))

@@ -76,6 +76,13 @@ def describe_replicas(plan: Plan) -> str:
 
 
 def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
+    """Return the pod that reported the node's ID or, if none did, as for a dead node, the `advertised_member`."""
+    if node.pod:
+        return PlannedMember(*node.pod, database_of(plan).pod_fqdn(*node.pod))
+    return advertised_member(plan, node)
+
+
+def advertised_member(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
     """Return the pod whose name the node advertises, if that name is valid in all regions. The pod may not exist."""
     database, host = database_of(plan), host_of(node.advertised).lower().removesuffix(".")
     pod = host.partition(".")[0]
@@ -98,9 +105,15 @@ def is_external_name(plan: Plan, host: str) -> bool:
 
 
 def region_of_node(plan: Plan, node: DatabaseNode) -> str:
-    """Return a node's region by its advertised name, or else by its locality, which may be misconfigured."""
+    """Return the region of a node's pod, or else that of its locality, which may be misconfigured or empty."""
     member = member_of(plan, node)
     return member.region if member else node.region
+
+
+def has_other_localities(plan: Plan, database: Database) -> bool:
+    """Return whether no locality names a planned region, as when the tiers are only zones or data centres."""
+    tiers = {node.region for node in database.nodes if node.has_descriptor}
+    return bool(tiers) and tiers.isdisjoint(region.name for region in plan.regions)
 
 
 def describe_database_node(plan: Plan, node: DatabaseNode) -> str:

@@ -13,8 +13,8 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.formation.members import database_of, has_primary, region_of_node
-from meshproof.model.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
+from meshproof.analysis.formation.members import database_of, has_other_localities, has_primary, region_of_node
+from meshproof.model.facts import Database, Placement, Replica, SurvivalGoal, ZoneConfiguration
 from meshproof.model.facts.database import count_ranges, quote, split_owner
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -97,12 +97,14 @@ def is_shared(unit: Placement) -> bool:
 def by_actual_region(plan: Plan, database: Database) -> Database:
     """Locate replicas by their pods where possible: an outage hits a pod whatever its locality says."""
     regions = {node.name: "" if node.live is False else region_of_node(plan, node) for node in database.nodes}
-    placement = tuple(
-        replace(
-            unit, replicas=tuple(replace(r, region=r.region and regions.get(r.node, r.region)) for r in unit.replicas)
-        )
-        for unit in database.placement
-    )
+    with_tier = {node.name for node in database.nodes if node.region}
+
+    def locate(replica: Replica) -> Replica:
+        if replica.node in with_tier and not replica.region:  # it was not in gossip when the ranges were listed
+            return replica
+        return replace(replica, region=regions.get(replica.node, replica.region))
+
+    placement = tuple(replace(unit, replicas=tuple(map(locate, unit.replicas))) for unit in database.placement)
     return replace(database, placement=placement)
 
 
@@ -274,6 +276,8 @@ def survival_remedy(plan: Plan, database: Database) -> str | None:
     if not failing:
         return None
     changes = " and ".join(_describe_change(plan, goal) for goal in failing)
+    if has_other_localities(plan, database):
+        changes = f"start the nodes with `--locality=region=REGION,...`, then {changes}"
     added = [name for goal in failing for name in _exemptions(plan, database, goal)]
     exempt = json.dumps(list(dict.fromkeys((*database_of(plan).single_region, *added))), ensure_ascii=False)
     return f"{changes}, or set `single_region: {exempt}` under `database` in the environment file"

@@ -46,6 +46,7 @@ class DatabaseNode:
         clock_offset: mean offset from the other nodes' clocks, in seconds.
         uptime: in seconds.
         timeline: PostgreSQL timeline ID.
+        pod: (region, name) of the pod that reported this node ID as its own.
     """
 
     name: str
@@ -59,6 +60,7 @@ class DatabaseNode:
     uptime: float | None = None
     timeline: int | None = None
     decommissioning: bool = False
+    pod: tuple[str, str] | None = None
 
     @property
     def has_descriptor(self) -> bool:

@@ -38,11 +38,12 @@ from meshproof.probes.database import rows, temporary
 from meshproof.probes.database.canaries import run_canaries
 from meshproof.probes.database.cockroachdb import compatibility, console, load, rebalancing, statements
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
+from meshproof.probes.database.cockroachdb.locator import NodeLocator
 from meshproof.probes.database.cockroachdb.ranges import (
     NO_LIVENESS,
     RangeReader,
     read_database_placement,
-    read_lease_regions,
+    read_lease_localities,
 )
 from meshproof.probes.database.cockroachdb.rebalancing import (
     await_stable_placement,
@@ -109,6 +110,7 @@ class CockroachDB:
         self._dialer = dialer
         self._ddl_timeout = max(DDL_TIMEOUT, self._plan.query_timeout)
         self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
+        self._locator = NodeLocator(fleet.plan, self._console, members)
         self._health_sessions = ExitStack()
         self._health_query: QueryFunction | None = None
         self._unhealthy = ""
@@ -245,11 +247,14 @@ class CockroachDB:
         counts, gaps = self._counts(cluster, verify=True)
         return replication_problem(self._mesh_plan, replace(facts, links=links, counts=counts, gaps=tuple(gaps)))
 
+    def _read_nodes(self, query: QueryFunction, *, strict: bool = False) -> tuple[DatabaseNode, ...]:
+        return self._locator.locate(statements.read_nodes(query, datetime.now(UTC), strict=strict))
+
     def _read_members(self, query: QueryFunction) -> DatabaseFacts:
         """Read the pods' readiness and, given access to crdb_internal, the nodes. Raises ResultError."""
         nodes: tuple[DatabaseNode, ...] = ()
         try:
-            nodes = statements.read_nodes(query, datetime.now(UTC), strict=True)
+            nodes = self._read_nodes(query, strict=True)
         except statements.ResultError:
             raise
         except DatabaseError as error:
@@ -262,8 +267,8 @@ class CockroachDB:
     def read_load(self) -> Sequence[NodeLoad]:
         """Read the usage from the metrics endpoints or, if one of them fails, over SQL."""
         with self._status() as (_, cluster):
-            nodes = statements.read_nodes(cluster, datetime.now(UTC))
-            regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes if node.region}
+            nodes = self._read_nodes(cluster)
+            regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes}
             usage = load.parse_usage(self._console.metrics_pages(self._members)) or load.read_usage(cluster)
             return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
 
@@ -275,7 +280,8 @@ class CockroachDB:
                 if primary := self._user_primary(query):
                     return primary
                 with ignore_errors("reading the leaseholders", DatabaseError):
-                    if leaders := list(filter(None, read_lease_regions(query, self.database))):
+                    regions = map(self._locator.region_of_locality, read_lease_localities(query, self.database))
+                    if leaders := list(filter(None, regions)):
                         return max(leaders, key=leaders.count)
                 return next(
                     (goal.primary for goal in statements.read_goals(query) if goal.database == self.database), ""
@@ -334,7 +340,7 @@ class CockroachDB:
         try:
             with self._status() as (query, cluster):
                 with ignore_errors("reading the nodes", DatabaseError):  # the prediction then assumes the worst
-                    nodes = statements.read_nodes(cluster, datetime.now(UTC))
+                    nodes = self._read_nodes(cluster)
                 placement = _stable_placement(query, cluster, gaps, self.database)
         except DatabaseError as error:
             placement, gaps = (), [Gap.of("", "placement", error, ("placement",))]
@@ -370,7 +376,7 @@ class CockroachDB:
             empty: tuple[Any, ...] = ()
             status = collect("links", lambda: statements.read_status(cluster), statements.ClusterStatus((), None))
             placement = collect("placement", lambda: _stable_placement(query, cluster, gaps), empty)
-            nodes = collect("nodes", lambda: statements.read_nodes(cluster, datetime.now(UTC)), empty)
+            nodes = collect("nodes", lambda: self._read_nodes(cluster), empty)
             facts = replace(
                 facts,
                 version=collect("version", lambda: read_release(query), ""),
@@ -521,6 +527,7 @@ class CockroachDB:
         except DatabaseError as error:
             session.close()
             raise SessionError(f"{host}: {error}", error.code) from error
+        session.node_region = self._locator.region_of(session.node) or session.node_region
         return session
 
     def _any_session(self, database: str, **options: str) -> SqlSession:

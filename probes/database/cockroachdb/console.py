@@ -12,6 +12,7 @@ from functools import partial
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.database.cockroachdb.statements import STORE_GAUGES, as_count
 from meshproof.probes.database.https import HttpsResponse, https_get, probe_health
@@ -119,6 +120,16 @@ class ConsoleClient:
             gauges = {name: as_count(values.get(metric)) for name, metric in _GAUGES.items()}
             counts.append(ReplicationCount(node, **gauges, free_disk=_parse_free_disk(text)))
         return tuple(counts), metrics, gaps
+
+    def identify(self, members: Iterable[PlannedMember]) -> dict[str, PlannedMember]:
+        """Ask each pod for its node ID, and return the pods by ID. Only replies that the CA verifies count.
+
+        An ID that several pods report, as when they form separate clusters, is left out.
+        """
+        replies = self._scrape(members, POLL_TIMEOUT, verify=True)
+        pages = {member: reply.body.decode("utf-8", "replace") for member, reply in replies if reply.status == OK}
+        by_id = grouped((parse_node_id(page), member) for member, page in pages.items())
+        return {node: pods[0] for node, pods in by_id.items() if node and len(pods) == 1}
 
     def metrics_pages(self, members: Iterable[PlannedMember]) -> list[str]:
         """Return the text of every pod's metrics, or nothing if a request or a certificate's verification fails."""

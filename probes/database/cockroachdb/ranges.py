@@ -170,11 +170,11 @@ def read_database_placement(query: QueryFunction, database: str) -> tuple[Placem
 
 
 @parsing("SHOW RANGES")
-def read_lease_regions(query: QueryFunction, database: str) -> tuple[str, ...]:
-    """Return the leaseholder's region for each range of a database."""
+def read_lease_localities(query: QueryFunction, database: str) -> tuple[str, ...]:
+    """Return the leaseholder's locality for each range of a database."""
     statement = f"SHOW RANGES FROM DATABASE {database}"
     rows = _first_supported(query, f"{statement} WITH DETAILS", statement)
-    return tuple(locality_tier(row.get("lease_holder_locality"), "region") for row in rows)
+    return tuple(str(row.get("lease_holder_locality") or "") for row in rows)
 
 
 def _first_supported(query: QueryFunction, *forms: str) -> Rows:

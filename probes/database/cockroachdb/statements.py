@@ -132,16 +132,15 @@ def split_at_start(table: str) -> str:
     return f"ALTER TABLE {table} SPLIT AT VALUES ('{lowest}') WITH EXPIRATION '{expiry}'"
 
 
-def read_regions(query: QueryFunction, nodes: Iterable[DatabaseNode]) -> tuple[str, ...]:
+def read_regions(query: QueryFunction, nodes: Sequence[DatabaseNode]) -> tuple[str, ...]:
     """Return the sorted regions of the cluster. The statement may need the admin role; if it fails, `nodes` tell."""
     try:
         with parsing(CLUSTER_REGIONS):
             return tuple(sorted(_column(row, "region", str) for row in query(CLUSTER_REGIONS)))
     except DatabaseError:
-        regions = {node.region for node in nodes}
-        if not regions or "" in regions:
+        if not nodes or not all(node.has_descriptor for node in nodes):
             raise
-        return tuple(sorted(regions))
+        return tuple(sorted({node.region for node in nodes if node.region}))
 
 
 @parsing(DATABASES)

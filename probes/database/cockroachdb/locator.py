@@ -1,0 +1,39 @@
+"""Find the pod and the region of each CockroachDB node, whatever address and locality it advertises."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from meshproof.analysis.formation.members import region_of_node
+from meshproof.model.facts import DatabaseNode
+from meshproof.model.plan import Plan
+from meshproof.probes.database.cockroachdb.console import ConsoleClient
+from meshproof.probes.database.cockroachdb.statements import locality_tier
+from meshproof.probes.database.members import MemberCache
+
+
+class NodeLocator:
+    """Remembers the pods' answers, because they cannot be asked during an outage. Any thread may look a region up."""
+
+    def __init__(self, plan: Plan, console: ConsoleClient, members: MemberCache) -> None:
+        self._plan = plan
+        self._console = console
+        self._members = members
+        self._pods: dict[str, tuple[str, str]] = {}
+        self._nodes: tuple[DatabaseNode, ...] = ()
+
+    def locate(self, nodes: Sequence[DatabaseNode]) -> tuple[DatabaseNode, ...]:
+        """Return the nodes with `pod` set where possible. Asks the pods if a node is new, or its pod was renamed."""
+        running = {self._pods.get(node.name) for node in nodes if node.live is not False}
+        if not running.issubset(self._members.pods):
+            self._pods |= {node: (x.region, x.pod) for node, x in self._console.identify(self._members).items()}
+        self._nodes = tuple(replace(node, pod=self._pods.get(node.name)) for node in nodes)
+        return self._nodes
+
+    def region_of(self, name: str) -> str:
+        """Return the region of a node that has been located, given its ID; otherwise ""."""
+        return next((region_of_node(self._plan, node) for node in self._nodes if node.name == name), "")
+
+    def region_of_locality(self, locality: str) -> str:
+        """Return the region of all located nodes that have a locality; otherwise its region tier, or ""."""
+        regions = {region_of_node(self._plan, node) for node in self._nodes if node.locality == locality}
+        return regions.pop() if len(regions) == 1 else locality_tier(locality, "region")
