@@ -102,11 +102,13 @@ class DatabaseNames:
     """The names of a cluster's database objects, to which outages are restricted. None stands for any name.
 
     `secrets` are those that the pods mount. If they are not known, the two of the environment file are assumed.
+    `config_maps` are those with the join list, which every run reads.
     """
 
     stateful_sets: tuple[str | None, ...] = (None,)
     pods: tuple[str | None, ...] = (None,)
     secrets: tuple[str, ...] | None = None
+    config_maps: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

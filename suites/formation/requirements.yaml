@@ -121,15 +121,15 @@ requirements:
     method:
       observation: >-
         Parses the `cockroach start` command of every StatefulSet, or else of every pod, including shell scripts and
-        literal environment variables. Short names that a pod's DNS search list completes are accepted. Not applicable
-        to the PostgreSQL stand-in.
+        variables that are literal or from a ConfigMap. Short names that a pod's DNS search list completes are accepted.
+        Not applicable to the PostgreSQL stand-in.
       met: >-
         Every `--join` entry is a database pod or a Service of such pods, with the RPC port (26257 if omitted), or
         with `--experimental-dns-srv` the SRV name of that port. Each list covers two pods of every region, or its only
         one. Nodes that verify `--cluster-name` agree on it.
       violated: >-
         A list is absent, has an unplanned name or port, or has too few pods of a region; cluster names differ; or the
-        command is `start-single-node`.
+        command is `start-single-node`. Wrong or missing entries are an advisory if the others lead to two regions.
       inconclusive: >-
         StatefulSets, pods or Services could not be listed, a command is missing or could not be parsed, the list is
         computed or completed when the pod starts, or an entry is an IP address or a name outside cluster DNS.

@@ -55,6 +55,11 @@ JOINS_PER_REGION = 2
 
 DEFAULT_PORT = "26257"
 
+_UNRESOLVED = (
+    "is expanded when the pod starts. If it is from a ConfigMap, run `meshproof rbac FILE --apply` to permit reading "
+    "that; otherwise check the list yourself, and waive this requirement"
+)
+
 _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
 """The name of the SRV record of a Service's named port (Kubernetes DNS specification, 2.3.2 and 2.4.2)."""
 
@@ -332,7 +337,7 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads, database
         if start is None:
             gaps.append(Finding(subject, f"a command with `{PROGRAM} start`", _abbreviate_command(source)))
         elif unresolved := [entry for entry in (*start.join_addresses, start.value(CLUSTER_NAME)) if "$" in entry]:
-            gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} is expanded when the pod starts"))
+            gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} {_UNRESOLVED}"))
         else:
             starts[subject] = start
             violations += _check_join_list(plan, workloads, subject, source.region, start, gaps)
@@ -360,8 +365,11 @@ def _check_join_list(
         yield Finding(subject, f"`{PROGRAM} start --join ...`", f"`{PROGRAM} {start.verb}`, which joins no cluster")
         return
     entries = _resolve_join_entries(plan, workloads, region, start)
-    if entries.errors:
-        yield Finding(subject, "names of planned nodes only", "; ".join(entries.errors), "a name or port is wrong")
+    spans_regions = len({member.region for member in entries.members}) > 1  # so it outlasts the loss of one
+    if entries.errors:  # a node tries the entries in turn
+        may_suffice = spans_regions or bool(entries.unsupported or start.computed_arguments)
+        observed = "; ".join(entries.errors)
+        yield Finding(subject, "names of planned nodes only", observed, "a name or port is wrong", advisory=may_suffice)
     missing = _missing_join_names(plan, workloads, entries.members)
     if entries.unsupported:
         observed = f"{format_list(entries.unsupported)}: IP addresses and names outside cluster DNS are not supported"
@@ -371,15 +379,14 @@ def _check_join_list(
     elif not start.join_addresses:
         yield Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")
     elif missing:
-        cause = "those names are misspelt" if entries.errors else "the list was not updated when regions were added"
+        cause = "their entries are wrong" if entries.errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
-        spans_regions = len({member.region for member in entries.members}) > 1  # so it outlasts the loss of one
         yield Finding(subject, expected, f"{format_list(missing)} missing", cause, advisory=spans_regions)
 
 
 @dataclass
 class _JoinEntries:
-    """The pods that a join list names, its errors, and the entries that cannot be evaluated."""
+    """The pods that a join list leads to, its errors, and the entries that cannot be evaluated."""
 
     members: set[PlannedMember] = field(default_factory=set)
     errors: list[str] = field(default_factory=list)
@@ -395,7 +402,6 @@ def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: 
         record = _SRV_NAME.fullmatch(host)
         host = record["host"] if record else host
         pods = targets.get(host.removesuffix("."), set())
-        entries.members |= pods
         if record and not start.enables(DNS_SRV):
             entries.errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
         elif not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
@@ -404,10 +410,14 @@ def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: 
             entries.errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
         elif record:  # the record's port replaces the entry's
             ports = {(pod.region, host.partition(".")[0], record["port"], database.rpc_port) for pod in pods}
-            if not ports.issubset(workloads.service_ports):
+            if ports.issubset(workloads.service_ports):
+                entries.members |= pods
+            else:
                 entries.errors.append(f"{entry} does not name the Service's port {database.rpc_port}")
         elif (port or DEFAULT_PORT) != str(database.rpc_port):
             entries.errors.append(f"{entry} does not use port {database.rpc_port}")
+        else:
+            entries.members |= pods
     return entries
 
 

@@ -200,11 +200,16 @@ def expand_variables(text: str, variables: Mapping[str, str], *, shell: bool) ->
 
 def join_variables(command: Sequence[str], environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Return the environment variables in the join list and cluster name, unless the script reassigns them."""
+    used = join_references(command, {})
+    return tuple((name, value) for name, value in environment.items() if name in used)
+
+
+def join_references(command: Sequence[str], environment: Mapping[str, str]) -> set[str]:
+    """Return the variables that the join list and cluster name need beyond `environment` and the script's own."""
     start = try_parse_start(command)
     text = ",".join([*start.join_addresses, start.value(CLUSTER_NAME)]) if start else ""
-    used = {"".join(reference) for reference in _REFERENCE.findall(text)}
-    assigned = set(_ASSIGNMENT.findall(" ".join(command)))
-    return tuple((name, value) for name, value in environment.items() if name in used - assigned)
+    used = {"".join(reference) for reference in _REFERENCE.findall(expand_variables(text, environment, shell=True))}
+    return used.difference(_ASSIGNMENT.findall(" ".join(command)))
 
 
 def try_parse_start(command: Sequence[str]) -> StartCommand | None:

@@ -21,6 +21,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.config import read_kubeconfig
 from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.join_list import list_join_config_maps
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.formatting import format_list
@@ -191,10 +192,15 @@ def rbac(
             elif not no_namespace:
                 _require_own_namespace(cluster, fleet.probe_namespace)
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
-            applied = objects(handle.region, agents, database_names(fleet, cluster))
+            applied = objects(handle.region, agents, _granted_names(fleet, cluster))
             deleted = manifest.apply(cluster, account.namespace, applied)
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *dict.fromkeys(deleted)]))
     _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy, consent=override_deny)
+
+
+def _granted_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
+    config_maps = list_join_config_maps(cluster, fleet.plan.database) if fleet.plan.database else ()
+    return replace(database_names(fleet, cluster), config_maps=config_maps)
 
 
 class _ActiveOutageError(ProvisionError):

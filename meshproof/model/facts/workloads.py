@@ -16,7 +16,7 @@ class StatefulSet:
         command: that container's `command` and `args`; a shell script is one element.
         service: the headless Service.
         grace: `terminationGracePeriodSeconds`.
-        variables: literal environment variables in the join list and cluster name. Others may be secret.
+        variables: those in the join list and cluster name, if literal or from a ConfigMap. Others may be secret.
         liveness_timeout: `timeoutSeconds` of the database container's liveness probe; None without one.
         liveness_path: the URL path of that probe; "" unless it is an HTTP probe. `readiness_path` is alike.
         pod_management: `podManagementPolicy`; "" if it was not recorded.

@@ -6,9 +6,9 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 import time
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator
+from dataclasses import replace
 
 from meshproof.analysis.formation.members import database_of
-from meshproof.analysis.parsers.cockroach import join_variables
 from meshproof.analysis.policy.selectors.label_selector import matches, parse_label_selector
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
@@ -16,11 +16,11 @@ from meshproof.kube.database import (
     database_container,
     is_non_member,
     list_database_pods,
-    literal_environment,
     select_database_pods,
     service_selects,
 )
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.join_list import read_join_variables
 from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import may_run_on
 from meshproof.kube.objects import is_ready
@@ -56,6 +56,8 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
         return
     for group, kind in (("apps", "statefulsets"), ("policy", "poddisruptionbudgets")):
         yield RbacRule("list", group, kind, scope.database_namespace, "to read the database's workloads")
+    for name in scope.names.config_maps:
+        yield RbacRule("get", "", "configmaps", scope.database_namespace, "to read the join list", name, optional=True)
 
 
 @observer("workloads", needs_database=True, needs=(), rbac=_rules)
@@ -65,7 +67,7 @@ def observe_database_workloads(clusters: Clusters, probe_set: ProbeSet) -> Workl
     database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Workloads]] = {
         "stateful_sets": lambda cluster: read_stateful_sets(cluster, database),
-        "pods": lambda cluster: Workloads(pods=read_pods(cluster, database)),
+        "pods": lambda cluster: Workloads(pods=tuple(_read_pods_with_variables(cluster, database))),
         "services": lambda cluster: read_services(cluster, database),
         "capacities": lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
         "budgets": lambda cluster: read_budgets(cluster, database),
@@ -81,7 +83,11 @@ def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:
     matching = [
         obj for obj in items if database.service_in(region) in (obj["metadata"]["name"], obj["spec"].get("serviceName"))
     ]
-    return Workloads(stateful_sets=tuple(read_stateful_set(region, obj, database) for obj in matching))
+    found = []
+    for obj in matching:
+        variables = read_join_variables(cluster, obj["spec"]["template"]["spec"], database)
+        found.append(replace(read_stateful_set(region, obj, database), variables=variables))
+    return Workloads(stateful_sets=tuple(found))
 
 
 def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> StatefulSet:
@@ -102,7 +108,6 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
         service=spec.get("serviceName") or "",
         grace=float(template.get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)),
         liveness_timeout=container["livenessProbe"].get("timeoutSeconds", 1) if "livenessProbe" in container else None,
-        variables=join_variables(command, literal_environment(container, metadata["namespace"])),
         liveness_path=_http_path(container.get("livenessProbe")),
         readiness_path=_http_path(container.get("readinessProbe")),
         pod_management=spec.get("podManagementPolicy") or "OrderedReady",
@@ -116,8 +121,14 @@ def _http_path(probe: KubeObject | None) -> str:
 
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
-    """Read the database's pods. Raises ApiError."""
+    """Read the database's pods, without `variables`. Raises ApiError."""
     return tuple(read_pod(cluster.region, pod, database) for pod in list_database_pods(cluster, database))
+
+
+def _read_pods_with_variables(cluster: Cluster, database: DatabasePlan) -> Iterator[DatabasePod]:
+    for pod in list_database_pods(cluster, database):
+        variables = read_join_variables(cluster, pod["spec"], database)
+        yield replace(read_pod(cluster.region, pod, database), variables=variables)
 
 
 def sample_pods(clusters: Clusters, regions: Iterable[str]) -> list[PodSample]:
@@ -191,7 +202,6 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         cpu=requests.get(CPU),
         memory=requests.get(MEMORY),
         command=command_of(container),
-        variables=join_variables(command_of(container), literal_environment(container, metadata["namespace"])),
     )
 
 

@@ -94,6 +94,14 @@ def test_misspelt_region_gets_suggestion(plan):
     assert "--join cockroachdb-0.cockroachdb.us-east-1," in verdict.remedy
 
 
+@pytest.mark.parametrize(("working", "advisory"), [(9, True), (4, True), (3, False), (0, False)])
+@pytest.mark.parametrize("stale", ["{}:26357", "old.{}.svc"])
+def test_stale_entries_are_an_advisory_if_the_others_lead_to_two_regions(plan, stale, working, advisory):
+    names = join_list(plan).split(",")
+    verdict = judge(plan, command(",".join([*map(stale.format, names), *names[:working]]), "us-east-2"))
+    assert {each.advisory for each in verdict.violations} == {advisory}
+
+
 def test_reports_missing_region(plan):
     short = ",".join(name for name in join_list(plan).split(",") if "us-west-1" not in name)
     (missing,) = judge(plan, command(short, "us-east-2")).findings

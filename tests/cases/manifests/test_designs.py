@@ -1,0 +1,52 @@
+"""Designs of public deployments that differ from the vendor's guides."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from meshproof.kube.join_list import list_join_config_maps
+from meshproof.model.fleet import Capability
+from meshproof.probes.observers.observer import families
+from meshproof.probes.runtime.permissions import DatabaseNames, RbacScope
+from tests.cases.manifests.fake_cluster import merged
+from tests.cases.manifests.test_manifest_cases import BASE, database, fake_mesh
+
+PEERS = ",".join(f"cockroachdb-{n}.cockroachdb.{region}" for region in ("east", "west", "north") for n in range(2))
+SETTINGS, SECRET = {"configMapRef": {"name": "settings"}}, {"secretRef": {"name": "settings"}}
+
+
+def design(flags, container=None, pod=None):
+    command = ["sh", "-c", f"exec cockroach start {flags}"]
+    containers = [{"name": "db", "image": "cockroachdb/cockroach:v25.2.0", "command": command} | (container or {})]
+    objects = {
+        "StatefulSet <ns>/cockroachdb": {"spec": {"template": merged({"spec": {"containers": containers}}, pod or {})}},
+        "ConfigMap <ns>/settings": {"data": {"PEERS": PEERS, "few": "cockroachdb-0.cockroachdb.east"}},
+    }
+    return merged(BASE, {"objects": objects})
+
+
+def variable(name="PEERS", source="settings", key="PEERS", kind="configMapKeyRef"):
+    return {"name": name, "valueFrom": {kind: {"name": source, "key": key}}}
+
+
+@pytest.mark.parametrize(
+    ("container", "outcome", "granted"),
+    [
+        ({"env": [variable(), variable("LICENCE", "private")]}, "met", ["settings"]),
+        ({"env": [variable("LIST"), {"name": "PEERS", "value": "$(LIST)"}]}, "met", ["settings"]),
+        ({"env": [variable(key="few")]}, "violated", ["settings"]),
+        ({"env": [variable(key="absent")]}, "inconclusive", ["settings"]),
+        ({"env": [variable(source="absent")]}, "inconclusive", ["absent"]),
+        ({"envFrom": [SECRET, SETTINGS]}, "met", ["settings"]),
+        ({"envFrom": [SETTINGS, SECRET]}, "inconclusive", ["settings"]),
+        ({"envFrom": [SETTINGS], "env": [variable(kind="secretKeyRef")]}, "inconclusive", []),
+        ({"envFrom": [SETTINGS], "env": [{"name": "PEERS", "value": PEERS}]}, "met", []),
+    ],
+)
+def test_join_list_in_a_config_map(container, outcome, granted):
+    case = design("--join=$(PEERS)", container)
+    assert database(case, "DB-FORM-007")[0] == outcome
+    plan, _, (east, *_) = fake_mesh(case)
+    fleet = SimpleNamespace(plan=plan, effective_capabilities=frozenset(Capability))
+    scope = RbacScope(fleet, "east", "", DatabaseNames(config_maps=list_join_config_maps(east, plan.database)))
+    assert [rule.name for rule in families()["workloads"].rbac(scope) if rule.resource == "configmaps"] == granted
