@@ -62,7 +62,7 @@ def init(
     """Read the clusters and write a commented environment file for you to review.
 
     Nothing in the clusters is changed, and no Secret is read. The exit code is 11 if the file was written but is
-    incomplete or invalid.
+    incomplete or invalid, or if the design cannot be verified.
     """
     _check_output(output, force)
     login = _login(certs_dir, output) if certs_dir else None
@@ -85,8 +85,8 @@ def init(
     file = "FILE" if output == STDOUT else shlex.quote(str(output))
     step = "It is incomplete: resolve the problems above" if problems else "Compare its values with your design"
     summary = f"Wrote {'the file to stdout' if output == STDOUT else file}. {step}, then run `meshproof doctor {file}`."
-    click.echo("\n".join([*problems, summary]), err=True)
-    return EXIT_UNDECIDED if problems else 0
+    click.echo("\n".join([*draft.unsupported, *problems, summary]), err=True)
+    return EXIT_UNDECIDED if problems or draft.unsupported else 0
 
 
 def _check_output(output: Path, force: bool) -> None:

@@ -70,7 +70,7 @@ def read_database(survey: Survey, wanted: Sequence[str]) -> None:
     survey.members = select_database_pods(survey.cluster, plan, survey.pods)
     survey.database = _entries(plan)
     suffix = re.escape(f".{plan.service}.{plan.namespace(survey.context)}.svc.{CLUSTERSET_DOMAIN}")
-    if match := re.search(rf"\.([a-z0-9.-]+){suffix}", _start_flag(survey, "--advertise-host", "--advertise-addr")):
+    if match := re.search(rf"\.([a-z0-9.-]+){suffix}", start_flag(survey, "--advertise-host", "--advertise-addr")):
         survey.region["clusterset_id"] = observed(match[1], "the database's advertised address")
 
 
@@ -93,7 +93,7 @@ def _entries(plan: DatabasePlan) -> Entries:
 
 def locality_region(survey: Survey) -> str:
     """Return the region tier of the database's --locality, or ""."""
-    match = re.search(r"(?:^|,)region=([^,]+)", _start_flag(survey, "--locality"))
+    match = re.search(r"(?:^|,)region=([^,]+)", start_flag(survey, "--locality"))
     return match[1] if match and "$" not in match[1] else _mapped_region(survey)
 
 
@@ -118,7 +118,7 @@ def _locality_mappings(pod: KubeObject) -> list[KubeObject]:
     return []
 
 
-def _start_flag(survey: Survey, *flags: str) -> str:
+def start_flag(survey: Survey, *flags: str) -> str:
     """Return a flag of `cockroach start`, with the variables that the manifest determines."""
     for pod in survey.members:
         container = database_container(pod["spec"], DatabasePlan())

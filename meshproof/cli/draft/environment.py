@@ -21,6 +21,7 @@ from meshproof.cli.draft.database import database_section, locality_region, poli
 from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
 from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey
+from meshproof.cli.draft.unsupported import describe_unsupported
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability
@@ -76,10 +77,11 @@ _OPT_INS = """\
 
 @dataclass(frozen=True)
 class Draft:
-    """The text of an environment file, and what could not be read or is not supported."""
+    """The text of an environment file, what the user must complete, and why the design cannot be verified."""
 
     text: str
     problems: tuple[str, ...]
+    unsupported: tuple[str, ...] = ()
 
 
 def draft_environment(
@@ -114,8 +116,9 @@ def draft_environment(
     sections = list(_sections(_name_regions(surveys), login or {}))
     problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
-    blocks = ([_HEADER], todo, list(render(top)), *sections, [_OPT_INS])
-    return Draft("\n\n".join("\n".join(block) for block in blocks if block) + "\n", problems)
+    unsupported = tuple(map(one_line, describe_unsupported(surveys)))
+    blocks = ([_HEADER], *map(comment, unsupported), todo, list(render(top)), *sections, [_OPT_INS])
+    return Draft("\n\n".join("\n".join(block) for block in blocks if block) + "\n", problems, unsupported)
 
 
 def dns_label(text: str) -> str:

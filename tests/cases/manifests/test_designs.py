@@ -9,7 +9,7 @@ from meshproof.model.fleet import Capability
 from meshproof.probes.observers.observer import families
 from meshproof.probes.runtime.permissions import DatabaseNames, RbacScope
 from tests.cases.manifests.fake_cluster import merged
-from tests.cases.manifests.test_manifest_cases import BASE, database, fake_mesh
+from tests.cases.manifests.test_manifest_cases import BASE, database, draft, fake_mesh
 
 PEERS = ",".join(f"cockroachdb-{n}.cockroachdb.{region}" for region in ("east", "west", "north") for n in range(2))
 SETTINGS, SECRET = {"configMapRef": {"name": "settings"}}, {"secretRef": {"name": "settings"}}
@@ -50,3 +50,36 @@ def test_join_list_in_a_config_map(container, outcome, granted):
     fleet = SimpleNamespace(plan=plan, effective_capabilities=frozenset(Capability))
     scope = RbacScope(fleet, "east", "", DatabaseNames(config_maps=list_join_config_maps(east, plan.database)))
     assert [rule.name for rule in families()["workloads"].rbac(scope) if rule.resource == "configmaps"] == granted
+
+
+def init(case):
+    return draft(case | {"kind": "draft"}, "init")
+
+
+@pytest.mark.parametrize(
+    ("flags", "pod", "reason"),
+    [
+        ("--advertise-addr=n${HOSTNAME##*-}.<region>.db.example.com:26257", {}, "load balancers"),
+        ("--advertise-host=198.51.100.7", {}, "load balancers"),
+        ("", {"spec": {"hostNetwork": True}}, "host network"),
+        ("", {"spec": {"initContainers": [{"name": "linkerd-proxy"}]}}, "service mesh"),
+        ("", {"metadata": {"annotations": {"ambient.istio.io/redirection": "enabled"}}}, "service mesh"),
+    ],
+)
+def test_init_names_a_design_that_it_cannot_verify(flags, pod, reason):
+    code, printed = init(design(flags, pod=pod))
+    assert (code, printed.count("cannot verify this design")) == ("exit 11", 1)
+    assert reason in printed
+    assert "--requirement DB-FORM-014" in printed
+
+
+@pytest.mark.parametrize("host", ["$(hostname -f)", "$POD.cockroachdb.<ns>", "$POD.cockroachdb.<ns>.svc.example.com"])
+def test_init_accepts_the_names_of_pods(host):
+    assert init(design(f"--advertise-host={host} --join=seed.db.example.com"))[0] == "exit 0"
+
+
+def test_init_recognizes_a_computed_address_by_the_services():
+    service = {"type": "LoadBalancer", "selector": {"app": "cockroachdb"}, "ports": [{"port": 26257}]}
+    objects = {"StatefulSet <ns>/cockroachdb": {"spec": {"replicas": 1}}, "Service <ns>/own": {"spec": service}}
+    case = design("--advertise-host=$(cat /address) --join=198.51.100.7")
+    assert "load balancers" in init(merged(case, {"objects": objects}))[1]

@@ -1,0 +1,77 @@
+"""Recognize databases whose nodes do not connect from pod address to pod address, which is the path that runs probe."""
+
+import re
+from collections.abc import Iterable, Iterator
+
+from meshproof.cli.draft.database import start_flag
+from meshproof.cli.draft.survey import Survey
+from meshproof.kube.cluster import KubeObject
+from meshproof.kube.database import service_selects
+from meshproof.model.cidr import parse_ipv4
+from meshproof.model.formatting import format_list, grouped
+
+PROXIES = frozenset({"istio-proxy", "linkerd-proxy", "kuma-sidecar", "consul-dataplane", "envoy-sidecar"})
+"""The names of the containers that service meshes inject."""
+
+AMBIENT = "ambient.istio.io/redirection"
+"""Istio sets this annotation to "enabled" on a pod whose traffic it redirects without a sidecar."""
+
+STILL_VERIFIED = ("DB-FORM-001", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "DB-FORM-014", "DB-SURV-012")
+"""These need only connections to the database from within each cluster."""
+
+
+def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
+    """Yield a sentence for each design that cannot be verified, and then one on what a run can still answer."""
+    designs = grouped((design, survey.context) for survey in surveys for design in _designs(survey))
+    for design, contexts in designs.items():
+        yield f"meshproof cannot verify this design: in {format_list(contexts)}, the database's pods {design}."
+    if designs:
+        options = " ".join(f"--requirement {each}" for each in STILL_VERIFIED)
+        yield (
+            "The checks of routes, reachability, MTU, DNS and policy probe the pod network, so they can fail although "
+            "the database works, or pass although it does not. Outages are not supported. If a probe pod can log in "
+            "within each cluster (database.access), a run still shows whether the nodes are live and connected, serve "
+            f"SQL, and have replicas that tolerate the loss of a region: `meshproof run FILE {options}`."
+        )
+
+
+def _designs(survey: Survey) -> Iterator[str]:
+    if any(pod["spec"].get("hostNetwork") for pod in survey.members):
+        yield "use the host network"
+    elif survey.members and _advertises_external_address(survey):
+        yield "advertise addresses outside the cluster, such as those of load balancers"
+    if any(map(_has_proxy, survey.members)):
+        yield "are in a service mesh"
+
+
+def _has_proxy(pod: KubeObject) -> bool:
+    containers = (*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ()))
+    annotations = pod["metadata"].get("annotations") or {}
+    return annotations.get(AMBIENT) == "enabled" or any(each["name"] in PROXIES for each in containers)
+
+
+def _advertises_external_address(survey: Survey) -> bool:
+    """An address that is computed at the start counts if each pod is exposed, and the join list is external too."""
+    if _is_external(survey, start_flag(survey, "--advertise-host", "--advertise-addr")):
+        return True
+    joins_outside = any(_is_external(survey, entry) for entry in start_flag(survey, "--join").split(","))
+    return joins_outside and _exposes_each_pod(survey)
+
+
+def _is_external(survey: Survey, address: str) -> bool:
+    """Return whether HOST[:PORT], which may contain variables, is an IP address or a name outside cluster DNS."""
+    host = re.sub(r":[^.]*$", "", address).lower().removesuffix(".")
+    if parse_ipv4(host):
+        return True
+    labels = host.split(".")
+    is_short_name = labels[1:-1] == [survey.database["service"].value]
+    if is_short_name or "svc" in labels or host.endswith(".cluster.local"):
+        return False
+    namespace = survey.members[0]["metadata"]["namespace"]
+    return len(labels) > 2 and labels[-1].isalpha() and labels[-1] != namespace
+
+
+def _exposes_each_pod(survey: Survey) -> bool:
+    exposed = [each for each in survey.services if each["spec"].get("type") in ("LoadBalancer", "NodePort")]
+    backends = [[pod for pod in survey.members if service_selects(service, pod)] for service in exposed]
+    return all([pod] in backends for pod in survey.members)
