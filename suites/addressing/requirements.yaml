@@ -170,7 +170,7 @@ requirements:
       met: Every cluster has `regions[].node_count` nodes, or up to `max_node_count`, and all are Ready.
       violated: >-
         A cluster has more or fewer nodes, or a node is not Ready. That node is an advisory if `node_count` others
-        remain, and neither the database nor the mesh needs it.
+        remain, neither the database nor the mesh needs it, and at most one node or 20% of the cluster is absent.
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
         database pod.

@@ -38,6 +38,9 @@ OVERLAP_EFFECTS = {
     "service CIDR": "the same ClusterIP can refer to two Services",
 }
 
+MAX_ABSENT_SHARE = 0.2
+"""More is a failure rather than turnover, and leaves too much unverified. One of three zones is above it."""
+
 
 @requirement("NET-ADDR-001", skip_if=[skips.GLOBAL_VPC])
 def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdict:
@@ -408,6 +411,9 @@ def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding
             yield Finding("node " + NodeRef(node.region, node.name), "Ready", observed)
     is_surplus = len(nodes) >= region.node_count
     remaining = f"{region.name} has {pluralize(len(nodes), 'other node')}, and node_count is {region.node_count}"
+    if len(absent) > max(1, MAX_ABSENT_SHARE * registered):
+        is_surplus = False
+        remaining = f"{len(absent)} of the {registered} nodes of {region.name} are absent, over {MAX_ABSENT_SHARE:.0%}"
     for each in absent:
         subject = "node " + NodeRef(region.name, each.node.name)
         # No other check looks at this node, so it explains none of their findings.

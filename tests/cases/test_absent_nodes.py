@@ -102,6 +102,14 @@ def test_absent_node_is_reported_once_and_not_observed(connect, nodes, pods, rea
     assert "conform, not covering r1/old (" in addresses.observed
 
 
+@pytest.mark.parametrize(("ready", "down", "advisory"), [(2, 20, False), (2, 1, True), (8, 2, True), (7, 2, False)])
+def test_only_a_small_share_may_be_absent(connect, ready, down, advisory):
+    plan = replace(PLAN, regions=tuple(replace(each, node_count=2, max_node_count=30) for each in PLAN.regions))
+    nodes = [{"metadata": {"name": f"old-{number}"}, "spec": {}} for number in range(down)]
+    verdict = allocation.test_planned_nodes_are_ready(plan, inventory_of(connect(nodes, [], ready, plan)))
+    assert [each.advisory for each in verdict.findings] == [advisory] * down
+
+
 @pytest.mark.parametrize("maximum", [None, 5])
 @pytest.mark.parametrize(
     ("node", "pods", "ready", "reason"),
