@@ -41,7 +41,7 @@ requirements:
       violated: >-
         Statements fail or are slow, or ranges do not serve, for longer. Also if a node crashes, or if fewer are live and
         Ready at the end than at the start, or if the database is not healthy and fully replicated within
-        `budgets.rejoin` of the change.
+        `budgets.rejoin` of the change, or its median latency then exceeds twice that at the start by 250 ms.
       inconclusive: >-
         As for OPS-WATCH-001, the server refused statements, the metrics or pods were not read, or the watch was
         interrupted before the database was healthy.

@@ -8,7 +8,7 @@ from statistics import median
 from meshproof.analysis.service.indicator import Indicator, Kind, Window
 from meshproof.analysis.survival.availability import JITTER_S, format_errors, is_error, refusal_of
 from meshproof.analysis.survival.impact import spared_canaries
-from meshproof.analysis.survival.interruptions import Interval, is_within, join_interruptions
+from meshproof.analysis.survival.interruptions import STABLE_S, Interval, is_within, join_interruptions
 from meshproof.model.facts.operation import READS, Operation
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Plan
@@ -16,6 +16,9 @@ from meshproof.model.subjects import RegionRef
 
 MIN_EXTRA_LATENCY_S = 1.0
 """A busy runner can add this much to a statement."""
+
+FINAL_EXTRA_LATENCY_S = 0.25
+"""What a busy runner, or a lease that has moved, may add to the median at the end of a change."""
 
 
 def measure_clients(
@@ -69,7 +72,20 @@ def _measure_client(
     down = indicator(Kind.AVAILABILITY, f"unavailable (errors: {format_errors(errors)})", is_down)
     yield replace(down, unknown=next(filter(None, map(refusal_of, errors)), ""))
     slow = median([_latency(op) for op, _ in held if is_slow(op)] or [usual])
-    yield indicator(Kind.LATENCY, f"a latency of {slow * 1000:.0f} ms instead of {usual * 1000:.0f} ms", is_slow)
+    latency = indicator(Kind.LATENCY, _describe_latency(slow, usual), is_slow)
+    yield replace(latency, slower=_final_slowdown(operations, usual, window.until))
+
+
+def _final_slowdown(operations: Iterable[Operation], usual: float, until: float) -> str:
+    """Describe the median latency of the last seconds if it is too high without a failover; otherwise return ""."""
+    last = [_latency(op) for op in operations if until - STABLE_S <= op.completed <= until and not is_error(op)]
+    if last and median(last) > 2 * usual + FINAL_EXTRA_LATENCY_S:
+        return _describe_latency(median(last), usual)
+    return ""
+
+
+def _describe_latency(seconds: float, usual: float) -> str:
+    return f"a latency of {seconds * 1000:.0f} ms instead of {usual * 1000:.0f} ms"
 
 
 def _with_end_times(operations: Sequence[Operation], window: Window, limit: float) -> Iterator[tuple[Operation, float]]:

@@ -59,6 +59,7 @@ class Indicator:
         unknown: what could not be observed, or "".
         worse: how the last observation falls short of the baseline, or "". Only for REDUNDANCY.
         crashes: the number of restarted containers. Only for CRASHES.
+        slower: how far the last operations are above the baseline, if too far for an end state. Only for LATENCY.
     """
 
     kind: Kind
@@ -70,6 +71,7 @@ class Indicator:
     unknown: str = ""
     worse: str = ""
     crashes: int = 0
+    slower: str = ""
 
     def describe(self) -> str:
         """Return the symptom and its extent."""

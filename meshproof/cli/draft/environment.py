@@ -25,7 +25,7 @@ from meshproof.cli.draft.unsupported import describe_unsupported
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability
-from meshproof.model.plan import GCP_MTU, RegionPlan, UnderlayPlan
+from meshproof.model.plan import GCP_MTU, Budgets, RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
 from meshproof.provision.errors import ProvisionError
@@ -204,6 +204,8 @@ def _sections(regions: Mapping[str, Survey], login: Mapping[str, str]) -> Iterat
     yield [*render({"regions": [_region(each) for each in surveys]})]
     yield [*render({"underlay": _underlay(surveys)}), _UNDERLAY]
     yield [*render({"dns": merge({each.context: each.dns for each in surveys})})]
+    rtt = assumed(f"{Budgets.rtt.total_seconds() * 1000:g}ms", "a longer round trip between pods fails the run")
+    yield [*render({"budgets": {"rtt": rtt}})]
     if not (database := database_section(regions)):
         yield comment("No CockroachDB pods were found, so the database and its network policy are not verified.")
         return

@@ -259,15 +259,19 @@ class Watcher:
         )
 
     def _check_rejoin(self) -> bool:
-        """Return, and remember, whether all nodes are back and the database is healthy."""
+        """Return, and remember, whether all nodes are back and the database is healthy and about as fast as before."""
         if self._is_degraded() or any(each.worse for each in self._recent_indicators()):
             return False
-        self._rejoined = not self._unhealthy_reason()
+        self._rejoined = not self._end_state_problem()
         self._collect()  # the health check can take long
         return self._rejoined
 
     def _final_health(self) -> str:
-        return "" if self._rejoined or self._is_degraded() else self._unhealthy_reason()
+        return "" if self._rejoined or self._is_degraded() else self._end_state_problem()
+
+    def _end_state_problem(self) -> str:
+        slowdowns = [f"{each.subject}: {each.slower}" for each in self._recent_indicators() if each.slower]
+        return self._unhealthy_reason() or next(iter(slowdowns), "")
 
     def _unhealthy_reason(self) -> str:
         return self._workload.database.unhealthy_reason() if self._workload else ""

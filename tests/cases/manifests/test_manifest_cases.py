@@ -208,6 +208,7 @@ def draft(case, subject):
         if subject == "init" or code:
             return f"exit {code}", printed.getvalue()
         plan = plan_of((folder / "prod.yaml").read_text())
+    assert plan.budgets.declares("rtt")
     for cluster, region in zip(clusters, plan.regions, strict=True):
         cluster.region = region.name
     return (judge_dns if subject.startswith("NET-DNS") else judge_database)(subject, *mesh_of(plan, clusters))

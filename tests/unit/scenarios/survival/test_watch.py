@@ -176,7 +176,8 @@ def test_a_region_whose_pods_never_return_is_worse_than_the_start(world, fleet):
     ("change", "outcome", "text"),
     [
         ({"extra_latency": 1.8}, "violated", "a latency of 18"),
-        ({"extra_latency": 0.3}, None, "median latency 3"),
+        ({"extra_latency": 0.95}, "violated", "a latency of 96"),
+        ({"extra_latency": 0.2}, None, "median latency 2"),
         ({"unready": {5}}, "violated", f"2 of 3 are Ready in {CENTRE}"),
         ({"gauges": {"live_nodes": 8}}, "violated", "8 of 9 nodes are live"),
         ({"crashes": Counter([4])}, "violated", f"1 unplanned restart ({CENTRE}/cockroachdb-0)"),
@@ -200,6 +201,12 @@ def test_downtime_adds_up_across_windows(world, monkeypatch, down, period, times
         world.at(start, lambda: world.model.cut_clients.update(REGIONS))
         world.at(start + down, world.model.cut_clients.clear)
     assert world.watch(period * times) == {SQL: "violated"}
+
+
+def test_latency_may_return_within_the_rejoin_budget(world):
+    world.at(20, lambda: setattr(world.model, "extra_latency", 0.95))
+    world.at(55, lambda: setattr(world.model, "extra_latency", 0))
+    assert world.watch(25) == {}
 
 
 def test_a_rolling_restart_passes(world):
