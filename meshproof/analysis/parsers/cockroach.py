@@ -208,7 +208,8 @@ def join_references(command: Sequence[str], environment: Mapping[str, str]) -> s
     """Return the variables that the join list and cluster name need beyond `environment` and the script's own."""
     start = try_parse_start(command)
     text = ",".join([*start.join_addresses, start.value(CLUSTER_NAME)]) if start else ""
-    used = {"".join(reference) for reference in _REFERENCE.findall(expand_variables(text, environment, shell=True))}
+    expanded = expand_variables(text, environment, shell=_script(command) is not None)
+    used = {"".join(reference) for reference in _REFERENCE.findall(expanded)}
     return used.difference(_ASSIGNMENT.findall(" ".join(command)))
 
 

@@ -47,7 +47,7 @@ def _designs(survey: Survey) -> Iterator[str]:
 def _has_proxy(pod: KubeObject) -> bool:
     containers = (*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ()))
     annotations = pod["metadata"].get("annotations") or {}
-    return annotations.get(AMBIENT) == "enabled" or any(each["name"] in PROXIES for each in containers)
+    return annotations.get(AMBIENT) == "enabled" or any(each.get("name") in PROXIES for each in containers)
 
 
 def _advertises_external_address(survey: Survey) -> bool:

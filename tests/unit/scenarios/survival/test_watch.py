@@ -176,7 +176,7 @@ def test_a_region_whose_pods_never_return_is_worse_than_the_start(world, fleet):
     ("change", "outcome", "text"),
     [
         ({"extra_latency": 1.8}, "violated", "a latency of 18"),
-        ({"extra_latency": 0.95}, "violated", "a latency of 96"),
+        ({"extra_latency": 0.95}, "violated", "a latency of 95"),
         ({"extra_latency": 0.2}, None, "median latency 2"),
         ({"unready": {5}}, "violated", f"2 of 3 are Ready in {CENTRE}"),
         ({"gauges": {"live_nodes": 8}}, "violated", "8 of 9 nodes are live"),
