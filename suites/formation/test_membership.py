@@ -18,12 +18,14 @@ from meshproof import (
 )
 from meshproof.analysis.formation.members import (
     PlannedMember,
+    advertised_member,
     current_nodes,
     database_of,
     database_region_gaps,
     describe_database_node,
     describe_replicas,
     expected_members,
+    has_other_localities,
     host_of,
     is_external_name,
     is_stand_in,
@@ -34,7 +36,7 @@ from meshproof.analysis.formation.members import (
     region_of_node,
 )
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
-from meshproof.analysis.service.health import check_links
+from meshproof.analysis.service.health import check_links, missing_nodes
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import check_file_first, format_list, grouped, pluralize
@@ -53,6 +55,11 @@ JOINS_PER_REGION = 2
 
 DEFAULT_PORT = "26257"
 
+_UNRESOLVED = (
+    "is expanded when the pod starts. If it is from a ConfigMap, run `meshproof rbac FILE --apply` to permit reading "
+    "that; otherwise check the list yourself, and waive this requirement"
+)
+
 _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
 """The name of the SRV record of a Service's named port (Kubernetes DNS specification, 2.3.2 and 2.4.2)."""
 
@@ -65,6 +72,9 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
     for node in database.nodes:
         if node.live is None:
             gaps.append(Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported"))
+        elif node.live and node.has_descriptor and not region_of_node(plan, node):
+            observed = "no pod reported its ID, and its locality has no region"
+            gaps.append(Finding(describe_database_node(plan, node), "a known region", observed))
     gaps += gossip_gaps(plan, database)
     node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
     live = [node for node in database.nodes if node.live]
@@ -74,7 +84,8 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
         what="database nodes",
         measured=f"{len(live)} live, {describe_replicas(plan)}",
         violations=[
-            *_wrong_node_counts(plan, database, node_regions),
+            *missing_nodes(plan, database),
+            *_surplus_nodes(plan, live),
             *_nodes_in_unplanned_regions(plan, live, node_regions),
         ],
         gaps=gaps,
@@ -86,26 +97,14 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def _wrong_node_counts(plan: Plan, database: Database, node_regions: Mapping[str, str]) -> Iterator[Finding]:
-    if not database.nodes:
-        return
-    by_region = grouped((node_regions[node.name], node) for node in database.nodes)
-    # A live node without a descriptor may be in any region.
-    unlocated = sum(not node.has_descriptor for node in database.nodes if node.live)
+def _surplus_nodes(plan: Plan, live: Iterable[DatabaseNode]) -> Iterator[Finding]:
+    """These differ from the plan, but do not make the database unhealthy."""
+    counts = Counter(region_of_node(plan, node) for node in live)
     for region in plan.regions:
-        replicas = database_of(plan).replicas_in(region.name)
-        by_liveness = grouped((node.live, node) for node in by_region[region.name])
-        live = len(by_liveness[True])
-        dead = by_liveness[False]
-        too_few = live + unlocated < replicas and not by_liveness[None]
-        if too_few or live > replicas:
-            detail = f"; {format_list(describe_database_node(plan, node) for node in dead)} not live" if dead else ""
-            yield Finding(
-                "database in " + RegionRef(region.name),
-                f"{pluralize(replicas, 'live node')}",
-                f"{pluralize(live, 'live node')}{detail}",
-                "a pod is down or cannot reach its peers" if live < replicas else None,
-            )
+        planned = database_of(plan).replicas_in(region.name)
+        if counts[region.name] > planned:
+            subject = "database in " + RegionRef(region.name)
+            yield Finding(subject, pluralize(planned, "live node"), pluralize(counts[region.name], "live node"))
 
 
 def _nodes_in_unplanned_regions(
@@ -113,7 +112,7 @@ def _nodes_in_unplanned_regions(
 ) -> Iterator[Finding]:
     names = [region.name for region in plan.regions]
     for node in live:
-        if node.has_descriptor and node_regions[node.name] not in names:
+        if node_regions[node.name] not in ("", *names):
             yield Finding(
                 describe_database_node(plan, node),
                 f"to be in one of {format_list(names)}",
@@ -168,8 +167,28 @@ def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Ver
 def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
     """Verify the region tier of every node's locality and the cluster's list of regions."""
     names = [region.name for region in plan.regions]
-    violations = []
     nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
+    gaps = gap_findings(database.gaps, "nodes", "regions") + gossip_gaps(plan, database)
+    if has_other_localities(plan, database):
+        violations = [_describe_other_localities(plan, nodes)]
+    else:
+        violations = _wrong_region_tiers(plan, nodes, set(database.regions))
+        if not database.regions and not gaps:
+            gaps.append(Finding("the database", "a list of regions", "no regions reported"))
+    return conclude(
+        expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
+        examined=len(nodes),
+        what="node localities",
+        measured=format_counts(node.locality for node in nodes),
+        violations=violations,
+        gaps=gaps,
+        warnings=list(_tier_remarks(nodes)),
+    )
+
+
+def _wrong_region_tiers(plan: Plan, nodes: Iterable[DatabaseNode], known: set[str]) -> list[Finding]:
+    names = [region.name for region in plan.regions]
+    violations = []
     for node in nodes:
         member = member_of(plan, node)
         if node.region != member.region if member else node.region not in names:
@@ -182,10 +201,6 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
                     "the pod has a wrong --locality" if node.region else "the region tier is missing",
                 )
             )
-    known = set(database.regions)
-    gaps = gap_findings(database.gaps, "nodes", "regions") + gossip_gaps(plan, database)
-    if not known and not gaps:
-        gaps.append(Finding("the database", "a list of regions", "no regions reported"))
     unplanned = sorted(known - set(names))
     if known and known != set(names):
         missing = [name for name in names if name not in known]
@@ -193,15 +208,20 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
         parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
         subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
         violations.append(Finding(subject, f"exactly {format_list(names)}", "; ".join(parts)))
-    return conclude(
-        expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
-        examined=len(nodes),
-        what="node localities",
-        measured=format_counts(node.locality for node in nodes),
-        violations=violations,
-        gaps=gaps,
-        warnings=list(_tier_remarks(nodes)),
-    )
+    return violations
+
+
+def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Finding:
+    """CockroachDB spreads replicas by tiers of any name. DB-FORM-014 verifies the result."""
+    subject = "the database's localities"
+    by_locality = grouped((node.locality, region_of_node(plan, node)) for node in nodes)
+    for locality, located in by_locality.items():
+        regions = sorted(set(located) - {""})
+        if len(regions) > 1:
+            observed = f"nodes in {format_list(regions)} have the same locality, {locality!r}"
+            return Finding(subject, "to differ by region", observed, "nothing spreads replicas over these regions")
+    observed = f"none names a planned region: {format_list(map(repr, by_locality))}"
+    return Finding(subject, "a region tier with the name of the region", observed, advisory=True)
 
 
 def _tier_remarks(nodes: list[DatabaseNode]) -> Iterator[str]:
@@ -237,7 +257,7 @@ def _check_advertised_address(plan: Plan, database: Database, node: DatabaseNode
     port = database_of(plan).rpc_port
     host = host_of(node.advertised)
     advertised_port = node.advertised.rpartition(":")[2]
-    member = member_of(plan, node)
+    member = advertised_member(plan, node)
     subject = ObjectRef(node.region, f"node {node.name}") if node.region else f"node {node.name}"
     found = Findings()
     if member is None and node.live and is_external_name(plan, host):
@@ -317,7 +337,7 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads, database
         if start is None:
             gaps.append(Finding(subject, f"a command with `{PROGRAM} start`", _abbreviate_command(source)))
         elif unresolved := [entry for entry in (*start.join_addresses, start.value(CLUSTER_NAME)) if "$" in entry]:
-            gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} is expanded when the pod starts"))
+            gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} {_UNRESOLVED}"))
         else:
             starts[subject] = start
             violations += _check_join_list(plan, workloads, subject, source.region, start, gaps)
@@ -345,8 +365,11 @@ def _check_join_list(
         yield Finding(subject, f"`{PROGRAM} start --join ...`", f"`{PROGRAM} {start.verb}`, which joins no cluster")
         return
     entries = _resolve_join_entries(plan, workloads, region, start)
-    if entries.errors:
-        yield Finding(subject, "names of planned nodes only", "; ".join(entries.errors), "a name or port is wrong")
+    spans_regions = len({member.region for member in entries.members}) > 1  # so it outlasts the loss of one
+    if entries.errors:  # a node tries the entries in turn
+        may_suffice = spans_regions or bool(entries.unsupported or start.computed_arguments)
+        observed = "; ".join(entries.errors)
+        yield Finding(subject, "names of planned nodes only", observed, "a name or port is wrong", advisory=may_suffice)
     missing = _missing_join_names(plan, workloads, entries.members)
     if entries.unsupported:
         observed = f"{format_list(entries.unsupported)}: IP addresses and names outside cluster DNS are not supported"
@@ -356,15 +379,14 @@ def _check_join_list(
     elif not start.join_addresses:
         yield Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")
     elif missing:
-        cause = "those names are misspelt" if entries.errors else "the list was not updated when regions were added"
+        cause = "their entries are wrong" if entries.errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
-        spans_regions = len({member.region for member in entries.members}) > 1  # so it outlasts the loss of one
         yield Finding(subject, expected, f"{format_list(missing)} missing", cause, advisory=spans_regions)
 
 
 @dataclass
 class _JoinEntries:
-    """The pods that a join list names, its errors, and the entries that cannot be evaluated."""
+    """The pods that a join list leads to, its errors, and the entries that cannot be evaluated."""
 
     members: set[PlannedMember] = field(default_factory=set)
     errors: list[str] = field(default_factory=list)
@@ -380,7 +402,6 @@ def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: 
         record = _SRV_NAME.fullmatch(host)
         host = record["host"] if record else host
         pods = targets.get(host.removesuffix("."), set())
-        entries.members |= pods
         if record and not start.enables(DNS_SRV):
             entries.errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
         elif not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
@@ -389,10 +410,14 @@ def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: 
             entries.errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
         elif record:  # the record's port replaces the entry's
             ports = {(pod.region, host.partition(".")[0], record["port"], database.rpc_port) for pod in pods}
-            if not ports.issubset(workloads.service_ports):
+            if ports.issubset(workloads.service_ports):
+                entries.members |= pods
+            else:
                 entries.errors.append(f"{entry} does not name the Service's port {database.rpc_port}")
         elif (port or DEFAULT_PORT) != str(database.rpc_port):
             entries.errors.append(f"{entry} does not use port {database.rpc_port}")
+        else:
+            entries.members |= pods
     return entries
 
 

@@ -46,6 +46,7 @@ class DatabaseNode:
         clock_offset: mean offset from the other nodes' clocks, in seconds.
         uptime: in seconds.
         timeline: PostgreSQL timeline ID.
+        pod: (region, name) of the pod that reported this node ID as its own.
     """
 
     name: str
@@ -59,6 +60,7 @@ class DatabaseNode:
     uptime: float | None = None
     timeline: int | None = None
     decommissioning: bool = False
+    pod: tuple[str, str] | None = None
 
     @property
     def has_descriptor(self) -> bool:
@@ -208,6 +210,7 @@ class ReplicationCount:
         quiescent: its replicas that are idle, and neither send nor expect Raft heartbeats.
         replicas: all its replicas, of which each range has several in the cluster.
         free_disk: the free share of its fullest store; 1 is all. Not read over SQL.
+        broken_links: its connections to other nodes whose heartbeats fail. Not read over SQL.
     """
 
     node: str
@@ -221,6 +224,7 @@ class ReplicationCount:
     quiescent: int | None = None
     replicas: int | None = None
     free_disk: float | None = None
+    broken_links: int | None = None
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,7 @@ from datetime import timedelta
 from unittest.mock import Mock
 
 import pytest
+from cryptography.x509 import BasicConstraints
 
 from meshproof.certificates import HOUR, certificate_pem, key_pem, named, new_key
 from meshproof.kube.errors import ApiError
@@ -25,13 +26,21 @@ def try_restart(servers, east, outages, monkeypatch):
     monkeypatch.setattr(Client, "watch", lambda *args, **keys: east.reconcile(east[NAME]) or watch(*args, **keys))
     outages.guard.stop = Mock()
     request = OutageRequest(OutageMode.PODS, (EAST,))
-    return lambda: servers.outages("runner", guard=outages.guard).try_restart(request, EAST, lambda: None)
+    return lambda pod=PODS[-1]: servers.outages("runner", guard=outages.guard).try_restart(
+        request, EAST, pod, lambda: None
+    )
 
 
 def test_the_trial_deletes_the_last_pod_with_its_grace_period(east, outages, try_restart):
     try_restart()
     assert (east.log, east.pods_of(NAME)) == ([f"deleted {PODS[-1]}"], PODS)
     outages.guard.stop.assert_not_called()
+
+
+def test_no_other_pod_takes_the_place_of_one_that_is_gone(east, try_restart):
+    with pytest.raises(OutageError, match="pod gone was deleted before"):
+        try_restart("gone")
+    assert east.log == []
 
 
 def test_a_pod_that_admission_rejects_is_the_only_loss(east, outages, try_restart):
@@ -88,7 +97,14 @@ def test_maintenance_in_another_region(servers, outages, mode, name, part, chang
 
 
 def issued(subject, issuer, remaining=HOUR):
-    return certificate_pem(named(subject), KEYS[subject], named(issuer), KEYS[issuer], remaining=remaining)
+    return certificate_pem(
+        named(subject),
+        KEYS[subject],
+        named(issuer),
+        KEYS[issuer],
+        BasicConstraints(subject != "node", None),
+        remaining=remaining,
+    )
 
 
 @pytest.fixture
@@ -108,7 +124,7 @@ def store(east, entries):
 @pytest.mark.parametrize(
     ("certificate", "reason"),
     [
-        (lambda: issued("node", "other"), "not signed by the CA of the running nodes"),
+        (lambda: issued("node", "other"), "not valid under the CA of the running nodes"),
         (lambda: issued("node", "ca", timedelta(minutes=-1)), "is not valid now"),
         (lambda: b"text", "cannot be evaluated"),
     ],

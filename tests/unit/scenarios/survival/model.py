@@ -248,7 +248,9 @@ class Model(CockroachDB):
         for node, own in counts.items():
             own["replicas"] = sum(node in voters for voters in self.voters.values())
         common = {"live_nodes": sum(self.reaches(region, node) for node in NODES)} | self.gauges
-        zeros = dict.fromkeys(("unavailable", "ranges", "leaders", "tripped", "slow_raft"), 0)
+        zeros = dict.fromkeys(
+            ("unavailable", "ranges", "leaders", "tripped", "slow_raft", "underreplicated", "broken_links"), 0
+        )
         samples = [
             RangeSample(self.clock.now, region, str(n), **{**zeros, **own, **common}) for n, own in counts.items()
         ]
@@ -345,10 +347,11 @@ class ModelOutages:
         self.model, self.broken, self.log, self.ttl = model, None, [], timedelta(0)
         self.trials = []
 
-    def try_restart(self, _order, region, precondition):
+    def try_restart(self, _order, region, pod, precondition):
         precondition()
         self.trials.append(region)
         last = max(node for node, at in NODES.items() if at == region)
+        assert pod == pod_name(last)
         self.model.restart(last)
         if "cannot join" in self.model.defects:
             self.model.dead.add(last)
