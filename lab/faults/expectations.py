@@ -86,6 +86,7 @@ SAME_PATHS = (
     ({"NET-MTU-001", "NET-MTU-002", "NET-MTU-003", "NET-MTU-010"}, {"NET-POD-019", "NET-POD-022"}),
     ({"NET-POL-005", "SEC-TLS-001", "DB-FORM-001"}, {"NET-POD-022"}),
     ({"NET-ROUTE-008", "DB-FORM-004"}, {"NET-POD-023"}),
+    ({"DB-FORM-004"}, ids("NET-POL", 5, 7, 12)),
 )
 """(ids, further ids): a fault that can fail one of the former can fail the latter, which probe the same paths."""
 
@@ -102,7 +103,7 @@ HARM_SHOWN_BY = {
         remote-pool-missing peering-not-accepted region-partitioned peering-forbids-traffic
         wrong-peering-in-route-table node-pair-cut-on-the-underlay
     """,
-    "NET-POD-004": "mesh-masqueraded",
+    "NET-POD-004": "mesh-masqueraded source-nat",
     "NET-POD-006": "unencapsulated-with-source-dest-check",
     "NET-POD-009": "no-default-route",
     "NET-POD-019": """

@@ -1,5 +1,6 @@
 """List the database's pods with the addresses and mount paths that probes need."""
 
+import re
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
@@ -12,6 +13,11 @@ from meshproof.kube.database import (
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.runtime.deploy import ipv4_of
 
+_TRAFFIC_LIMIT = re.compile(
+    r"kubernetes\.io/(in|e)gress-bandwidth|qos\.projectcalico\.org/(in|e)gress(Bandwidth|PacketRate|MaxConnections)"
+)
+"""The pod annotations of the CNI's bandwidth plugin, Cilium's bandwidth manager and Calico's QoS controls."""
+
 
 @dataclass(frozen=True)
 class MemberPod:
@@ -22,6 +28,7 @@ class MemberPod:
         address: None until the pod has an IP address.
         mount_paths: the directories to search for private keys; the first is the certificate directory.
         container: the database container.
+        traffic_limits: the annotations that limit its traffic, as "KEY: VALUE".
     """
 
     region: str
@@ -33,6 +40,7 @@ class MemberPod:
     container: str | None = None
     node: str = ""
     host_network: bool = False
+    traffic_limits: tuple[str, ...] = ()
 
 
 def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
@@ -49,10 +57,16 @@ def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
             container=database_container(pod["spec"], plan)["name"],
             node=pod["spec"].get("nodeName", ""),
             host_network=bool(pod["spec"].get("hostNetwork")),
+            traffic_limits=_traffic_limits(pod),
         )
         for pod in list_database_pods(cluster, plan)
         if not pod["metadata"].get("deletionTimestamp")
     ]
+
+
+def _traffic_limits(pod: KubeObject) -> tuple[str, ...]:
+    annotations = pod["metadata"].get("annotations") or {}
+    return tuple(f"{key}: {annotations[key]}" for key in sorted(annotations) if _TRAFFIC_LIMIT.fullmatch(key))
 
 
 def key_search_paths(pod: KubeObject, plan: DatabasePlan) -> tuple[str, ...]:

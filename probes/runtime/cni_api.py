@@ -1,5 +1,6 @@
 """Find Calico's API group, resources and calico-node pods in a cluster, and the namespace of Cilium."""
 
+import json
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -9,13 +10,14 @@ from weakref import WeakKeyDictionary
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import command_of
-from meshproof.kube.errors import ApiError, suppress_status
+from meshproof.kube.errors import ApiError, ProbeError, suppress_status
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE
 
 STORED_GROUP, SERVED_GROUP = CALICO_GROUPS
 VERSIONS = {STORED_GROUP: "v1", SERVED_GROUP: "v3"}
 CALICO_NODE_SELECTOR = "k8s-app=calico-node"
 CONTAINER = "calico-node"
+STORED_METADATA = "projectcalico.org/metadata"
 
 AGENT_SELECTOR = "k8s-app=cilium"
 
@@ -47,13 +49,37 @@ def calico_group(cluster: Cluster) -> str:
 
 
 def calico_objects(cluster: Cluster, group: str, plural: str) -> list[KubeObject]:
-    """List a resource, falling back to its CRD if Calico's API server is unavailable. Raises ApiError."""
+    """List a resource, falling back to its CRD if Calico's API server is unavailable. Raises ProbeError."""
     try:
-        return cluster.items(f"/apis/{group}/{VERSIONS[group]}/{plural}")
+        items = cluster.items(f"/apis/{group}/{VERSIONS[group]}/{plural}")
     except ApiError as error:
         if group == SERVED_GROUP and (error.status == 404 or error.status >= 500):
-            return cluster.items(f"/apis/{STORED_GROUP}/{VERSIONS[STORED_GROUP]}/{plural}")
+            return calico_objects(cluster, STORED_GROUP, plural)
         raise
+    return [with_stored_metadata(item) for item in items]
+
+
+def with_stored_metadata(item: KubeObject) -> KubeObject:
+    """Return an object with the labels and annotations that Calico sees.
+
+    Calico's API server and calicoctl store them as JSON in one annotation of the custom resource, where they take
+    precedence. Source: `ConvertK8sResourceToCalicoResource` in libcalico-go.
+
+    Raises:
+        ProbeError: the annotation is malformed.
+    """
+    metadata = dict(item.get("metadata") or {})
+    annotations = metadata.get("annotations") or {}
+    if STORED_METADATA not in annotations:
+        return item
+    try:
+        stored = json.loads(annotations[STORED_METADATA])
+        for key in ("labels", "annotations"):
+            if stored.get(key):
+                metadata[key] = (metadata.get(key) or {}) | stored[key]
+    except (AttributeError, TypeError, ValueError):
+        raise ProbeError(f"the annotation {STORED_METADATA} of {metadata['name']} is malformed") from None
+    return item | {"metadata": metadata}
 
 
 def calico_node_pods(cluster: Cluster) -> list[KubeObject]:

@@ -3,13 +3,14 @@
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import suppress_status
+from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.kube.labels import OWNED
 from meshproof.model.fleet import Fleet
 from meshproof.polling import poll
 from meshproof.probes.runtime.rbac import DELETION_TIMEOUT, probe_namespace
 
 NAMESPACES = "/api/v1/namespaces"
+API_SERVICES = "/apis/apiregistration.k8s.io/v1/apiservices"
 
 
 def read_namespace(cluster: Cluster, name: str) -> KubeObject:
@@ -32,13 +33,15 @@ def temporary_namespace(fleet: Fleet) -> KubeObject:
 
 
 def ensure_namespace(fleet: Fleet, cluster: Cluster) -> bool:
-    """Create the probe namespace if it is missing; return whether it is temporary. Raises ApiError."""
+    """Create the probe namespace if it is missing; return whether it is temporary. Raises ProbeError."""
     # The previous run's namespace accepts no pods while it terminates.
     metadata = poll(
         lambda: read_namespace(cluster, fleet.probe_namespace),
         until=lambda current: not current.get("deletionTimestamp"),
         within=DELETION_TIMEOUT,
     )
+    if metadata.get("deletionTimestamp"):
+        raise ProbeError(_describe_termination(cluster, fleet.probe_namespace))
     if metadata:
         return is_owned(metadata)
     with suppress_status(HTTPStatus.CONFLICT):  # a concurrent run created it
@@ -46,9 +49,32 @@ def ensure_namespace(fleet: Fleet, cluster: Cluster) -> bool:
     return True
 
 
+def _describe_termination(cluster: Cluster, name: str) -> str:
+    conditions = _conditions(cluster.get(f"{NAMESPACES}/{name}"))
+    causes = [each.get("message", each["type"]) for each in conditions if each["status"] == "True"]
+    return "; ".join(
+        (f"the namespace {name} is still terminating", *causes, "resolve that, or set probes.namespace to another name")
+    )
+
+
+def _conditions(item: KubeObject) -> list[KubeObject]:
+    return item.get("status", {}).get("conditions") or []
+
+
+def _has_unavailable_api(cluster: Cluster) -> bool:
+    with suppress_status(HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+        conditions = (each for service in cluster.items(API_SERVICES) for each in _conditions(service))
+        return any((each["type"], each["status"]) == ("Available", "False") for each in conditions)
+    return False
+
+
 def release_namespace(cluster: Cluster, name: str) -> None:
-    """Delete the namespace if it is still temporary and all its pods are terminating. Raises ApiError."""
-    if not is_owned(read_namespace(cluster, name)):
+    """Delete the namespace if it is still temporary and all its pods are terminating. Raises ApiError.
+
+    While an aggregated API is unavailable, Kubernetes cannot finish the deletion, and the namespace would accept no
+    pods. It is then left to a later run.
+    """
+    if not is_owned(read_namespace(cluster, name)) or _has_unavailable_api(cluster):
         return
     if all(pod["metadata"].get("deletionTimestamp") for pod in cluster.items(f"{NAMESPACES}/{name}/pods")):
         with suppress_status(HTTPStatus.CONFLICT):  # a concurrent run is deleting it

@@ -43,7 +43,7 @@ requirements:
       `spec.template.metadata.labels` of each region's StatefulSet and recreate the pods.
     layer: policy
     causes: [database-outage]
-    explains: [declared-flows-denied, undeclared-flows-allowed, NET-POL-004, NET-POL-016]
+    explains: [declared-flows-denied, undeclared-flows-allowed, NET-POL-004, NET-POL-014, NET-POL-016]
 
   NET-POL-003:
     title: No evaluated policy or rule has unsatisfiable selectors.
@@ -106,9 +106,11 @@ requirements:
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+        Or a real pod resets it, and the same port accepts another pod or also resets one without a role.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
+        Also after any other reset from a real pod.
     remedy: >-
       Allow the reported ports in every cluster, for ingress and egress, between the database pods of all regions,
       including the local one, and to the database's dependencies. The policy engine must be able to identify remote
@@ -207,9 +209,11 @@ requirements:
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+        Or a real pod resets it, and the same port accepts another pod or also resets one without a role.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
+        Also after any other reset from a real pod.
     remedy: >-
       Check `policy.roles` and `policy.allow` in the environment file. Test pods have a role's label; those of `client`
       also have its namespace and ServiceAccount, if the file names them. If the file is correct, allow ingress from
@@ -242,19 +246,19 @@ requirements:
     symptom_of: [undeclared-flows-allowed]
 
   NET-POL-014:
-    title: Every cluster has ingress and egress policy that selects its region's database labels.
+    title: Every cluster has ingress and egress policy that selects its database pods.
     severity: critical
     ground: proven
     confirm: policies
     needs: [policy]
     method:
       observation: >-
-        Evaluates each cluster's policies for a pod with the planned namespace, service account and labels of its
-        database. Staged policies and the engine's enforcement mode are ignored. A policy of the Admin or Baseline tier
+        Evaluates each cluster's policies for each of its database pods or, if it has none, for a pod with the planned
+        labels. Staged policies and the engine's enforcement mode are ignored. A policy of the Admin or Baseline tier
         counts in the directions in which it has a Deny rule, unless the CNI is known to ignore it. A policy that the
         engine rejected does not count.
-      met: In every cluster, the pod is selected for both ingress and egress.
-      violated: No policy selects the pod in one of the directions.
+      met: Every database pod is selected for both ingress and egress.
+      violated: No policy selects a pod in one of the directions.
       inconclusive: Policies or namespaces could not be read, or only an invalid or unmodelled policy may select the pod.
     remedy: >-
       Apply each region's policy in its own cluster. Its selector must match that region's database pods, and its peers

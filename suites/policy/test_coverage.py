@@ -8,7 +8,7 @@ from dataclasses import replace
 from meshproof import ClusterRef, PodRef, RegionRef, requirement
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.network_sets import admitted_sets
-from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of
 from meshproof.analysis.policy.decide import unmodelled_policies
 from meshproof.analysis.policy.model import (
     Direction,
@@ -53,21 +53,13 @@ _NO_REGION_LABEL = skips.not_applicable_if(
 
 @requirement("NET-POL-014", needs=["policy"])
 def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict:
-    """Verify that each region's database labels are selected for ingress and egress (NET-POL-014)."""
+    """Verify that each region's database pods are selected for ingress and egress (NET-POL-014)."""
     snapshot = snapshot_of(policies, plan)
     found = Findings(gaps=gap_findings(policies.gaps, "objects", "namespaces"))
     unread = {gap.region for gap in policies.gaps_in("objects", "namespaces")}
     for region in plan.regions:
-        if region.name in unread:
-            continue
-        local = [policy for policy in snapshot.policies if policy.cluster == region.name and policy.kind not in STAGED]
-        pod = planned_pod(plan, region.name)
-        selecting = [(policy, selected_directions(snapshot, policy, pod)) for policy in local]
-        found.gaps += _invalid_policies(snapshot, region.name, selecting)
-        covered = {direction for _, directions in selecting for direction in directions}
-        missing = [direction for direction in restricted_directions(plan) if direction not in covered]
-        if missing:
-            found.add(_explain_missing_policy(plan, policies, snapshot, region.name, local, missing))
+        if region.name not in unread:
+            found.add(_check_selection(plan, policies, snapshot, region.name))
     return conclude(
         expected=f"every cluster has {_directions(plan)} policy that selects its database pods",
         examined=len(plan.regions) - len(unread) if policies.objects or not found.gaps else 0,
@@ -76,6 +68,21 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
         violations=found.violations,
         gaps=found.gaps,
     )
+
+
+def _check_selection(plan: Plan, policies: Policies, snapshot: PolicySnapshot, region: str) -> Findings:
+    """Return the findings for the first database pod of a region that lacks a valid policy."""
+    local = [policy for policy in snapshot.policies if policy.cluster == region and policy.kind not in STAGED]
+    found = Findings()
+    for pod in database_endpoints(plan, policies, region):
+        selecting = [(policy, selected_directions(snapshot, policy, pod)) for policy in local]
+        found.gaps = found.gaps or list(_invalid_policies(snapshot, region, selecting))
+        covered = {direction for _, directions in selecting for direction in directions}
+        missing = [direction for direction in restricted_directions(plan) if direction not in covered]
+        if missing:
+            found.add(_explain_missing_policy(plan, policies, snapshot, pod, local, missing))
+            break
+    return found
 
 
 def _directions(plan: Plan) -> str:
@@ -99,9 +106,14 @@ def _invalid_policies(
 
 
 def _explain_missing_policy(
-    plan: Plan, policies: Policies, snapshot: PolicySnapshot, region: str, local: list[Policy], missing: list[Direction]
+    plan: Plan,
+    policies: Policies,
+    snapshot: PolicySnapshot,
+    pod: Endpoint,
+    local: list[Policy],
+    missing: list[Direction],
 ) -> Findings:
-    pod = planned_pod(plan, region)
+    region = pod.cluster
     unmodelled = [next(unmodelled_policies(snapshot, pod, direction), None) for direction in missing]
     if all(unmodelled):
         return Findings(gaps=[Finding(ClusterRef(region), "policies of modelled kinds", f"{unmodelled[0]} may apply")])
@@ -109,8 +121,8 @@ def _explain_missing_policy(
     violation = Finding(
         ClusterRef(region),
         f"{_directions(plan)} policy that selects the database pods of {region}",
-        _describe_mismatch(plan, snapshot, local, region)
-        or f"none of {len(local)} policies selects the database pods for {uncovered}",
+        _describe_mismatch(plan, policies, snapshot, local, pod)
+        or f"none of {len(local)} policies selects the database pod {pod.name} for {uncovered}",
         "policies are not replicated between clusters" if not local and not snapshot.ignored else None,
         setting=_staged_policy(policies, snapshot, pod, missing),
         refutes=None if Direction.INGRESS in missing else (),
@@ -141,18 +153,23 @@ def _staged_policy(
     return None
 
 
-def _describe_mismatch(plan: Plan, snapshot: PolicySnapshot, local: list[Policy], region: str) -> str:
+def _describe_mismatch(
+    plan: Plan, policies: Policies, snapshot: PolicySnapshot, local: list[Policy], pod: Endpoint
+) -> str:
     """Describe a cluster that has no policies or those of another region; otherwise return ""."""
-    if ignored := [f"{each.rule}: {each.explanation}" for each in snapshot.ignored if each.cluster == region]:
+    if ignored := [f"{each.rule}: {each.explanation}" for each in snapshot.ignored if each.cluster == pod.cluster]:
         return f"no enforced policy selects the database pods; not enforced: {format_list(ignored, limit=3)}"
     if not local:
         return "the cluster has no enforced policy"
-    return format_list(sorted(set(_misplaced_policies(plan, snapshot, local, region))))
+    unused = [policy for policy in local if not selected_directions(snapshot, policy, pod)]
+    return format_list(sorted(set(_misplaced_policies(plan, policies, snapshot, unused, pod.cluster))))
 
 
-def _misplaced_policies(plan: Plan, snapshot: PolicySnapshot, local: list[Policy], region: str) -> Iterator[str]:
+def _misplaced_policies(
+    plan: Plan, policies: Policies, snapshot: PolicySnapshot, local: list[Policy], region: str
+) -> Iterator[str]:
     for other in plan.others(region):
-        pod = replace(planned_pod(plan, other.name), cluster=region)
+        pod = replace(database_endpoints(plan, policies, other.name)[0], cluster=region)
         for policy in local:
             if selected_directions(snapshot, policy, pod):
                 yield f"{policy.path} selects the labels of {other.name}"
@@ -287,7 +304,8 @@ def _is_admitted_by_sets(plan: Plan, policies: Policies, local: str, remote: str
     """Return whether the database's policy selects network sets, by any label, with all database pods of `remote`."""
     if plan.cni is not Cni.CALICO_BGP:
         return False
-    sets = admitted_sets(snapshot_of(policies, plan), planned_pod(plan, local), database_of(plan).sql_port)
+    target = database_endpoints(plan, policies, local)[0]
+    sets = admitted_sets(snapshot_of(policies, plan), target, database_of(plan).sql_port)
     admitted = dual_stack_set(net for each in sets for net in each.nets)
     addresses = [pod.address for pod in database_pods(plan, policies) if pod.region == remote and pod.address]
     return bool(addresses) and all(address_number(address) in admitted for address in addresses)

@@ -15,7 +15,7 @@ from typing import Any
 
 from meshproof import Finding, ObjectRef, Plan, Verdict, conclude, gap_findings, not_applicable, requirement
 from meshproof.analysis.policy.cilium import parse_cilium_selector
-from meshproof.analysis.policy.conformance.observed import database_pods, intent_of, planned_pod
+from meshproof.analysis.policy.conformance.observed import database_endpoints, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.decide import dead_rules
 from meshproof.analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, PolicySnapshot
@@ -262,7 +262,7 @@ def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Polici
         found.violations += _namespace_violations(peer, namespaces)
         if peer.values(CLUSTER) is not None:
             found.violations += _unknown_clusters(plan, peer)
-        elif _relies_on_default(plan, snapshot, peer, peers):
+        elif _relies_on_default(plan, policies, snapshot, peer, peers):
             found.add(_check_default_cluster(snapshot, peer))
     return conclude(
         expected=expected,
@@ -318,11 +318,14 @@ def _check_default_cluster(snapshot: PolicySnapshot, peer: _PeerSelector) -> Fin
     return found
 
 
-def _relies_on_default(plan: Plan, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]) -> bool:
+def _relies_on_default(
+    plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
+) -> bool:
     """Return whether a selector allows the labels of remote database pods that no selector with a cluster allows."""
     same_section = (each for each in peers if (each.policy.region, each.section) == (peer.policy.region, peer.section))
     explicit = [each.selector for each in same_section if each.values(CLUSTER) is not None]
-    remote = (Identities(snapshot).pod_labels(planned_pod(plan, each.name)) for each in plan.others(peer.policy.region))
+    pods = (pod for each in plan.others(peer.policy.region) for pod in database_endpoints(plan, policies, each.name))
+    remote = map(Identities(snapshot).pod_labels, pods)
     return not peer.section.endswith("Deny") and any(
         matches(peer.selector, labels) and not any(matches(each, labels) for each in explicit) for labels in remote
     )
@@ -331,9 +334,8 @@ def _relies_on_default(plan: Plan, snapshot: PolicySnapshot, peer: _PeerSelector
 def _peers(plan: Plan, policies: Policies) -> Iterator[_PeerSelector]:
     """Yield the peer selectors of policies that select database pods, except those for reserved identities."""
     snapshot = snapshot_of(policies, plan)
-    identities, members = Identities(snapshot), {pod.address for pod in database_pods(plan, policies)}
-    pods = [planned_pod(plan, region.name) for region in plan.regions]
-    pods += (pod for pod in snapshot.endpoints if pod.address in members)
+    identities = Identities(snapshot)
+    pods = [pod for region in plan.regions for pod in database_endpoints(plan, policies, region.name)]
     for item in policies.objects:
         if item.kind not in _KINDS:
             continue

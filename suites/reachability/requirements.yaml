@@ -38,14 +38,20 @@ requirements:
     title: Pod traffic between clusters keeps the pod IP as its source address (no SNAT).
     severity: normal
     ground: measured
+    risk: Logs, login rules and any future network policy cannot tell the pods of a remote node apart.
     confirm: ip-pools
     needs: [probe-traffic]
     method:
       observation: >-
-        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002).
+        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002). With a `policy`
+        section, the database's ingress policy is evaluated for each translated IPv4 address.
       met: Every reported address is the IP of the source pod, in each declared IP family.
-      violated: A listener reports a node IP or any other address.
-      inconclusive: A probe pod is missing, an agent failed, or a probe yielded no source address.
+      violated: >-
+        A listener reports a node IP or any other address. That is an advisory, unless policy admits the database pods
+        of the source's region and denies that address.
+      inconclusive: >-
+        A probe pod is missing, an agent failed, or a probe yielded no source address. With SNAT, also if the policies
+        could not be read or evaluated.
     remedy: >-
       Exclude the remote pod CIDRs from masquerading. The ip-masq-agent lists them in `nonMasqueradeCIDRs`, and the
       Amazon VPC CNI in `AWS_VPC_K8S_CNI_EXCLUDE_SNAT_CIDRS`.
@@ -376,12 +382,14 @@ requirements:
         connections to the Service fail or lose their first SYN.
         Or only the large ClientHello fails, twice; four handshakes in a row exceed CockroachDB's dial timeout of 4 s;
         or a pod's own node reports a smaller MTU than the pod uses.
+        An annotation that limits a database pod's bandwidth, packet rate or connections is an advisory.
       inconclusive: >-
         A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
         a full-size segment, as one without TLS may; or an agent failed.
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
-      pod (`nft list ruleset`, `tc filter show`, `ip link`).
+      pod (`nft list ruleset`, `tc filter show`, `ip link`). Remove a reported annotation from the pod template, unless
+      its limit suffices for the recovery of a node.
     layer: policy  # mtu if only full-size segments are lost
     per_path: true
     symptom_of: [declared-flows-denied, pod-traffic-loss, slow-pod-traffic, NET-MTU-001, NET-MTU-002]

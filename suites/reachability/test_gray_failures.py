@@ -417,6 +417,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     warnings += _small_responses(database_ports.exchanges)
     if all(each.advisory for each in violations):  # a fault on the path to a pod also shows through the Service
         violations += failing
+    violations += _limited_pods(database_ports)
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
     return conclude(
         expected=expected,
@@ -432,6 +433,20 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         ],
         warnings=warnings,
     )
+
+
+def _limited_pods(database_ports: DatabasePorts) -> Iterator[Finding]:
+    """A run sends less than the usual burst of such a limit, so it cannot measure it."""
+    limited = grouped((limit, PodRef(region, pod)) for region, pod, limit in database_ports.traffic_limits)
+    for limit, pods in limited.items():
+        yield Finding(
+            format_list(pods),
+            "no limit on the traffic of a database pod",
+            f"limited by the annotation `{limit}`",
+            "a CNI that supports the annotation also applies it to replication and recovery",
+            effects=(),
+            advisory=True,
+        )
 
 
 def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
@@ -494,7 +509,7 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
     # Another node of the same region is the positive control: policy and firewalls treat the two alike.
     reached = {(e.pair.source[0], e.pair.target, e.pod) for e in exchanges if e.attempts[0].outcome == "answered"}
     blocked = count_cells(
-        (each.pair, _outcomes(each) == ["unreachable"], 1)
+        (each.pair, _outcomes(each) in (["unreachable"], ["refused"]), 1)
         for each in exchanges
         if (each.pair.source[0], each.pair.target, each.pod) in reached
     )

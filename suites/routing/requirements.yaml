@@ -292,14 +292,15 @@ requirements:
     method:
       observation: >-
         Reads the outgoing NAT setting of every IP pool that is enabled or holds planned addresses,
-        and each Cilium agent's masquerading settings. With Cilium or
-        native routing, listeners also report the source address of cross-cluster probes. Not applicable with `cni.bgp:
-        none`.
+        and each Cilium agent's masquerading settings. With Cilium, listeners also report the source address of
+        cross-cluster probes. Not applicable with `cni.kind: native` or `cni.bgp: none`.
       met: >-
         Only pools inside the local pod CIDR masquerade, and listeners see pod IPs. Where masquerading is enabled,
         remote pod CIDRs are exempt: through an IPPool with Calico, and through the tunnel or an excluded CIDR with
         Cilium.
-      violated: A non-local pool masquerades, a remote pod CIDR is not exempt, or a listener sees a translated address.
+      violated: >-
+        A non-local pool masquerades, a remote pod CIDR is not exempt, or a listener sees a translated address. These
+        are advisories: NET-POD-004 decides whether SNAT does harm.
       inconclusive: Pools or agent settings could not be read, or required probes reported no source address.
     remedy: >-
       Check `regions[].pod_cidr` in the environment file. If the file is correct, exempt each remote pod CIDR from SNAT,

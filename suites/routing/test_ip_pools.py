@@ -6,7 +6,6 @@ from dataclasses import replace
 from ipaddress import IPv4Network, collapse_addresses
 
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, requirement
-from meshproof.analysis.reachability.matrix import check_source_preserved
 from meshproof.analysis.routing.expected import effective_mode, planned_nodes
 from meshproof.analysis.routing.settings import pool_without_tunnel
 from meshproof.model.cidr import covers, overlaps
@@ -49,11 +48,6 @@ _NO_REMOTE_POOLS = skips.not_applicable_if(
     lambda plan: plan.bgp is BgpTopology.NONE,
     "cni.bgp is none: remote CIDRs need no local IPPool; NET-POD-004 verifies source addresses",
 )
-
-
-@requirement("NET-ROUTE-014", needs=["native-routing"])
-def test_natively_routed_traffic_is_not_masqueraded(inventory: Inventory, reachability: ReachabilityMatrix) -> Verdict:
-    return check_source_preserved(inventory, reachability)
 
 
 @requirement("NET-ROUTE-013")
@@ -143,6 +137,7 @@ def test_only_local_pools_masquerade(plan: Plan, addressing: Addressing) -> Verd
                 "natOutgoing: false outside the local pod CIDR",
                 "natOutgoing: true",
                 "traffic from the remote cluster can be masqueraded to a node IP",
+                advisory=True,
             )
             for pool in pools
             if pool.nat_outgoing and not covers(pod_cidrs[pool.region], pool.cidr) and not _is_unused(plan, pool)
@@ -168,7 +163,9 @@ def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
             subject = PathRef(
                 RegionRef(region.name), f"{format_list(other.pod_cidrs)}, pods of " + RegionRef(other.name)
             )
-            findings.append(Finding(subject, "no SNAT", "natOutgoing applies: no IPPool covers the destination"))
+            findings.append(
+                Finding(subject, "no SNAT", "natOutgoing applies: no IPPool covers the destination", advisory=True)
+            )
     return findings
 
 
@@ -221,7 +218,9 @@ def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reacha
     for affected, details in group_by_location(deviations):
         for target, observed in details:
             path = PathRef(format_list(sorted(map(qualify_name, affected))), target)
-            found.violations.append(Finding(path, "no SNAT", observed, "ipv4-native-routing-cidr is too narrow"))
+            found.violations.append(
+                Finding(path, "no SNAT", observed, "ipv4-native-routing-cidr is too narrow", advisory=True)
+            )
     return found
 
 
@@ -238,6 +237,7 @@ def _translated_sources(reachability: ReachabilityMatrix) -> Iterator[Finding]:
                 "the pod IP as source address",
                 f"SNAT to {seen}",
                 "the node masquerades packets before they enter the tunnel",
+                advisory=True,
             )
 
 

@@ -60,6 +60,9 @@ KERNEL_PROTOCOL = "kernel"
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
+_FLOWS = ("NET-FLOW-001", "NET-FLOW-002")
+"""The only requirements that can send to the pod of another team."""
+
 _VPC_ALLOCATES_PODS = skips.not_applicable_if(
     lambda plan: all(region.allocates_per_pod for region in plan.regions),
     "block_size is 32: the VPC delivers the addresses that it allocates",
@@ -648,9 +651,15 @@ class _Fib:
                         explain(nodes, blocks, problem),
                         layers.pop() if len(layers) == 1 else None,
                         setting=problem.setting,
+                        effects=_FLOWS if all(each.cidr in self._other_pods for each in blocks) else None,
                     )
                 )
         return findings
+
+    @cached_property
+    def _other_pods(self) -> set[IPv4Network]:
+        """The /32 of each pod of another team."""
+        return {IPv4Network(address) for each in self.inventory.other_pods for address in each.addresses}
 
     def describe_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
         """Describe blocks of one cluster as "all N blocks of REGION", or individually with their owners."""

@@ -94,7 +94,7 @@ requirements:
     severity: normal
     ground: measured
     overruled_by: [NET-POD-002]
-    risk: Only ping is filtered, so monitoring that uses it reports working nodes as down.
+    risk: Monitoring that uses ping reports these nodes as down, and the filter may also drop other traffic between them.
     confirm: ping
     needs: [node-probes, probe-traffic]
     method:
@@ -109,7 +109,7 @@ requirements:
         facts, also if an instance or security group is missing.
     remedy: >-
       Check that the node is running, then compare the peerings (NET-UNDR-003), route tables (NET-UNDR-004) and security
-      groups of the two regions.
+      groups of the two regions, and the firewall or host policy of the node.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [underlay-outage]
@@ -159,9 +159,10 @@ requirements:
     severity: blocker
     ground: measured
     confirm: security-groups
-    needs: [node-probes]
     method:
       observation: >-
+        With Calico BGP, evaluates the `preDNAT` and `doNotTrack` policies of HostEndpoints for the tunnel between any two
+        nodes. Everything else needs host-network probes.
         Sends crafted tunnel packets from every node to a probe pod on every other node, in two rounds. IP-in-IP needs
         `probes.capture`. With cloud facts, the security groups are also evaluated for the tunnel protocol from all node
         CIDRs. With native routing, only the security groups are evaluated, for TCP and UDP from all pod CIDRs. With
@@ -171,10 +172,11 @@ requirements:
       met: >-
         The packets reach the pod or are captured on its node, and no evaluated security group denies them. A drop on
         the receiving node produces a remark.
-      violated: The packets of a node pair are lost while others pass, or a security group denies the traffic.
+      violated: The packets of a node pair are lost while others pass, or a security group or host policy denies them.
       inconclusive: >-
         A pair was not probed, the two rounds disagree, or no packet arrived on any node. With cloud facts, also if an
-        instance or security group is missing.
+        instance or security group is missing. With Calico, also if policies could not be read, or a HostEndpoint that
+        denies the tunnel has a named interface and no `expectedIPs`.
     remedy: >-
       Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. Declare a port that is not
       the default as `cni.tunnel_port` or `cni.wireguard_port`.

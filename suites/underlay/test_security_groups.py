@@ -66,7 +66,7 @@ def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_netwo
     )
 
 
-@requirement("NET-UNDR-010", needs=["cloud-network"], supplementary=True, skip_if=[_NO_TUNNEL])
+@requirement("NET-UNDR-010", needs=["cloud-network", "node-probes"], supplementary=True, skip_if=[_NO_TUNNEL])
 def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
     if plan.encrypted:

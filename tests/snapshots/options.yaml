@@ -32,6 +32,7 @@ NET-MTU-002 test_security_groups_allow_pmtu_discovery: supplementary, needs clou
 NET-MTU-004 test_packets_between_clusters_are_encapsulated: needs node-probes, needs packet-capture
 NET-MTU-009 test_external_tunnel_packets_reach_no_pod: needs node-probes, needs outside
 NET-MTU-010 test_large_rows_cross_between_regions: needs database
+NET-POD-004 test_policy_admits_translated_sources: supplementary, needs policy
 NET-POD-011 test_pod_ip_is_released_and_reused: exclusive
 NET-POL-001 test_pods_without_a_role_connect: needs policy
 NET-POL-003 test_selectors_are_satisfiable: needs policy
@@ -57,7 +58,6 @@ NET-ROUTE-006 test_ebgp_sessions_are_established: needs bgp
 NET-ROUTE-007 test_peer_ips_are_current: needs bgp
 NET-ROUTE-007 test_remote_endpoints_are_current: needs cilium
 NET-ROUTE-008 test_vpc_routes_pod_cidrs_to_nodes: supplementary, needs native-routing, needs cloud-network
-NET-ROUTE-014 test_natively_routed_traffic_is_not_masqueraded: needs native-routing
 NET-ROUTE-014 test_traffic_between_clusters_is_not_masqueraded: needs cilium
 NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: needs cilium
 NET-ROUTE-015 test_tunnels_are_accepted_from_remote_nodes_only: needs bgp
@@ -68,7 +68,8 @@ NET-ROUTE-020 test_identities_are_synchronized: needs cilium
 NET-ROUTE-021 test_routes_recover_after_agent_restart: disruptive, needs cni-disruption
 NET-UNDR-006 test_security_groups_allow_ping: supplementary, needs cloud-network
 NET-UNDR-008 test_peering_loss_disconnects_only_its_pair: disruptive
-NET-UNDR-010 test_security_groups_allow_tunnel: supplementary, needs cloud-network
+NET-UNDR-010 test_host_policy_allows_tunnel: supplementary, needs bgp, needs probe-pods
+NET-UNDR-010 test_security_groups_allow_tunnel: supplementary, needs cloud-network, needs node-probes
 NET-UNDR-010 test_underlay_carries_tunnel_packets: needs node-probes
 NET-UNDR-011 test_security_groups_allow_required_ports: supplementary, needs cloud-network
 NET-UNDR-012 test_administrator_reaches_ssh_and_api: may_need node-shell

@@ -11,7 +11,7 @@ A finding can narrow these links: see `Finding.setting`, `effects` and `symptom_
 therefore divided into several violations if they can have different causes.
 
 A root cause is a violation that follows from nothing. The one that explains most others comes first. Ties go to one
-that affects service, then to the lowest layer.
+that affects service, then to the lowest layer, then to one that names a setting.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -93,8 +93,9 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     unexplained = [item for item in violated if not causes[item]] or violated
     effects = {item: _transitive_effects(item, causes) for item in unexplained}
 
-    def rank(item: Violation) -> tuple[int, bool, bool, int]:
-        return -len(effects[item]), item.effects is not None, not item.requirement.affects_service, item.layer_index
+    def rank(item: Violation) -> tuple[int, bool, bool, int, bool]:
+        is_narrow, is_harmless = item.effects is not None, not item.requirement.affects_service
+        return -len(effects[item]), is_narrow, is_harmless, item.layer_index, item.setting is None
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()

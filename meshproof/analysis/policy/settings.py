@@ -43,9 +43,11 @@ CILIUM_SETTINGS = (
     *("allow-localhost", "enable-host-firewall", "enable-sctp", "enable-l7-proxy", "enable-source-ip-verification"),
     *("labels", "label-prefix-file", NON_DEFAULT_DENY, *CILIUM_SWITCHES.values()),
 )
+FAILSAFE_SETTINGS = {Direction.INGRESS: "failsafeInboundHostPorts", Direction.EGRESS: "failsafeOutboundHostPorts"}
 FELIX_SETTINGS = (
     *("defaultEndpointToHostAction", "workloadSourceSpoofing", "bpfEnforceRPF", "chainInsertMode"),
     *("allowIPIPPacketsFromWorkloads", "allowVXLANPacketsFromWorkloads"),
+    *FAILSAFE_SETTINGS.values(),
     *("nftablesMode", "bpfEnabled", "iptablesBackend"),  # the data plane, for the comparison of runs
 )
 

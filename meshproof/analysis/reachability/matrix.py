@@ -73,6 +73,7 @@ def check_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
                     "the source cluster does not exempt the remote pod CIDR from masquerading"
                     if "node" in translated
                     else "a rule on the source node, or a device on the path, performs SNAT",
+                    advisory=True,
                 )
                 for sources, results in group_by_location(snat)
                 for region, translated in results

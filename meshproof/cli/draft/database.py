@@ -9,43 +9,26 @@ applies decide whether the section is enabled.
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from http import HTTPStatus
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any
 
 from meshproof.analysis.parsers.cockroach import expanded_start
+from meshproof.analysis.policy.model import Direction
 from meshproof.cli.draft.document import Entries, Entry, assumed, estimated, merge, observed
+from meshproof.cli.draft.policies import read_cluster_policies
 from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.database import command_of, database_container, literal_environment, select_database_pods
-from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import POLICY_INTENT
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.plan import CLIENT, CLUSTERSET_DOMAIN, DATABASE, REGIONAL_KEYS, DatabasePlan, PolicyPlan
 from meshproof.probes.observers.formation.discovery import discover_databases
-from meshproof.probes.runtime.cni_api import SERVED_GROUP, STORED_GROUP, served_groups
 from meshproof.provision.errors import ProvisionError
 
 CLIENT_LABEL = "app=cockroachdb-client"
 ETCD_PORT = 2379
-
-_CALICO_METADATA = "projectcalico.org/metadata"
-"""The annotation in which Calico's API server may store the metadata of an object, as JSON."""
-
-_POLICIES = (
-    "networking.k8s.io/v1/namespaces/{}/networkpolicies",
-    "policy.networking.k8s.io/v1alpha1/adminnetworkpolicies",
-    "policy.networking.k8s.io/v1alpha2/clusternetworkpolicies",
-    "crd.projectcalico.org/v1/globalnetworkpolicies",
-    "crd.projectcalico.org/v1/namespaces/{}/networkpolicies",
-    "projectcalico.org/v3/globalnetworkpolicies",
-    "projectcalico.org/v3/namespaces/{}/networkpolicies",
-    "cilium.io/v2/ciliumclusterwidenetworkpolicies",
-    "cilium.io/v2/namespaces/{}/ciliumnetworkpolicies",
-)
-_SUBJECT_FIELDS = ("podSelector", "selector", "endpointSelector", "subject")
 
 
 def read_database(survey: Survey, wanted: Sequence[str]) -> None:
@@ -148,22 +131,21 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
 
 
 def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[dict[str, Any], bool]:
-    """Return the section, and whether a policy in any cluster names the database's label or selects every pod."""
+    """Return the section, and whether a policy in any cluster selects a database pod."""
     survey = next(each for each in regions.values() if each.members)
-    policies = [policy for each in regions.values() if each.members for policy in _policies(each)]
+    clusters = [read_cluster_policies(each) for each in regions.values() if each.members]
     with survey.reading(f"the annotation {POLICY_INTENT}"):
-        if intent := _installed_intent(policies):
+        if intent := _installed_intent([policy for each in clusters for policy in each.objects]):
             return _describe_intent(intent), True
-    subjects = [words for policy in policies for words in _subjects(policy)]
+    directions = {direction for each in clusters for direction in each.directions}
     region_label = _region_label(regions)
     labels = sorted(_service_selector(survey).items(), key=lambda label: (label[0] == region_label, label))
     # A label with the name of a Helm release may differ by region.
     selectors = [_service_selector(each).items() for each in regions.values() if each.members]
     labels = [label for label in labels if all(label in selector for selector in selectors)] or labels
-    selected = [
-        label for label in (*labels, *_common_labels(regions)) if any(words.issuperset(label) for words in subjects)
-    ]
-    key, value = (selected or labels)[0]
+    candidates = (*labels, *_common_labels(regions))
+    selected = (label for label in candidates if any(each.selects_by(label[0]) for each in clusters))
+    key, value = next(selected, labels[0])
     ports = database["ports"].value
     roles = {
         DATABASE: observed(f"{key}={value}", "the label by which policies or the headless Service select it"),
@@ -175,22 +157,15 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
         allow.append(_flow(DATABASE, "dcs", [ETCD_PORT], same_region=True))
     label = observed(region_label, "the label of database pods that has their region, if any")
     section = {"roles": roles, "allow": allow, "region_label": label}
-    if policies and not any(map(_has_egress, policies)):
-        section["ingress_only"] = observed(True, "no policy restricts egress")
-    return section, bool(selected) or set() in subjects
+    if directions == {Direction.INGRESS}:
+        section["ingress_only"] = observed(True, "no policy restricts the database's egress")
+    return section, bool(directions)
 
 
 def _common_labels(regions: Mapping[str, Survey]) -> list[tuple[str, str]]:
     """Return the labels that all database pods have. The operator's Services select on others than `app`."""
     first, *others = (labels_of(pod).items() for survey in regions.values() for pod in survey.members)
     return sorted(set(first).intersection(*others))
-
-
-def _has_egress(policy: KubeObject) -> bool:
-    return any(
-        spec.get("egress") or spec.get("egressDeny") or "Egress" in (spec.get("policyTypes") or spec.get("types") or ())
-        for spec in (policy.get("spec") or {}, *(policy.get("specs") or ()))
-    )
 
 
 def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:
@@ -202,8 +177,7 @@ def _installed_intent(policies: Sequence[KubeObject]) -> PolicyPlan | None:
     intents = set()
     for policy in policies:
         annotations = policy["metadata"].get("annotations") or {}
-        stored = json.loads(annotations.get(_CALICO_METADATA, "{}")).get("annotations") or {}
-        if text := (stored | annotations).get(POLICY_INTENT):
+        if text := annotations.get(POLICY_INTENT):
             intents.add(PolicyPlan.parse(json.loads(text)))
     if len(intents) > 1:
         raise ValueError("it differs between the policies")
@@ -216,25 +190,6 @@ def _describe_intent(intent: PolicyPlan) -> dict[str, Any]:
     roles = {name: observed(role, source) for name, role in values.pop("roles", {}).items()}
     allow = [observed(flow, source) for flow in values.pop("allow", ())]
     return {"roles": roles, "allow": allow} | {key: observed(value, source) for key, value in values.items()}
-
-
-def _subjects(policy: KubeObject) -> Iterator[set[str]]:
-    """Yield the words in each subject selector of a policy."""
-    for spec in (policy.get("spec") or {}, *(policy.get("specs") or ())):
-        if subject := [spec[name] for name in _SUBJECT_FIELDS if name in spec]:
-            yield set(re.findall(r"[\w./-]+", str(subject))) - {"all", "matchLabels"}
-
-
-def _policies(survey: Survey) -> Iterator[KubeObject]:
-    """Yield each policy that is cluster-wide or in the database's namespace."""
-    served: set[str] = set()
-    with survey.reading("network policies"):  # RBAC also denies reading a kind that is not served
-        served = served_groups(survey.cluster)
-    if STORED_GROUP in served:  # Calico's API server has the same policies, and needs permissions for their tiers
-        served.discard(SERVED_GROUP)
-    for path in (each for each in _POLICIES if each.partition("/")[0] in {*served, "networking.k8s.io"}):
-        with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
-            yield from survey.cluster.items(f"/apis/{path.format(survey.members[0]['metadata']['namespace'])}")
 
 
 def _service_selector(survey: Survey) -> dict[str, str]:

@@ -256,6 +256,7 @@ class Participant:
         healthy: its loopback self-check passed before and after probing. If False, a timeout proves nothing.
         family: the IP version of its probes. With dual stack, a pod is a participant once per family.
         labels: those of one of the run's own pods, besides the labels of its role.
+        idle: it is a lab's placeholder for a real pod, and listens on no port.
     """
 
     region: str
@@ -270,6 +271,7 @@ class Participant:
     ipv6_address: IPv6Address | None = None
     family: int = 4
     labels: LabelPairs = ()
+    idle: bool = False
 
     @property
     def ip(self) -> IpAddress:

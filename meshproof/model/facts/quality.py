@@ -363,7 +363,11 @@ class ServicePropagation:
 
 @dataclass(frozen=True)
 class DatabasePorts(FactFamily):
-    """Full-size exchanges with the database's own pods, and connections to its Service."""
+    """Full-size exchanges with the database's own pods, and connections to its Service.
+
+    Attributes:
+        traffic_limits: (region, pod, "KEY: VALUE") of each annotation that limits the traffic of a database pod.
+    """
 
     EXTRA_PARTS = ("database ports",)
 
@@ -371,6 +375,7 @@ class DatabasePorts(FactFamily):
     sent_bytes: int = 0
     gaps: tuple[Gap, ...] = ()
     samples: tuple[ServiceSample, ...] = ()
+    traffic_limits: tuple[tuple[str, str, str], ...] = ()
 
 
 def forwards(route: str) -> bool:

@@ -140,6 +140,7 @@ def _in_cluster(
                     role=role.name,
                     node=node,
                     namespace=namespace,
+                    idle=clusters.fleet.has_idle_database_pods,
                 )
                 host = probe_set.entering(cluster.region, node) if role in sources else None
                 inside = host.inside(name, address, ipv6_of(pod)) if host else None

@@ -132,7 +132,8 @@ def policy_path(policy: PolicyObject) -> str:
 
 def _dry_run(cluster: Cluster, policy: PolicyObject) -> Admission:
     stored: KubeObject = json.loads(policy.document)
-    submitted = _last_applied(stored)
+    # A policy that was applied through Calico's API server may have been read from its custom resource.
+    submitted = _last_applied(stored) | {"apiVersion": policy.api_version}
     try:
         returned = cluster.update(policy_path(policy), submitted, dryRun="All", fieldValidation="Strict")
     except ApiError as error:

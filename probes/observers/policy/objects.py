@@ -60,7 +60,8 @@ def observe_policies(clusters: Clusters, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
     plan, policies = clusters.fleet.plan, read_policies(clusters)
     enabled = clusters.fleet.effective_capabilities
-    extras = [dry_run_policies(clusters, policies.objects)] if Capability.POLICY_UPDATES in enabled else []
+    may_update = Capability.POLICY_UPDATES in enabled and plan.policy is not None
+    extras = [dry_run_policies(clusters, policies.objects)] if may_update else []
     if plan.cni is Cni.CILIUM_CLUSTERMESH and Capability.CNI_AGENTS in enabled:
         extras.append(read_identities(clusters, database_pods(plan, policies)))
     return merge_facts(Policies, [policies, *extras])

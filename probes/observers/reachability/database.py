@@ -86,7 +86,8 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
     sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
     samples, gaps = sample_services(clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober))
-    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples)
+    limits = tuple((pod.region, pod.name, limit) for pod in members for limit in pod.traffic_limits)
+    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples, traffic_limits=limits)
 
 
 def _exchange_from_nodes(

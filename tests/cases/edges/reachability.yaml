@@ -11,12 +11,12 @@ NET-POD-002 on calico:
 - met: reachability.agents[0] {loopback_ok=false}
 - remark: reachability.agents[0] {retries=1}
 NET-POD-004 on calico:
-- violated: reachability.probes[7] {seen_source=198.18.0.1}
-- violated: reachability.probes[7] {seen_source=10.1.1.10}
+- advisory: reachability.probes[7] {seen_source=198.18.0.1}
+- advisory: reachability.probes[7] {seen_source=10.1.1.10}
 - inconclusive: reachability.probes[7] {seen_source=null}
 - inconclusive: reachability.probes[7] {outcome=refused}
 - met: plan.regions {ipv6_pod_cidr='fd00::/64'}; reachability {ipv6=$reachability}
-- violated: plan.regions {ipv6_pod_cidr='fd00::/64'}; reachability.probes[7] {seen_source=198.18.0.1}
+- advisory: plan.regions {ipv6_pod_cidr='fd00::/64'}; reachability.probes[7] {seen_source=198.18.0.1}
 - inconclusive: plan.regions {ipv6_pod_cidr='fd00::/64'}; reachability.probes[7] {seen_source=null}; reachability {ipv6=$reachability}
 NET-POD-006 on calico:
 - met: plan.regions[0] {node_count=1}; reachability.probes[:72] removed
@@ -81,6 +81,8 @@ NET-POD-020 on quality:
 - remark: idle.samples[12] {seconds=null}
 - violated: idle.samples[12] {survived=false, reset=true, seconds=0}
 NET-POD-022 on quality:
+- advisory: "database_ports {traffic_limits=[[us-east-1, db-a, 'kubernetes.io/ingress-bandwidth: 1M']]}"
+- violated: database_ports.exchanges[0].attempts {outcome=refused}
 - not-tested: database_ports.exchanges removed
 - inconclusive: database_ports.exchanges.attempts {outcome=unreachable}
 - violated: database_ports.exchanges[0].attempts {outcome=unreachable}

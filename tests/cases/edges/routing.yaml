@@ -101,12 +101,12 @@ NET-ROUTE-013 on calico:
 - violated: addressing.pools[0] removed; plan.cni_settings {encapsulation=none}
 NET-ROUTE-014 on calico:
 - met: addressing.pools[1] copied {cidr=198.18.0.0/16, nat_outgoing=true}
-- violated: addressing.pools[0] copied {cidr=198.18.0.0/16}
+- advisory: addressing.pools[0] copied {cidr=198.18.0.0/16}
 - met: addressing.pools[1] removed; addressing.pools[0] {nat_outgoing=false}
 NET-ROUTE-014 on cilium:
-- violated: components.datapaths[0] {routing=native, not_masqueraded=[]}
+- advisory: components.datapaths[0] {routing=native, not_masqueraded=[]}
 - met: components.datapaths[0] {routing=native, masquerades=null}
-- violated: components.datapaths[0] {routing=native, not_masqueraded=[10.11.0.0/16]}
+- advisory: components.datapaths[0] {routing=native, not_masqueraded=[10.11.0.0/16]}
 - inconclusive: reachability.probes[source=0] removed
 - met: reachability.probes[source=0] removed; components.datapaths[0] {masquerades=false}
 - met: components.datapaths[0] copied {region=abroad, routing=native}

@@ -43,3 +43,21 @@ variants:
       NetworkPolicy <ns>/database:
         spec: {ingress: [{action: Allow, protocol: TCP, source: {selector: role == "member"}, destination: {ports: [26257]}}]}
     right: {NET-POL-016: met}
+  labels-stored-by-calico:
+    objects:
+      GlobalNetworkSet members:
+        metadata: {labels: null, annotations: {projectcalico.org/metadata: '{"labels":{"sync.example.net/name":"sql"}}'}}
+    right: {NET-POL-016: met}
+  stored-labels-malformed:
+    objects: {GlobalNetworkSet members: {metadata: {annotations: {projectcalico.org/metadata: '{'}}}}
+    right: {NET-POL-016: inconclusive}
+  selects-by-two-labels:
+    objects:
+      Pod <ns>/cockroachdb-0: {metadata: {labels: {release: prod}}}
+      NetworkPolicy <ns>/database: {spec: {selector: app == "cockroachdb" && release == "prod"}}
+    right: {NET-POL-014: met, NET-POL-016: met}
+  excludes-a-label-of-the-real-pods:
+    objects:
+      Pod <ns>/cockroachdb-0: {metadata: {labels: {release: prod}}}
+      NetworkPolicy <ns>/database: {spec: {selector: app == "cockroachdb" && !has(release)}}
+    right: {NET-POL-014: violated}

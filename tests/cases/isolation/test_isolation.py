@@ -1,7 +1,8 @@
 """Policies and engine settings that open or close the database, read by the observer and judged.
 
 The probes stay as recorded, because none of them uses a peer and port that a case opens. The subjects `ingress`,
-`egress` and `internal` are the parts of NET-POL-011, 013 and 007 that need no probes.
+`egress` and `internal` are the parts of NET-POL-011, 013 and 007 that need no probes, and `tunnel` is
+that of NET-UNDR-010.
 """
 
 from dataclasses import replace
@@ -13,7 +14,7 @@ from meshproof.analysis.policy.conformance.closed_world import remainder_finding
 from meshproof.analysis.policy.model import Direction
 from meshproof.model.facts import Enforcement
 from meshproof.model.fleet import Fleet
-from meshproof.model.plan import Cni, PolicyRole
+from meshproof.model.plan import Cni, Encapsulation, PolicyRole
 from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime.clusters import Clusters
 from tests.cases.harness import judge, read_case, twins
@@ -50,6 +51,7 @@ def observe(case):
     )
     roles = tuple(replace(each, namespaces=tuple(each.namespaces)) for each in roles)
     plan = vary(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, all_roles=roles))
+    plan = vary(plan, encapsulation=Encapsulation(case.get("encapsulation", plan.encapsulation)))
     clusters = {each.name: RecordedApi(recorded, each.name, case) for each in plan.regions}
     mesh = Clusters(Fleet(plan, "cases", tuple(clusters.values()), frozenset()), "cases")
     mesh.cluster = clusters.__getitem__
@@ -60,6 +62,8 @@ def observe(case):
 
 
 def result(subject, plan, facts):
+    if subject == "tunnel":
+        return judge("NET-UNDR-010", plan, facts, without=["node-probes"])
     if subject not in DIRECTIONS:
         return judge(subject, plan, facts)
     violations, gaps = remainder_findings(plan, facts.policies, Enforcement((), ()), DIRECTIONS[subject])

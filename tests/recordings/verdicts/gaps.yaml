@@ -70,6 +70,7 @@ NET-MTU-010 test_large_rows_cross_between_regions: {examined: 3, database: '* la
 NET-MTU-012 test_no_cleartext_between_clusters: {}
 NET-POD-002 test_pods_reach_each_other_across_clusters: {examined: 72, inventory: all, reachability: all}
 NET-POD-004 test_no_snat_across_clusters: {examined: 48, inventory: none, reachability: all}
+NET-POD-004 test_policy_admits_translated_sources: {}
 NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 18, reachability: all}
 NET-POD-008 test_cluster_ips_respond: {examined: 18, paths: '* propagation services'}
 NET-POD-009 test_pods_reach_the_internet: {examined: 6, addressing: none, inventory: all, paths: '* egress services'}
@@ -113,7 +114,6 @@ NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: {examined: 24, addres
 NET-ROUTE-008 test_vpc_routes_pod_cidrs_to_nodes: {}
 NET-ROUTE-011 test_nodes_have_routes_to_remote_services: {examined: 6, addressing: none, configuration: all, forwarding: none, inventory: all, routing: none}
 NET-ROUTE-013 test_remote_cidrs_have_disabled_pools: {examined: 12, addressing: all}
-NET-ROUTE-014 test_natively_routed_traffic_is_not_masqueraded: {examined: 48, inventory: none, reachability: all}
 NET-ROUTE-014 test_only_local_pools_masquerade: {examined: 3, addressing: all}
 NET-ROUTE-014 test_traffic_between_clusters_is_not_masqueraded: {examined: 12, components: all, reachability: all}
 NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: {examined: 24, federation: none, inventory: all}
@@ -128,6 +128,7 @@ NET-UNDR-004 test_routes_lead_to_remote_vpcs: {examined: 6, inventory: none, net
 NET-UNDR-006 test_nodes_ping_across_regions: {examined: 24, inventory: all, reachability: all}
 NET-UNDR-006 test_security_groups_allow_ping: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-UNDR-007 test_paths_between_regions_are_private: {examined: 24, underlay: '* traces'}
+NET-UNDR-010 test_host_policy_allows_tunnel: {}
 NET-UNDR-010 test_security_groups_allow_tunnel: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-UNDR-010 test_underlay_carries_tunnel_packets: {examined: 30, encapsulation: '* crafted', inventory: none}
 NET-UNDR-011 test_required_ports_are_unfiltered: {examined: 39, configuration: none, inventory: all, routing: none, underlay: none}

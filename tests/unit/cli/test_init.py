@@ -313,6 +313,39 @@ def test_egress_is_required_if_any_cluster_restricts_it(clusters, spec, ingress_
     assert init()["policy"].get("ingress_only") is ingress_only
 
 
+@pytest.mark.parametrize(
+    ("resource", "spec", "selects"),
+    [
+        ("networkpolicies", {"podSelector": {"matchLabels": {"geography": "db-1"}}}, True),
+        ("networkpolicies", {"podSelector": {"matchExpressions": [{"key": "x", "operator": "DoesNotExist"}]}}, True),
+        ("networkpolicies", {"podSelector": {"matchLabels": {"geography": "db-1", "job": "init"}}}, False),
+        ("globalnetworkpolicies", {"selector": "geography == 'db-1'"}, True),
+        ("globalnetworkpolicies", {"selector": "app.kubernetes.io/name != 'cockroachdb'"}, False),
+        ("globalnetworkpolicies", {"namespaceSelector": "team == 'sql'"}, True),
+        ("globalnetworkpolicies", {"selector": "all()", "namespaceSelector": "team == 'web'"}, False),
+        ("globalnetworkpolicies", {"serviceAccountSelector": "has(stateful)"}, True),
+        (
+            "ciliumnetworkpolicies",
+            {"endpointSelector": {"matchLabels": {"k8s:geography": "db-1"}}, "ingress": [{}]},
+            True,
+        ),
+        ("ciliumclusterwidenetworkpolicies", {"nodeSelector": {}, "ingress": [{}]}, False),
+        ("adminnetworkpolicies", {"priority": 1, "subject": {"namespaces": {}}, "ingress": [{"action": "Deny"}]}, True),
+    ],
+)
+def test_the_policy_section_is_enabled_if_a_real_pod_is_selected(clusters, resource, spec, selects):
+    for cluster in clusters:
+        database(cluster)
+        for pod in cluster.items("/api/v1/namespaces/db/pods"):
+            pod["metadata"]["labels"] = pod["metadata"]["labels"] | {"geography": f"db-{cluster.number}"}
+        cluster.add("namespaces", "db", {"team": "sql"})
+        cluster.add("serviceaccounts", "db/default", {"stateful": "true"})
+        cluster.add(resource, "db/database", spec=spec)
+        if resource != "networkpolicies":
+            cluster.groups = ["crd.projectcalico.org", "cilium.io", "policy.networking.k8s.io"]
+    assert ("policy" in init()) is selects
+
+
 def test_finds_a_policy_on_a_label_that_the_service_does_not_use(clusters):
     for cluster in clusters:
         database(cluster)

@@ -143,7 +143,7 @@ def test_reports_state_the_risk_of_filtered_ping(tmp_path):
     terminal = "\n".join(format_summary(run.compliance, "report", "", 200, lambda text, **_: text))
     assert run.compliance.passed
     for report in (terminal, render_markdown(run), render_html(run)):
-        assert "Only ping is filtered" in report
+        assert "Monitoring that uses ping" in report
 
 
 def test_an_advisory_is_not_the_root_cause_of_an_undecided_run(tmp_path):

@@ -78,6 +78,16 @@ class CalicoEngine:
         host = self._host_endpoint(subject)
         return self._evaluate_host(host, flow, direction) if host else NOT_ENFORCED
 
+    def decide_tunnel(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision:
+        """Evaluate the outer packet of Calico's own tunnel at a host endpoint.
+
+        Felix accepts it from and to known nodes before normal policy, but after untracked and pre-DNAT policy. It
+        ignores untracked policy on an endpoint for all interfaces. Source: felix/rules/static.go.
+        """
+        if host.interface != "*":
+            return self._evaluate_pre_routing(host, flow, direction) or NOT_ENFORCED
+        return self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT) or NOT_ENFORCED
+
     def _evaluate_pod(self, pod: Endpoint, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate workload policy and, for traffic between nodes, the host endpoint's forward policy."""
         if direction is Direction.EGRESS and (flow.protocol, flow.port) == (_UDP, VXLAN_PORT):

@@ -12,8 +12,9 @@ from meshproof.analysis.policy.conformance.observed import (
     resolve_trials,
 )
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor, shared_predictor
+from meshproof.analysis.policy.conformance.resets import resets_of
 from meshproof.model.cache import cached_on_facts
-from meshproof.model.facts import Enforcement, FlowTrial, Gap, PeerKind, Policies, ProbeMode, ProbeOutcome
+from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -38,37 +39,8 @@ _SPOOFING = "the node does not validate source addresses, so any pod with NET_RA
 
 @cached_on_facts
 def observed_flows(enforcement: Enforcement) -> Sequence[ObservedFlow]:
-    """Return all probed flows except port sweeps. An undeclared flow that a filter refused is given as prohibited."""
-    filtered = behind_resetting_filter(enforcement)
-
-    def attribute(trial: FlowTrial) -> FlowTrial:
-        refused = trial.outcome is ProbeOutcome.REFUSED and trial.protocol == "TCP" and trial.control is not None
-        if refused and (trial.icmp or trial.target in filtered):  # a closed TCP port sends no ICMP error
-            return replace(trial, outcome=ProbeOutcome.PROHIBITED)
-        return trial
-
-    return resolve_trials(enforcement.participants, tuple(map(attribute, enforcement.trials)))
-
-
-@cached_on_facts
-def behind_resetting_filter(enforcement: Enforcement) -> frozenset[int]:
-    """Return the indexes of the targets for which a filter answers denied connections with a TCP reset.
-
-    That is so if a port resets a pod without a role, while it accepts every declared connection.
-    """
-    reset, accepted, failed = set(), set(), set()
-    for trial in enforcement.trials:
-        if trial.protocol != "TCP" or trial.mode is not ProbeMode.DIRECT:
-            continue
-        source = enforcement.participants[trial.source]
-        port = trial.target, trial.port
-        if trial.control is None and trial.outcome is ProbeOutcome.OPEN:
-            accepted.add(port)
-        elif trial.control is None:
-            failed.add(port)
-        elif trial.outcome is ProbeOutcome.REFUSED and not trial.icmp and source.kind is PeerKind.NO_ROLE:
-            reset.add(port)
-    return frozenset(target for target, _ in (reset & accepted) - failed)
+    """Return all probed flows except port sweeps, with their TCP resets interpreted."""
+    return resolve_trials(enforcement.participants, tuple(map(resets_of(enforcement).interpret, enforcement.trials)))
 
 
 @cached_on_facts
@@ -119,14 +91,16 @@ def check_allowed(
             inconclusive.append(flow)
         elif (denial := predictor.denial_at_probe(flow)) and denial.isolated_by:
             not_admitted.append(flow)
+        elif _is_refused(flow) or paths.is_open(flow) or predictor.denies(flow):
+            blocked.append(flow)
         else:
-            (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
+            unreachable.append(flow)
     covered = {(key(flow), flow.target.family) for flow in (*blocked, *passed)}
     # One test pod can replace another, but no pod can replace a real one.
     undecided = [
         flow
         for flow in inconclusive
-        if flow.source.kind is PeerKind.MEMBER or (key(flow), flow.target.family) not in covered
+        if PeerKind.MEMBER in (flow.source.kind, flow.target.kind) or (key(flow), flow.target.family) not in covered
     ]
     unprobed = _coverage_gaps(plan, enforcement, flows, key, required)
     verdict = conclude(
@@ -343,7 +317,8 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
     outcome = OUTCOME_TEXT.get(first.trial.outcome, first.trial.outcome.value)
     prediction = predictor.explain(first)
     observed = f"{format_flows(group)}: {outcome} in {len(group)} of {pluralize(len(same_pair), 'connection')}"
-    working = {(x.source, x.target, x.trial.protocol) for x in same_pair if x.result is FlowResult.PASSED}
+    answered = (x for x in same_pair if x.result is FlowResult.PASSED or _is_refused(x))
+    working = {(x.source, x.target, x.trial.protocol) for x in answered}
     traffic = (
         Traffic(x.trial.protocol, x.trial.port, only_port=(x.source, x.target, x.trial.protocol) in working)
         for x in group
@@ -352,5 +327,17 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
         flow_subject(first) + Subject("", *traffic),
         f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
-        None if not prediction else _PATH_BROKEN if predictor.disagrees(first) else "the policy objects deny the flow",
+        _blocked_cause(first, predictor),
     )
+
+
+def _is_refused(flow: ObservedFlow) -> bool:
+    return flow.trial.outcome is ProbeOutcome.REFUSED
+
+
+def _blocked_cause(flow: ObservedFlow, predictor: PolicyPredictor) -> str | None:
+    if predictor.denies(flow):
+        return "the policy objects deny the flow"
+    if _is_refused(flow):
+        return "a packet filter or a limit on the pod's connections rejects it"
+    return _PATH_BROKEN if predictor.disagrees(flow) else None

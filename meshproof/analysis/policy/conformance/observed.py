@@ -1,7 +1,7 @@
 """Classify each policy probe: its result, whether its path works, and whether the policy intent allows it."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from functools import cached_property
 
@@ -216,7 +216,7 @@ def intent_of(plan: Plan) -> PolicyPlan:
 
 
 def planned_pod(plan: Plan, region: str) -> Endpoint:
-    """Return a database pod with the planned labels. NET-POL-002 verifies the actual labels."""
+    """Return a database pod with only the planned labels, for a region that has none yet."""
     member = next(member for member in planned_members(plan) if member.region == region)
     database = database_of(plan)
     return Endpoint(
@@ -238,3 +238,20 @@ def database_pods(plan: Plan, policies: Policies) -> list[PolicyEndpoint]:
     return [
         pod for pod in policies.endpoints if pod.database_controller or (pod.region, pod.namespace, pod.name) in planned
     ]
+
+
+def database_endpoints(plan: Plan, policies: Policies, region: str) -> list[Endpoint]:
+    """Return a region's database pods as selectors see them, or the planned pod if it has none."""
+    planned = planned_pod(plan, region)
+    pods = [
+        replace(
+            planned,
+            name=pod.name,
+            address=pod.address or planned.address,
+            service_account=pod.service_account,
+            labels=dict(pod.labels),
+        )
+        for pod in database_pods(plan, policies)
+        if pod.region == region
+    ]
+    return pods or [planned]

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.policy.conformance.flows import behind_resetting_filter, not_denied_finding
+from meshproof.analysis.policy.conformance.flows import not_denied_finding
 from meshproof.analysis.policy.conformance.observed import (
     ObservedFlow,
     describe_participant,
@@ -12,6 +12,7 @@ from meshproof.analysis.policy.conformance.observed import (
     role_of,
 )
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.resets import UNEXPLAINED_RESET, resets_of
 from meshproof.analysis.policy.sets import IntervalSet
 from meshproof.model.facts import Enforcement, FlowTrial, Participant, PeerKind, PortSweep, ProbeOutcome
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -25,12 +26,18 @@ _MAX_LISTED_PORTS = 8
 
 @dataclass(frozen=True)
 class Scan:
-    """A sweep with its ends resolved. With `filter_resets`, a TCP reset does not show that the target was reached."""
+    """A sweep with its ends resolved.
+
+    Attributes:
+        filter_resets: a filter sends the target's TCP resets.
+        refusing: the target also refuses declared connections, so its resets show nothing.
+    """
 
     sweep: PortSweep
     source: Participant
     target: Participant
     filter_resets: bool
+    refusing: bool
 
     @property
     def ports(self) -> Sequence[int]:
@@ -40,6 +47,8 @@ class Scan:
     @property
     def reached(self) -> Sequence[int]:
         """The ports on which the target itself responded."""
+        if self.refusing and self.sweep.protocol == "TCP":
+            return self.sweep.accepted or ()
         if self.filter_resets and self.sweep.accepted is not None:
             return self.sweep.accepted
         return self.sweep.reached
@@ -62,11 +71,11 @@ class Scan:
 
 def scans_from(enforcement: Enforcement, *, database: bool) -> list[Scan]:
     """Return the scans from database pods, or those from all other pods."""
-    scans = []
+    scans, resets = [], resets_of(enforcement)
     for sweep in enforcement.sweeps:
         source, target = enforcement.participants[sweep.source], enforcement.participants[sweep.target]
         if (role_of(source) == DATABASE) is database:
-            scans.append(Scan(sweep, source, target, sweep.target in behind_resetting_filter(enforcement)))
+            scans.append(Scan(sweep, source, target, sweep.target in resets.filtered, sweep.target in resets.refusing))
     return scans
 
 
@@ -110,7 +119,9 @@ def _incomplete(scan: Scan, predictor: PolicyPredictor) -> Iterator[Finding]:
             observed += f"; time ran out after {sweep.seconds:.0f} s"
             observed += "" if sweep.ports else " (--port-scan sample needs less)"
         yield Finding(subject, "a result for every port", observed)
-    if sweep.control is False:
+    if scan.refusing and len(scan.reached) < len(sweep.reached):
+        yield Finding(subject, "a conclusive scan", UNEXPLAINED_RESET)
+    elif sweep.control is False:
         yield Finding(subject, "a conclusive scan", "a positive control was missing or failed")
     elif sweep.lossy:
         counts = ", then ".join(f"{lost} of {sent}" for lost, sent in sweep.loss)

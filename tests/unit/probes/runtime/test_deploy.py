@@ -14,6 +14,7 @@ from meshproof.model.plan import Cni
 from meshproof.probes import preflight
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy, rbac
+from meshproof.probes.runtime.namespace import API_SERVICES
 from meshproof.probes.runtime.probe_pods import ProbePod
 from tests.topologies import vary
 
@@ -347,3 +348,23 @@ def test_preflight_checks_configured_cni(make_mesh, cluster):
     with pytest.raises(MissingPermissions, match=r"list ciliumnodes\.cilium\.io") as caught:
         preflight.check(mesh)
     assert "meshproof rbac FILE --region us-east-1 --apply" in str(caught.value)
+
+
+@pytest.mark.parametrize("available", [True, False])
+def test_keeps_a_namespace_that_could_not_finish_terminating(mesh, cluster, available):
+    cluster.collections[NAMESPACE] = owned("meshproof")
+    cluster.collections[API_SERVICES] = [
+        {"metadata": {"name": "metrics"}, "status": {"conditions": [{"type": "Available", "status": str(available)}]}}
+    ]
+    probe_set = deploy.create_probe_pods(mesh)
+    cluster.collections[PODS] = []
+    deploy.remove(mesh, probe_set)
+    assert (NAMESPACE in cluster.deleted) is available
+
+
+def test_a_terminating_namespace_gives_its_cause_and_a_remedy(mesh, cluster, fake_clock):
+    condition = {"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics.k8s.io/v1beta1"}
+    metadata = {"deletionTimestamp": "2026-11-22T10:00:00Z"}
+    cluster.collections[NAMESPACE] = {"metadata": metadata, "status": {"conditions": [condition]}}
+    with pytest.raises(ProbeError, match=r"still terminating; metrics\.k8s\.io/v1beta1; .*probes\.namespace"):
+        deploy.create_probe_pods(mesh)

@@ -83,7 +83,8 @@ def test_an_incomplete_scan_is_inconclusive(facts):
     [
         (ProbeOutcome.OPEN, (), Outcome.MET),
         (ProbeOutcome.OPEN, (7,), Outcome.VIOLATED),
-        (ProbeOutcome.REFUSED, (), Outcome.VIOLATED),
+        (ProbeOutcome.REFUSED, (), Outcome.INCONCLUSIVE),
+        (ProbeOutcome.REFUSED, (7,), Outcome.VIOLATED),
     ],
 )
 def test_resets_come_from_a_filter_if_a_listening_port_sends_them(declared, accepted, outcome):

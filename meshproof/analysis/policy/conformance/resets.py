@@ -1,0 +1,85 @@
+"""Interpret TCP resets, which both a closed port and a packet filter can send."""
+
+from dataclasses import replace
+
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.facts import Enforcement, FlowTrial, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.model.plan import DATABASE
+
+UNEXPLAINED_RESET = "the pod refuses declared connections, so a reset may come from a closed port or from a filter"
+
+_Ports = set[tuple[int, int]]
+"""(index of the target, port)."""
+
+
+class Resets:
+    """What the probes of each target show about the sender of its resets.
+
+    Attributes:
+        filtered: the targets for which a filter answers denied connections with a reset. One of their ports resets a
+            pod without a role, while it accepts every declared connection.
+        refusing: the real database pods that refuse a declared connection.
+    """
+
+    def __init__(self, enforcement: Enforcement) -> None:
+        self._participants = enforcement.participants
+        direct = [each for each in enforcement.trials if (each.protocol, each.mode) == ("TCP", ProbeMode.DIRECT)]
+        declared = [each for each in direct if self._is_declared(each)]
+        accepted = _ports([each for each in declared if each.outcome is ProbeOutcome.OPEN])
+        failed = _ports([each for each in declared if each.outcome is not ProbeOutcome.OPEN])
+        unauthorized = _ports([each for each in direct if self._resets_pod_without_role(each)])
+        # A closed port would accept nobody, and policy would keep a pod without a role from reaching it.
+        self._behind_filter = accepted | unauthorized
+        self._served = {self._service(*each) for each in accepted}
+        self.filtered = {target for target, _ in (unauthorized & accepted) - failed}
+        refused = {each.target for each in declared if self._is_refused_by_real_pod(each)}
+        self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
+
+    def interpret(self, trial: FlowTrial) -> FlowTrial:
+        """Return a trial that counts as passed only if its reset shows that the target was reached."""
+        if (trial.protocol, trial.outcome) != ("TCP", ProbeOutcome.REFUSED):
+            return trial
+        if self._is_declared(trial):
+            return self._interpret_declared(trial)
+        if trial.icmp or trial.target in self.filtered:  # a closed TCP port sends no ICMP error
+            return replace(trial, outcome=ProbeOutcome.PROHIBITED)
+        return _undecided(trial) if trial.target in self.refusing else trial
+
+    def _interpret_declared(self, trial: FlowTrial) -> FlowTrial:
+        if not self._is_refused_by_real_pod(trial):
+            return trial
+        if trial.icmp or (trial.target, trial.port) in self._behind_filter:
+            return replace(trial, received=False)
+        # Unlike those of the database, the pods of another role need not all serve each of its ports.
+        if trial.target not in self.refusing and self._service(trial.target, trial.port) in self._served:
+            return trial
+        return _undecided(trial)
+
+    def _is_declared(self, trial: FlowTrial) -> bool:
+        """Only an undeclared flow is given positive controls."""
+        return trial.control is None and bool(self._participants[trial.source].role)
+
+    def _is_refused_by_real_pod(self, trial: FlowTrial) -> bool:
+        target = self._participants[trial.target]
+        return trial.outcome is ProbeOutcome.REFUSED and target.kind is PeerKind.MEMBER and not target.idle
+
+    def _resets_pod_without_role(self, trial: FlowTrial) -> bool:
+        is_reset = trial.outcome is ProbeOutcome.REFUSED and not trial.icmp
+        return is_reset and self._participants[trial.source].kind is PeerKind.NO_ROLE
+
+    def _service(self, target: int, port: int) -> tuple[str, str, int]:
+        return self._participants[target].region, self._participants[target].role, port
+
+
+@cached_on_facts
+def resets_of(enforcement: Enforcement) -> Resets:
+    """Return one `Resets` for all checks of the same facts."""
+    return Resets(enforcement)
+
+
+def _ports(trials: list[FlowTrial]) -> _Ports:
+    return {(each.target, each.port) for each in trials}
+
+
+def _undecided(trial: FlowTrial) -> FlowTrial:
+    return replace(trial, outcome=ProbeOutcome.INCONCLUSIVE, detail=UNEXPLAINED_RESET)

@@ -1,0 +1,39 @@
+"""SNAT to the node's address, the default of the Amazon VPC CNI, is an advisory unless a policy needs the source."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.suites.reachability import test_matrix, test_snat
+from tests.cases.isolation.test_isolation import observe
+
+
+def admitting(*cidrs):
+    rule = {"from": [{"ipBlock": {"cidr": cidr}} for cidr in cidrs], "ports": [{"port": 26257}, {"port": 8080}]}
+    policy = {"apiVersion": "networking.k8s.io/v1", "spec": {"podSelector": {}, "ingress": [rule]}}
+    return {"cni": "native", "recorded policies": False, "objects": {"NetworkPolicy <ns>/database": policy}}
+
+
+@pytest.mark.parametrize(
+    ("case", "outcome"),
+    [
+        pytest.param({"recorded policies": False}, "met", id="no policy"),
+        pytest.param(admitting(), "met", id="any source"),
+        pytest.param(admitting("192.168.0.0/16", "10.0.0.0/8"), "met", id="pods and nodes"),
+        pytest.param(admitting("192.168.0.0/16"), "violated", id="only pods"),
+        pytest.param({}, "violated", id="network sets"),
+        pytest.param({"recording": "azure-cilium"}, "violated", id="identities"),
+    ],
+)
+def test_snat_fails_the_gate_only_if_policy_denies_the_node(case, outcome):
+    plan, facts = observe({"recording": "real-calico"} | case)
+    matrix, nodes = facts.reachability, {node.name: node.internal_ip for node in facts.inventory.nodes}
+    probes = (replace(each, seen_source=nodes[matrix.endpoints[each.source].node]) for each in matrix.probes)
+    matrix = replace(matrix, probes=tuple(probes))
+
+    measured = test_matrix.test_no_snat_across_clusters(plan, matrix, facts.inventory)
+    evaluated = test_snat.test_policy_admits_translated_sources(plan, matrix, facts.policies)
+
+    assert {each.advisory for each in measured.violations} == {True}
+    assert evaluated.outcome.value == outcome
+    assert not any(each.advisory for each in evaluated.violations)

@@ -1,0 +1,39 @@
+"""A reset from a real pod is no connection, and shows an open port only if declared connections work."""
+
+from ipaddress import IPv4Address
+
+import pytest
+
+from meshproof.analysis.policy.conformance.flows import observed_flows
+from meshproof.model.facts import Enforcement, FlowTrial, Participant, PeerKind, ProbeOutcome
+
+CLIENT, PEER, NO_ROLE, TARGET = range(4)
+
+
+@pytest.mark.parametrize(
+    ("idle", "outcomes", "results"),
+    [
+        pytest.param(False, "open open dropped refused", "passed passed blocked passed", id="hole to a closed port"),
+        pytest.param(False, "open open refused refused", "passed passed blocked blocked", id="policy resets"),
+        pytest.param(False, "refused open dropped dropped", "blocked passed blocked blocked", id="one source"),
+        pytest.param(False, "refused refused refused refused", "blocked blocked undecided undecided", id="all reset"),
+        pytest.param(False, "refused refused dropped dropped", "undecided undecided blocked blocked", id="no listener"),
+        pytest.param(True, "refused refused refused refused", "passed passed passed passed", id="placeholder"),
+    ],
+)
+def test_resets(idle, outcomes, results):
+    ends = (
+        (PeerKind.ROLE, "client"),
+        (PeerKind.MEMBER, "database"),
+        (PeerKind.NO_ROLE, ""),
+        (PeerKind.MEMBER, "database"),
+    )
+    pods = tuple(
+        Participant("east", kind, str(n), IPv4Address(n), role, idle=idle) for n, (kind, role) in enumerate(ends)
+    )
+    probes = (CLIENT, 26257, None), (PEER, 26257, None), (NO_ROLE, 26257, True), (NO_ROLE, 22, True)
+    trials = tuple(
+        FlowTrial(source, TARGET, "TCP", port, ProbeOutcome(outcome), control=control)
+        for (source, port, control), outcome in zip(probes, outcomes.split(), strict=True)
+    )
+    assert [flow.result.value for flow in observed_flows(Enforcement(pods, trials))] == results.split()
