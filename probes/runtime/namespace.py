@@ -51,7 +51,7 @@ def ensure_namespace(fleet: Fleet, cluster: Cluster) -> bool:
 
 def _describe_termination(cluster: Cluster, name: str) -> str:
     conditions = _conditions(cluster.get(f"{NAMESPACES}/{name}"))
-    causes = [each.get("message", each["type"]) for each in conditions if each["status"] == "True"]
+    causes = [each.get("message") or each["type"] for each in conditions if each["status"] == "True"]
     return "; ".join(
         (f"the namespace {name} is still terminating", *causes, "resolve that, or set probes.namespace to another name")
     )

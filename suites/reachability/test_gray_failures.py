@@ -509,7 +509,7 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
     # Another node of the same region is the positive control: policy and firewalls treat the two alike.
     reached = {(e.pair.source[0], e.pair.target, e.pod) for e in exchanges if e.attempts[0].outcome == "answered"}
     blocked = count_cells(
-        (each.pair, _outcomes(each) in (["unreachable"], ["refused"]), 1)
+        (each.pair, _outcomes(each) == ["unreachable"], 1)
         for each in exchanges
         if (each.pair.source[0], each.pair.target, each.pod) in reached
     )

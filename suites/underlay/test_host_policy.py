@@ -131,6 +131,6 @@ def _setting(plan: Plan, region: str, rule: str) -> Setting:
         "GlobalNetworkPolicy",
         name,
         path=f"spec.{direction}[{index}]",
-        effect="denies the tunnel, so pod traffic passes only while conntrack has an entry for the two nodes",
+        effect="denies the tunnel; pod traffic that still passes depends on a conntrack entry for the two nodes",
         remedy=f"Before that rule, allow {traffic} for the node CIDRs of all regions.",
     )

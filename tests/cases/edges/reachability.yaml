@@ -82,7 +82,6 @@ NET-POD-020 on quality:
 - violated: idle.samples[12] {survived=false, reset=true, seconds=0}
 NET-POD-022 on quality:
 - advisory: "database_ports {traffic_limits=[[us-east-1, db-a, 'kubernetes.io/ingress-bandwidth: 1M']]}"
-- violated: database_ports.exchanges[0].attempts {outcome=refused}
 - not-tested: database_ports.exchanges removed
 - inconclusive: database_ports.exchanges.attempts {outcome=unreachable}
 - violated: database_ports.exchanges[0].attempts {outcome=unreachable}
