@@ -83,6 +83,7 @@ def inventory_of(mesh):
     [
         pytest.param([LEAVING], [AGENT], 3, [True], id="leaving, without an address"),
         pytest.param([], [AGENT], 3, [], id="deleted"),
+        pytest.param([], [KVSTORE | {"status": {"phase": "Succeeded"}}], 3, [], id="deleted, with a finished pod"),
         pytest.param([], [AGENT], 2, [False], id="deleted, and planned"),
         pytest.param([old()], [AGENT], 2, [False], id="down, and planned"),
         pytest.param([old()], [KVSTORE, pod("clustermesh-apiserver", "ReplicaSet", "r1-0")], 3, [True], id="replica"),

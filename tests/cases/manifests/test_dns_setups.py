@@ -272,4 +272,4 @@ def test_mirrored_services_pass_the_gate_only_if_names_resolve(resolves):
     ids = {f"NET-DNS-{number:03}" for number in CONFIGURATION}
     verdicts = (check.function(plan, facts) for check in checks_on("dns") if check.requirement in ids)
     unmet = (each for each in verdicts if each.outcome.value != "met")
-    assert {bool(each.findings) and all(gap.advisory for gap in each.findings) for each in unmet} == {resolves}
+    assert {bool(each.findings) and all(gap.controls for gap in each.findings) for each in unmet} == {resolves}

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.trace import analyse_trace
+from meshproof.analysis.trace import analyse_trace, is_routing_fault
 from meshproof.model.facts import ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket, TracedRoute
 from meshproof.model.subjects import Place
@@ -54,6 +54,13 @@ def test_summary_names_only_suspect_rules(route, rules, named):
     routes = (TracedRoute("r", "a", False, route, tuple(rules)),)
     trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), routes)
     assert next(format_trace(trace)).split("; ip rule ")[1:] == named
+
+
+@pytest.mark.parametrize(("routes", "expected"), [([], False), (["dev tunl0"], False), (["blackhole"], True)])
+def test_a_loss_is_a_routing_fault_only_if_a_route_shows_that(routes, expected):
+    found = tuple(TracedRoute("r", "a", False, each) for each in routes)
+    trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), found)
+    assert is_routing_fault(trace, analyse_trace(trace).loss) is expected
 
 
 def with_packet(base, number, **changes):

@@ -365,6 +365,16 @@ def test_violation_that_recurs_at_one_place_stands(log, on, repeated):
     assert log.final_violation("test_it")
 
 
+@pytest.mark.parametrize(("changed", "retries"), [(Dependency.NETWORK, 1), (Dependency.DATABASE, 2)])
+def test_a_second_failure_during_changes_in_a_third_region_is_reported(log, changed, retries):
+    run = Simulation(log, [(1, 2), (101, 102), (201, 202)], changed)
+    for number in range(retries + 1):
+        run.now = start = at(100 * number)
+        run.sleep(5)
+        observation = Observation(start, run.now, Dependency.SERVICES, direct=False)
+        assert bool(run.repeater.select({violated(ELSEWHERE): observation})) is (number < retries)
+
+
 def test_another_subject_on_its_path_does_not_replace_a_final_violation():
     waived, final = Subject("waived", PATH), Subject("final", PATH)
     merged = merge_violations(violated(waived).violation, violated(final, waived).violation)

@@ -128,6 +128,12 @@ def test_refuses_a_local_disk_that_karpenter_would_delete_with_the_empty_node(ea
     outages.dry_run()
 
 
+def test_a_label_that_only_has_the_name_of_the_node_does_not_pin_a_local_volume(east, outages):
+    in_pool = {"matchExpressions": [{"key": "pool", "operator": "In", "values": ["node-0"]}]}
+    east["volume-0"]["spec"] = {"local": {}, "nodeAffinity": {"required": {"nodeSelectorTerms": [in_pool]}}}
+    outages.assert_refused("not known to have the same data")
+
+
 def test_the_stand_in_names_its_directory(servers, pod, outages):
     servers.plan = replace(servers.plan, database=replace(servers.plan.database, engine=POSTGRESQL))
     outages.assert_refused(UNKNOWN)
