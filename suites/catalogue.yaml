@@ -17,7 +17,7 @@ questions:
   pods:
     title: Pod reachability
     essential: [NET-POD-002, NET-POD-006]
-    related: [NET-POD]
+    related: [NET-POD, NET-UNDR-010]
     refuted_by:
       NET-POD-002: some pods do not reach another cluster
       NET-POD-006: some pods of one cluster do not reach each other

@@ -69,6 +69,7 @@ class _LastingSymptom:
 
     def __init__(self, plan: Plan, symptom: Symptom, limit: float) -> None:
         self._planned = count_planned_nodes(plan)
+        self._regions = {region.name for region in plan.regions}
         self._symptom = symptom
         self._limit = limit
         self._pods: set[tuple[str, PodState]] = set()
@@ -77,6 +78,8 @@ class _LastingSymptom:
 
     def evaluate(self, samples: Samples, now: float) -> str:
         """Add a poll. Return a description of the symptom if it has lasted too long, or ""."""
+        if {sample.region for sample in samples.pods or ()} != self._regions:  # the next listing shows any restart
+            return ""
         values = {each.node: getattr(each, self._symptom.gauge) for each in samples.ranges or ()}
         total = sum(filter(None, values.values()))
         if not self._follow_members(samples):

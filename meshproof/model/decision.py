@@ -54,11 +54,11 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
     if _is_only_a_risk(finding, context.requirement):
         return Decision(advisory, "it concerns only a risk")
-    if controls := _overruling_controls(finding, context):
+    if controls := _overruling_controls(finding, context, is_gap=is_gap):
         return Decision(advisory, f"{format_list(controls)} measured that the traffic works")
     if is_gap:
         return Decision(Status.UNDECIDED, "facts are missing")
-    return Decision(Status.FAILS, _GROUNDS[_ground_of(context.requirement)])
+    return Decision(Status.FAILS, _GROUNDS[_ground_of(finding, context.requirement)])
 
 
 def _waivers_for(finding: Finding, context: Context, *, is_gap: bool) -> list[Waiver]:
@@ -82,16 +82,24 @@ def _is_only_a_risk(finding: Finding, requirement: Requirement) -> bool:
     return finding.advisory
 
 
-def _ground_of(requirement: Requirement) -> Ground | None:
-    """Only a budget in the environment file makes a SHOULD binding."""
-    return Ground.DECLARED if requirement.level is Level.SHOULD else requirement.ground
+def _ground_of(finding: Finding, requirement: Requirement) -> Ground | None:
+    if finding.setting:
+        return Ground.PROVEN
+    if requirement.level is Level.SHOULD:  # only a budget in the environment file makes it binding
+        return Ground.DECLARED
+    return requirement.ground
 
 
-def _overruling_controls(finding: Finding, context: Context) -> list[str]:
+def _controls_of(finding: Finding, requirement: Requirement, *, is_gap: bool) -> tuple[str, ...]:
+    """A gap has only the controls that its check gives it, because it may hide a violation that has none."""
+    if finding.controls is not None:
+        return finding.controls
+    return () if is_gap else requirement.controls
+
+
+def _overruling_controls(finding: Finding, context: Context, *, is_gap: bool) -> list[str]:
     """Return the controls of a finding that apply, if all are met and they measured what the finding is about."""
-    if finding.reason:
-        return []
-    controls = context.requirement.controls if finding.controls is None else finding.controls
+    controls = _controls_of(finding, context.requirement, is_gap=is_gap)
     outcomes: dict[str, Outcome] = {}
     paths: list[Location] = []
     for control in controls:

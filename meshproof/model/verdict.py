@@ -116,7 +116,7 @@ class Finding:
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
             default, the findings of a SHOULD requirement do.
         controls: the requirements that measure the traffic which it puts in doubt. If they are met, it is an advisory.
-            By default, they are those of its requirement; an empty tuple means that no measurement overrules it.
+            By default, a violation has those of its requirement, and a gap has none.
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
         decision: set by the run, in `meshproof.model.decision`.
     """

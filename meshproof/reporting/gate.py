@@ -123,7 +123,11 @@ class Gate:
         if check.is_omitted:
             return GateEffect()
         in_scope = self._in_scope(requirement, check.verdict, opt_in=check.opt_in)
-        return _worst(self._effect(each, in_scope=in_scope) for each in check.decisions_in(requirement))
+        effect = _worst(self._effect(each, in_scope=in_scope) for each in check.decisions_in(requirement))
+        gaps = [each for each in check.findings if each.status is Status.UNDECIDED]
+        if gaps and check.violations and effect.exit_code == EXIT_UNDECIDED:  # the verdict states only an advisory
+            return replace(effect, reason=f"{effect.reason}: {gaps[0].observed}")
+        return effect
 
     def effect_of(self, row: RequirementResult) -> GateEffect:
         """Return the effect of a requirement's worst check, or that of the checks which it lacks."""

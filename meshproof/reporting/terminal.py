@@ -7,7 +7,7 @@ from typing import NamedTuple
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE
-from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RootCauseEntry, format_counts
+from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_counts
 
 # Limits for terminal output. compliance.json and the evidence files are complete.
 SCREEN_ROWS = 20
@@ -138,10 +138,14 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
     yield from _cause_fields(compliance, compliance.cause_label, cause)
     independent = [f"{each.observed} ({each.requirement})" for each in compliance.other_causes]
     yield _Field("Other causes", independent, 2, 1, colour)
-    others = [f"{each.reason} ({each.id})" for each in compliance.unexplained(Outcome.VIOLATED)]
+    others = [f"{each.reason} ({_labelled_id(each)})" for each in compliance.unexplained(Outcome.VIOLATED)]
     yield _Field("Also violated", others, 2, 1, colour)
     contradictions = [f"{each.subject}: {each.control}, but {each.data}" for each in compliance.contradictions]
     yield _Field("Contradiction", contradictions, 2, 3, "red")
+
+
+def _labelled_id(row: RequirementEntry) -> str:
+    return f"{row.id}, an advisory" if row.advisory else row.id
 
 
 def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> Iterator[_Field]:

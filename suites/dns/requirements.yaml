@@ -12,6 +12,7 @@ requirements:
     risk: Other names can resolve wrongly, and so can all after DNS servers load a changed configuration.
     confirm: corefile
     needs: [shared-dns]
+    refuses_outage: true
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount, and looks up
@@ -42,6 +43,7 @@ requirements:
     controls: [NET-DNS-006, NET-DNS-012]
     risk: Other names can fail, and so can all after DNS servers load a changed configuration.
     confirm: corefile
+    refuses_outage: true
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Follows each

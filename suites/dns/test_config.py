@@ -96,7 +96,7 @@ def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> F
     controls: tuple[str, ...] | None
     match = trace_from_pod(dns, client, f"name.{zone}")[-1]
     if reason := _why_undecidable(plan, dns, client, owner, match):
-        controls = _RESOLUTION if _resolves(dns, client, owner) else ()
+        controls = _RESOLUTION if _resolves(dns, client, owner) else None
         found.gaps.append(Finding(subject, expected, reason, controls=controls))
     elif match.zone == zone or domain_owner(plan, match.zone or ".") == owner:
         found.violations.append(Finding(subject, expected, _describe_handling(match)))

@@ -56,8 +56,8 @@ JOINS_PER_REGION = 2
 DEFAULT_PORT = "26257"
 
 _UNRESOLVED = (
-    "is expanded when the pod starts. If it is from a ConfigMap, run `meshproof rbac FILE --apply` to permit reading "
-    "that; otherwise check the list yourself, and waive this requirement"
+    "is expanded when the pod starts. Check that its source and key exist, or the pod cannot restart. To permit "
+    "reading a ConfigMap, run `meshproof rbac FILE --apply`; for another source, check the list yourself and waive it"
 )
 
 _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")

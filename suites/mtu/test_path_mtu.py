@@ -635,6 +635,6 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
         what="large rows",
         measured=format_values(f"{read.size} bytes" for read in reads.values()),
         violations=violations,
-        gaps=[replace(gap, controls=()) for gap in gaps],  # the controls send no SQL
+        gaps=gaps,
         warnings=warnings,
     )

@@ -114,7 +114,8 @@ requirements:
     remedy: >-
       Allow the reported ports in every cluster, for ingress and egress, between the database pods of all regions,
       including the local one, and to the database's dependencies. The policy engine must be able to identify remote
-      pods (NET-POL-016).
+      pods (NET-POL-016). If policy allows a refused flow, look for a connection limit in the pod's annotations, or for
+      a packet filter on its node.
     layer: policy
     symptom_of: [cross-region-flows-denied]
     causes: [database-outage]

@@ -43,8 +43,8 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002). With a `policy`
-        section, the database's ingress policy is evaluated for each translated IPv4 address.
+        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002). With a database,
+        its ingress policy is evaluated for each translated IPv4 address.
       met: Every reported address is the IP of the source pod, in each declared IP family.
       violated: >-
         A listener reports a node IP or any other address. That is an advisory, unless policy admits the database pods

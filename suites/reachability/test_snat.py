@@ -14,10 +14,10 @@ from meshproof import (
     Verdict,
     conclude,
     gap_findings,
-    not_applicable,
     requirement,
 )
-from meshproof.analysis.policy.conformance.observed import database_pods, intent_of
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.conformance.observed import database_pods
 from meshproof.analysis.policy.decide import Evaluator
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
 from meshproof.analysis.policy.read import snapshot_of
@@ -28,20 +28,26 @@ from meshproof.model.plan import DATABASE
 from meshproof.model.verdict import Findings
 
 
-@requirement("NET-POD-004", needs=["policy"], supplementary=True)
+@requirement("NET-POD-004", needs=["database-pods"], supplementary=True)
 def test_policy_admits_translated_sources(plan: Plan, reachability: ReachabilityMatrix, policies: Policies) -> Verdict:
     """Verify that policy would still admit a database pod on each node that applies SNAT (NET-POD-004)."""
     expected = "network policy admits the source address with which a remote database pod arrives"
     translated = grouped(_translated_sources(reachability))
     if not translated:
-        return not_applicable(expected, "no SNAT was observed")
+        sources = sum(reachability.observed_sources.values())
+        what = "source addresses that policy sees"
+        return conclude(expected=expected, examined=sources, what=what, measured="no SNAT", gaps=reachability.gaps)
     evaluator = Evaluator(snapshot_of(policies, plan))
     members = {(pod.region, pod.address) for pod in database_pods(plan, policies)}
     pods = grouped((pod.cluster, pod) for pod in evaluator.snapshot.endpoints if (pod.cluster, pod.address) in members)
     found = Findings()
     for (source, target), nodes in translated.items():
-        ports = sorted(intent_of(plan).ports((DATABASE, source), (DATABASE, target)))
-        flows = [Flow(a, b, Protocol.TCP, port) for a, b, port in product(pods[source][:1], pods[target], ports)]
+        ports = {database_of(plan).rpc_port}
+        if plan.policy:
+            ports |= plan.policy.ports((DATABASE, source), (DATABASE, target))
+        flows = [
+            Flow(a, b, Protocol.TCP, port) for a, b, port in product(pods[source][:1], pods[target], sorted(ports))
+        ]
         found.add(_check_ingress(evaluator, flows, nodes))
     return conclude(
         expected=expected,
@@ -49,7 +55,7 @@ def test_policy_admits_translated_sources(plan: Plan, reachability: Reachability
         what="ordered region pairs with SNAT",
         measured=format_values((node.address for nodes in translated.values() for node in nodes), "evaluated"),
         violations=found.violations,
-        gaps=found.gaps,
+        gaps=[*found.gaps, *gap_findings(reachability.gaps)],
         reference_gaps=gap_findings(policies.gaps, "objects", "endpoints", "namespaces"),
     )
 

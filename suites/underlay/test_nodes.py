@@ -63,10 +63,13 @@ from meshproof.model.formatting import (
 from meshproof.model.measurements import format_counts, format_durations, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan
 from meshproof.model.sampling import NodePair, NodeSample, coverage_note, group_pairs, required_pairs
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
+
+PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
+"""The outcome and error detail of a probe; None if it did not run."""
 
 
 @requirement("NET-UNDR-006")
@@ -90,21 +93,31 @@ def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachabilit
         for (source, target), result in results.items()
         if result is not None and result[0] not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
     ]
-    closed = {(source, target) for source, (target, _) in failed} - _pairs_with_tcp(reachability)
+    with_tcp = _pairs_with_tcp(reachability)
+    closed = {(source, target) for source, (target, _) in failed} - with_tcp
+    found = Findings(gaps=gap_findings([*inventory.gaps, *reachability.gaps]))
+    for group in _group_failures(failed, reachability.node_sample, results):
+        found.add(_failed_pings(plan, inventory, group, closed))
+    found.gaps += _ping_gaps(results, inventory, with_tcp)
     return conclude(
         expected="every node replies to pings from every node of the other regions at its private address",
         examined=sum(result is not None for result in results.values()),
         what=f"ordered cross-region node pairs{coverage_note(results)}",
         measured=format_durations(reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
-        violations=[
-            _failed_pings(plan, inventory, group, closed)
-            for group in _group_failures(failed, reachability.node_sample, results)
-        ],
-        gaps=[
-            *gap_findings([*inventory.gaps, *reachability.gaps]),
-            *_pair_gaps(results, inventory, "a conclusive ping"),
-        ],
+        violations=found.violations,
+        gaps=found.gaps,
     )
+
+
+def _ping_gaps(
+    results: Mapping[NodePair, PairResult], inventory: Inventory, with_tcp: set[NodePair]
+) -> Iterator[Finding]:
+    """Where TCP passes, an unknown ping could show no more than that ping is filtered."""
+    others = {pair: result for pair, result in results.items() if pair not in with_tcp}
+    yield from _pair_gaps(others, inventory, "a conclusive ping")
+    connected = {pair: result for pair, result in results.items() if pair in with_tcp}
+    for gap in _pair_gaps(connected, inventory, "a conclusive ping"):
+        yield replace(gap, controls=("NET-POD-002",))
 
 
 def _pairs_with_tcp(reachability: ReachabilityMatrix) -> set[NodePair]:
@@ -118,20 +131,22 @@ def _failed_pings(
     inventory: Inventory,
     group: tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome],
     closed: set[NodePair],
-) -> Finding:
+) -> Findings:
     """Describe the failed pings from some nodes to others. TCP fails too between the pairs in `closed`."""
     sources, targets, outcome = group
-    subject, observed = describe_node_path(sources, targets, inventory), OUTCOME_TEXT[outcome]
+    subject = describe_node_path(sources, targets, inventory)
+    cause = "a route, peering or security group blocks traffic between the VPCs, or the node is down"
+    violation = Finding(subject, "an ICMP echo reply", OUTCOME_TEXT[outcome], cause)
     # To conntrack, both directions of such a tunnel are one flow. VXLAN and Geneve have one for each direction.
     is_one_flow = plan.encapsulation is Encapsulation.IPIP or plan.encrypted
-    if is_one_flow and not closed.isdisjoint(product(sources, targets)):
-        cause = (
-            "a route, peering, security group or host filter blocks traffic to these nodes, or they are down. "
-            "If pods connect, their probes in the other direction may have opened a stateful filter for the tunnel"
-        )
-        return Finding(subject, "an ICMP echo reply", observed, cause, controls=())
-    cause = "a route, peering or security group blocks traffic between the VPCs, or the node is down"
-    return Finding(subject, "an ICMP echo reply", observed, cause)
+    blocked = closed.intersection(product(sources, targets))
+    if not (is_one_flow and blocked):
+        return Findings(violations=[violation])
+    if any((target, source) not in closed for source, target in blocked):
+        cause = "a stateful filter blocks one direction; the tunnel may pass only while the other direction is in use"
+        return Findings(violations=[replace(violation, cause=cause, controls=())])
+    unknown = "TCP is blocked too, and probes in both directions can open a stateful filter for the tunnel"
+    return Findings(violations=[violation], gaps=[Finding(subject, "a filter that allows the tunnel", unknown)])
 
 
 @requirement("NET-UNDR-007")
@@ -224,10 +239,6 @@ def test_required_ports_are_unfiltered(
         ],
         warnings=warnings,
     )
-
-
-PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
-"""The outcome and error detail of a probe; None if it did not run."""
 
 
 class _Connection(NamedTuple):

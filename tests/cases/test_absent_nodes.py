@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshproof.kube.absence import ObservedCluster
+from meshproof.kube.absence import ObservedCluster, unavailable_nodes
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError
 from meshproof.kube.view import NODES, PODS
@@ -83,7 +83,6 @@ def inventory_of(mesh):
     [
         pytest.param([LEAVING], [AGENT], 3, [True], id="leaving, without an address"),
         pytest.param([], [AGENT], 3, [], id="deleted"),
-        pytest.param([], [KVSTORE | {"status": {"phase": "Succeeded"}}], 3, [], id="deleted, with a finished pod"),
         pytest.param([], [AGENT], 2, [False], id="deleted, and planned"),
         pytest.param([old()], [AGENT], 2, [False], id="down, and planned"),
         pytest.param([old()], [KVSTORE, pod("clustermesh-apiserver", "ReplicaSet", "r1-0")], 3, [True], id="replica"),
@@ -219,3 +218,9 @@ def test_peer_without_an_address_is_described():
     reflector = world.inventory.nodes[0]
     world = world.add("inventory", "nodes", Node(reflector.region, "old", None, False, reflector.labels))
     assert "old (no InternalIP)" in JUDGES["NET-ROUTE-005"](world).observed
+
+
+@pytest.mark.parametrize(("phase", "names"), [("Running", ["old"]), ("Succeeded", [])])
+def test_a_finished_pod_does_not_keep_a_deleted_node_in_the_report(phase, names):
+    ready = managed.node_and_pod(PLAN.regions[0], 0)[0]
+    assert list(unavailable_nodes(PLAN, "r1", [ready], [KVSTORE | {"status": {"phase": phase}}])) == names

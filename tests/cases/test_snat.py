@@ -4,8 +4,16 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof import Finding
+from meshproof.analysis.reachability.matrix import truncate
 from meshproof.suites.reachability import test_matrix, test_snat
 from tests.cases.isolation.test_isolation import observe
+
+
+@pytest.mark.parametrize("last", [True, None])
+def test_the_count_of_further_findings_is_an_advisory_only_if_they_all_are(last):
+    findings = [Finding("", "", "", advisory=each) for each in [True] * 30 + [last]]
+    assert truncate(findings, "groups")[-1].advisory is last
 
 
 def admitting(*cidrs):
@@ -36,4 +44,6 @@ def test_snat_fails_the_gate_only_if_policy_denies_the_node(case, outcome):
 
     assert {each.advisory for each in measured.violations} == {True}
     assert evaluated.outcome.value == outcome
+    undeclared = test_snat.test_policy_admits_translated_sources(replace(plan, policy=None), matrix, facts.policies)
+    assert undeclared.outcome.value == outcome
     assert not any(each.advisory for each in evaluated.violations)

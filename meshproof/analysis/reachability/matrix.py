@@ -6,7 +6,7 @@ listener before and after probing. Otherwise it is a gap.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import product
 
@@ -359,7 +359,10 @@ def _summarize_failures(probes: Sequence[Probe]) -> str:
 
 def truncate(findings: list[Finding], what: str) -> list[Finding]:
     """Keep `MAX_FINDINGS` findings, and add one that counts the rest."""
-    return findings[:MAX_FINDINGS] + _overflow(len(findings), what)
+    rest = _overflow(len(findings), what)
+    if all(each.advisory for each in findings[MAX_FINDINGS:]):
+        rest = [replace(each, advisory=True) for each in rest]
+    return findings[:MAX_FINDINGS] + rest
 
 
 def _overflow(number: int, what: str) -> list[Finding]:

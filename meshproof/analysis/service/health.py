@@ -93,10 +93,11 @@ def membership_problem(plan: Plan, database: Database) -> str:
 
 
 def _conclusive_replies(database: Database) -> Sequence[HealthResponse]:
-    """If no pod of a region is ready, the runner may not reach CockroachDB's HTTP port. The Ready condition tells."""
+    """If no node of a region replies, the runner may not reach CockroachDB's HTTP port. The Ready condition tells."""
     if has_primary(database):
         return database.health
-    answering = {reply.region for reply in database.health if reply.status == HTTPStatus.OK}
+    replies = (reply for reply in database.health if reply.status is not None)
+    answering = {reply.region for reply in replies if reply.status not in REJECTED_REQUEST}
     return [reply for reply in database.health if reply.region in answering]
 
 

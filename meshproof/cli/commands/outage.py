@@ -46,6 +46,7 @@ from meshproof.provision.outages.lease import DisruptionLease
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.reporting.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED
 from meshproof.reporting.html.outages import TITLES
+from meshproof.reporting.loader import COMPLIANCE_JSON, load_run
 from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy
 from meshproof.scenarios.refusals import Prerequisites
 from meshproof.scenarios.restarts import RestartHistory
@@ -168,11 +169,20 @@ def verify(file: Path, fleet: Fleet, selection: OutageSelection, requirements: I
             "outage": selection.names,
             "region": selection.region,
         }
-        command = pytest_command(options, ["-q", "-m", "not disruptive", "--maxfail=0", "--junitxml=", "--alluredir="])
-        code, output = _run_to_end(command)
-        if code not in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED):
+        arguments = ["-q", "-n0", "-m", "not disruptive", "--maxfail=0", "--junitxml=", "--alluredir="]
+        code, output = _run_to_end(pytest_command(options, arguments))
+        folder = Path(reports) / "latest"
+        if code not in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED) or not _is_complete(folder):
             raise ProvisionError("the prerequisites could not be verified", where=str(file), observed=output.strip())
-        return read_unmet(Path(reports) / "latest")
+        return read_unmet(folder)
+
+
+def _is_complete(folder: Path) -> bool:
+    """Return whether every check of a run has ended, and the run has cleaned up."""
+    if not (folder / COMPLIANCE_JSON).exists():
+        return False
+    compliance = load_run(folder).compliance
+    return not compliance.run.problem and not any(row.unfinished for row in compliance.requirements)
 
 
 def _run_to_end(command: Sequence[str]) -> tuple[int, str]:

@@ -6,15 +6,19 @@ from collections.abc import Iterable, Iterator
 from meshproof.cli.draft.database import start_flag
 from meshproof.cli.draft.survey import Survey
 from meshproof.kube.cluster import KubeObject
-from meshproof.kube.database import service_selects
+from meshproof.kube.database import command_of, database_container, service_selects
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import DatabasePlan
 
 PROXIES = frozenset({"istio-proxy", "linkerd-proxy", "kuma-sidecar", "consul-dataplane", "envoy-sidecar"})
 """The names of the containers that service meshes inject."""
 
 AMBIENT = "ambient.istio.io/redirection"
 """Istio sets this annotation to "enabled" on a pod whose traffic it redirects without a sidecar."""
+
+NODE_FIELDS = ("status.hostIP", "spec.nodeName")
+"""The fields of the downward API that identify a pod's node."""
 
 STILL_VERIFIED = ("DB-FORM-001", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "DB-FORM-014", "DB-SURV-012")
 """These need only connections to the database from within each cluster."""
@@ -38,10 +42,25 @@ def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
 def _designs(survey: Survey) -> Iterator[str]:
     if any(pod["spec"].get("hostNetwork") for pod in survey.members):
         yield "use the host network"
+    elif any(map(_advertises_host_port, survey.members)):
+        yield "advertise the addresses of their nodes, with a host port"
     elif survey.members and _advertises_external_address(survey):
         yield "advertise addresses outside the cluster, such as those of load balancers"
     if any(map(_has_proxy, survey.members)):
         yield "are in a service mesh"
+
+
+def _advertises_host_port(pod: KubeObject) -> bool:
+    """A host port alone may serve only clients, and the node's address alone may be that of a monitoring agent."""
+    container = database_container(pod["spec"], DatabasePlan())
+    if not any(port.get("hostPort") for port in container.get("ports") or ()):
+        return False
+    command = " ".join(command_of(container))
+    for variable in container.get("env") or ():
+        field = (variable.get("valueFrom") or {}).get("fieldRef", {}).get("fieldPath")
+        if field in NODE_FIELDS and re.search(rf"advertise-\w+[= ]\S*{re.escape(variable['name'])}\b", command):
+            return True
+    return False
 
 
 def _has_proxy(pod: KubeObject) -> bool:
@@ -53,6 +72,9 @@ def _has_proxy(pod: KubeObject) -> bool:
 def _advertises_external_address(survey: Survey) -> bool:
     """An address that is computed at the start counts if each pod is exposed, and the join list is external too."""
     if _is_external(survey, start_flag(survey, "--advertise-host", "--advertise-addr")):
+        return True
+    by_locality = start_flag(survey, "--locality-advertise-addr").split(",")  # each is TIER=VALUE@ADDRESS
+    if any(_is_external(survey, entry.partition("@")[2]) for entry in by_locality):
         return True
     joins_outside = any(_is_external(survey, entry) for entry in start_flag(survey, "--join").split(","))
     return joins_outside and _exposes_each_pod(survey)

@@ -61,6 +61,7 @@ def init(case):
     [
         ("--advertise-addr=n${HOSTNAME##*-}.<region>.db.example.com:26257", {}, "load balancers"),
         ("--advertise-host=198.51.100.7", {}, "load balancers"),
+        ("--locality-advertise-addr=region=west@n.db.example.com", {}, "load balancers"),
         ("", {"spec": {"hostNetwork": True}}, "host network"),
         ("", {"spec": {"initContainers": [{"name": "linkerd-proxy"}]}}, "service mesh"),
         ("", {"metadata": {"annotations": {"ambient.istio.io/redirection": "enabled"}}}, "service mesh"),
@@ -83,3 +84,10 @@ def test_init_recognizes_a_computed_address_by_the_services():
     objects = {"StatefulSet <ns>/cockroachdb": {"spec": {"replicas": 1}}, "Service <ns>/own": {"spec": service}}
     case = design("--advertise-host=$(cat /address) --join=198.51.100.7")
     assert "load balancers" in init(merged(case, {"objects": objects}))[1]
+
+
+@pytest.mark.parametrize(("host", "code"), [("$(NODE_IP)", "exit 11"), ("$(hostname -f)", "exit 0")])
+def test_a_host_port_is_unsupported_only_if_peers_use_it(host, code):
+    node_ip = {"name": "NODE_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}}
+    container = {"env": [node_ip], "ports": [{"name": "grpc", "containerPort": 26257, "hostPort": 26257}]}
+    assert init(design(f"--advertise-host={host}", container))[0] == code

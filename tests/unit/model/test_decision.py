@@ -9,7 +9,7 @@ from meshproof.model.catalogue import Ground, Level, load_catalogue
 from meshproof.model.decision import Context, decide, decide_outcome, decide_verdict, limit_verdict
 from meshproof.model.plan import Waiver
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, Place, PodRef, RegionRef, Subject, Traffic
-from meshproof.model.verdict import Finding, GapReason, Outcome, Status, Verdict, conclude
+from meshproof.model.verdict import Finding, GapReason, Outcome, Setting, Status, Verdict, conclude
 
 TODAY = date(2026, 6, 1)
 MUST = replace(load_catalogue().get("NET-POD-002"), id="ACME-001")
@@ -42,13 +42,13 @@ def statuses(found, given):
     [
         (MUST, {}, BINDING, "it was measured"),
         (replace(MUST, ground=Ground.PROVEN), {}, BINDING, "the objects prove it"),
+        (MUST, {"setting": Setting("a", "IPPool", "b", "spec", "", "", ())}, BINDING, "the objects prove it"),
         (replace(MUST, ground=None), {}, BINDING, "the requirement is a MUST"),
         (MUST, {"advisory": True}, ADVISORY, "it concerns only a risk"),
         (SHOULD, {}, ADVISORY, "it concerns only a risk"),
         (SHOULD, {"advisory": False}, BINDING, "it differs from the environment file"),
-        (CONTROLLED, {}, ADVISORY, "met measured that the traffic works"),
+        (CONTROLLED, {}, (Status.ADVISORY, Status.UNDECIDED), "met measured that the traffic works"),
         (CONTROLLED, {"controls": ()}, BINDING, "it was measured"),
-        (CONTROLLED, {"reason": GapReason.UNOBSERVED}, BINDING, "it was measured"),
         (MUST, {"controls": ("met", "not-applicable")}, ADVISORY, "met measured that the traffic works"),
         (MUST, {"controls": ("not-applicable",)}, BINDING, "it was measured"),
         (MUST, {"controls": ("met", "not-tested")}, BINDING, "it was measured"),
@@ -117,8 +117,9 @@ PATHS = tuple((PathRef(*ends) + TCP).location for ends in ((A1, B1), (B1, A1), (
     ],
 )
 def test_a_control_overrules_only_its_path_direction_and_protocol(subject, by_nodes, by_regions):
-    assert statuses(finding(subject), context(CONTROLLED, paths=PATHS)) == (ADVISORY if by_nodes else BINDING)
-    assert statuses(finding(subject), context(CONTROLLED)) == (ADVISORY if by_regions else BINDING)
+    found = finding(subject, controls=("met",))
+    assert statuses(found, context(paths=PATHS)) == (ADVISORY if by_nodes else BINDING)
+    assert statuses(found, context()) == (ADVISORY if by_regions else BINDING)
 
 
 def test_a_link_needs_paths_between_its_own_ends():
@@ -131,7 +132,7 @@ def verdict(violations=(), gaps=()):
 
 
 def test_a_verdict_states_its_worst_finding():
-    found = verdict([finding("ping"), finding("tunnel", controls=())], [finding("x"), finding("y", controls=())])
+    found = verdict([finding("ping"), finding("tunnel", controls=())], [finding("x", controls=("met",)), finding("y")])
     decided, _ = decide_verdict(found, context(CONTROLLED))
     assert [each.subject for each in decided.findings] == ["tunnel", "ping", "y", "x"]
     assert [each.status for each in decided.decisions] == [BINDING[0], ADVISORY[0], BINDING[1], ADVISORY[1]]

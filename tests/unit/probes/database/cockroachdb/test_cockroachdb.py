@@ -521,6 +521,9 @@ class TestRangeListings:
     def test_live_node_that_is_not_ready_is_unhealthy(self, cluster, database):
         cluster.nodes[-1].ready = 503
         assert database.unhealthy_reason().endswith("is not ready: 503")
+        for node in cluster.nodes:
+            node.ready = 503
+        assert database.unhealthy_reason().endswith("is not ready: 503")
 
     def test_placement_without_the_liveness_range_is_unknown(self, cluster, database, plan):
         cluster.virtual, cluster.system_login = True, False
