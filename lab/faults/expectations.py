@@ -91,6 +91,7 @@ SAME_PATHS = (
 """(ids, further ids): a fault that can fail one of the former can fail the latter, which probe the same paths."""
 
 HARM_SHOWN_BY = {
+    "DB-FORM-003": "database-locality-missing",
     "NET-ADDR-002": "vpcs-overlap",
     "NET-ADDR-005": "remote-pool-enabled",
     "NET-DNS-001": "private-names-shared",

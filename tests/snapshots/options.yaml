@@ -32,7 +32,7 @@ NET-MTU-002 test_security_groups_allow_pmtu_discovery: supplementary, needs clou
 NET-MTU-004 test_packets_between_clusters_are_encapsulated: needs node-probes, needs packet-capture
 NET-MTU-009 test_external_tunnel_packets_reach_no_pod: needs node-probes, needs outside
 NET-MTU-010 test_large_rows_cross_between_regions: needs database
-NET-POD-004 test_policy_admits_translated_sources: supplementary, needs policy
+NET-POD-004 test_policy_admits_translated_sources: supplementary, needs database-pods
 NET-POD-011 test_pod_ip_is_released_and_reused: exclusive
 NET-POL-001 test_pods_without_a_role_connect: needs policy
 NET-POL-003 test_selectors_are_satisfiable: needs policy

@@ -70,7 +70,7 @@ NET-MTU-010 test_large_rows_cross_between_regions: {examined: 3, database: '* la
 NET-MTU-012 test_no_cleartext_between_clusters: {}
 NET-POD-002 test_pods_reach_each_other_across_clusters: {examined: 72, inventory: all, reachability: all}
 NET-POD-004 test_no_snat_across_clusters: {examined: 48, inventory: none, reachability: all}
-NET-POD-004 test_policy_admits_translated_sources: {}
+NET-POD-004 test_policy_admits_translated_sources: {examined: 48, policies: none, reachability: all}
 NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 18, reachability: all}
 NET-POD-008 test_cluster_ips_respond: {examined: 18, paths: '* propagation services'}
 NET-POD-009 test_pods_reach_the_internet: {examined: 6, addressing: none, inventory: all, paths: '* egress services'}
