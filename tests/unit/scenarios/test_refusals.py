@@ -64,3 +64,11 @@ def test_an_advisory_says_whether_it_refuses_outages():
     advisory = conclude(expected="", examined=1, violations=[Finding("east", "", "", advisory=True)], gaps=())
     for each in CATALOGUE.requirements:
         assert bool(refusals(each.id, decided(each.id, advisory))) == ("are refused" in describe_risk(each)), each.id
+
+
+@pytest.mark.parametrize(
+    "requirement", ["NET-POD-004", "DB-FORM-007", "DB-FORM-003"], ids=["SNAT", "old port", "zones"]
+)
+def test_the_advisories_of_cloud_routed_pods_are_accepted(requirement):
+    advisory = conclude(expected="", examined=1, violations=[Finding("east", "", "", advisory=True)], gaps=())
+    assert refusals(requirement, decided(requirement, advisory)) == []
