@@ -141,6 +141,7 @@ class ClusterDouble:
         self.out_of_gossip: set[int] = set()
         self.split_tables: list[str] = []
         self.console_down = False
+        self.metrics_down = False
         self.zone_targets: list[str] = []
         self.cluster_id = dict.fromkeys(REGIONS, "3f0b5d5e-7a53-4d0e-9a53-b9a4d7f8c1aa")
         self.executed: list[str] = []
@@ -431,7 +432,7 @@ class ClusterDouble:
 
     def page(self, region: str, ordinal: int, path: str) -> tuple[int, str]:
         """Return the HTTP status and body from a node's console port."""
-        if self.console_down:
+        if self.console_down or (self.metrics_down and path == "/_status/vars"):
             return 503, "no healthy upstream"
         node = [each for each in self.nodes if each.region == region][ordinal]
         if path == "/health":

@@ -56,7 +56,7 @@ def test_a_symptom_that_passes_is_not_reported(cluster, database, plan):
 
 
 def test_the_last_gauges_of_a_replaced_node_do_not_count(cluster, database):
-    cluster.console_down = True
+    cluster.metrics_down = True
     cluster.nodes.append(Node(10, "us-east-1", cluster.tag, live=False, leaders=0, unavailable=5, unreachable={1}))
     assert database.unhealthy_reason() == ""
 
