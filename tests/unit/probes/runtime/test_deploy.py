@@ -288,6 +288,7 @@ def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pyt
         preflight.check(mesh)
     remedy = str(caught.value).partition("remedy")[2].strip()
     cluster.collections[f"{NAMESPACE}/pods"] = []
+    cluster.collections["/api/v1/namespaces/us-east-1/pods"] = []
     file, applied = str(pytestconfig.rootpath / "examples/environments/aws-calico.yaml"), []
     monkeypatch.setattr("meshproof.cli.commands.access.administrator", lambda _handle: nullcontext(cluster))
     monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _clusters: Policies((), ()))

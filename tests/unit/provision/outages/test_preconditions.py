@@ -199,7 +199,7 @@ def test_any_column(model, voters, tolerated):
         return [altered(row, [name], value) for row in rows] if statement == target else rows
 
     columns, injected = set(), set()
-    model.cluster.console_down, model.rows = True, note_columns  # so that the metrics are read over SQL too
+    model.cluster.metrics_down, model.rows = True, note_columns  # so that the metrics are read over SQL too
     assert model.refusal() == ""
     model.cluster.ranges[-1].voters = voters
     for (statement, name), value in product(columns, (ABSENT, None, "?")):
@@ -223,11 +223,11 @@ def test_any_column(model, voters, tolerated):
         ([8], {"tripped": 1}, "tripped breakers: 1"),
         ([8], {"slow_raft": 1}, "stuck in Raft"),
         ([8], {"unreachable": {1}}, "1 of 9 connections not healthy"),
-        ([7, 8], {"live": False}, "7 of 9 nodes are live"),
+        ([7, 8], {"live": False}, "database in us-west-1: 1 live node"),
     ],
 )
 def test_health_and_headroom(model, over_sql, nodes, change, reason):
-    model.cluster.console_down = over_sql
+    model.cluster.metrics_down = over_sql
     for index in nodes:
         vars(model.cluster.nodes[index]).update(change)
     assert reason in model.refusal()

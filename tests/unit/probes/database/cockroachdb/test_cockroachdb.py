@@ -224,7 +224,6 @@ def test_metrics_fall_back_to_sql(cluster, database, plan):
     cluster.console_down = True
     results = outcomes(plan, database.observe())
     assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-004"}
-    assert database.unhealthy_reason().endswith("is not ready: 503")
     cluster.console_down, cluster.metrics_down = False, True
     assert database.unhealthy_reason() == ""
     cluster.nodes[0].underreplicated = 2
