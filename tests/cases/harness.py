@@ -31,14 +31,15 @@ def plan_of(text):
         return load_environment(path, kubeconfigs=False).plan()
 
 
-def judge(requirement, plan, facts, *, without=()):
+def judge(requirement, plan, facts, *, without=(), only=()):
     """The outcome of a requirement and its reason, from those of its checks that only judge facts.
 
     `facts` has an attribute for each family. Checks that need one of the capabilities `without` are left out.
+    With `only`, so are those that read other families than these.
     """
     verdicts = [
         call_check(check.function, lambda name: plan if name == "plan" else getattr(facts, name))
-        for check in checks_on(*families().keys() - {"crashes"})
+        for check in checks_on(*(only or families().keys() - {"crashes"}))
         if check.requirement == requirement and set(check.marks.get("needs", ())).isdisjoint(without)
     ]
     return worst_outcome(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)

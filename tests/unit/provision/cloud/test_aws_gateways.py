@@ -132,7 +132,7 @@ def through_vpn(west):
 
 def unmet(responses, plan=PLAN):
     facts = SimpleNamespace(networks=parse_networks(plan.regions, responses), inventory=Inventory(NODES, (), ()))
-    results = {name: judge(f"NET-{name}", plan, facts, without=["node-probes", "bgp"]) for name in REQUIREMENTS}
+    results = {name: judge(f"NET-{name}", plan, facts, only=vars(facts)) for name in REQUIREMENTS}
     return {name: result for name, result in results.items() if result[0] != "met"}
 
 

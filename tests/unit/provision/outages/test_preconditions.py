@@ -50,7 +50,7 @@ UNUSED_METRICS = {
     "liveness_livenodes",
 }
 DESCRIPTIVE_COLUMNS = {
-    *("build_tag", "started_at", "advertise_address"),  # the locality also gives a node's region
+    *("build_tag", "started_at", "advertise_address", "locality"),  # either of the last two gives a node's region
     *("database_name", "schema_name", "table_name"),  # they name a range that would lose its quorum
     *("learner_replicas", "non_voting_replicas"),  # they do not vote
     *("gauge quiescent", "gauge replicas"),  # without them, every range needs a leader
