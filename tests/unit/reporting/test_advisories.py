@@ -118,6 +118,13 @@ def test_a_working_design_need_not_be_understood(measured, others, code):
     assert answer("dns", result).answer.value == ("partly" if code else "yes")
 
 
+def test_the_reason_is_that_of_the_check_which_the_verdict_states():
+    ping = violated("NET-UNDR-006", None)
+    ping = replace(ping, checks=row("NET-UNDR-006", Outcome.NOT_TESTED).checks + ping.checks)
+    effect = Gate(results(ping), "must", GateScope(), (), date.min).effect_of(ping)
+    assert effect.text == "does not fail the gate because NET-POD-002 measured that the traffic works"
+
+
 def test_reports_state_the_risk_of_filtered_ping(tmp_path):
     run = finished_run(tmp_path, {"NET-UNDR-006": "no answer"})
     terminal = "\n".join(format_summary(run.compliance, "report", "", 200, lambda text, **_: text))
