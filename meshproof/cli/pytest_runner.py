@@ -47,7 +47,7 @@ def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], argu
 
 
 def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> list[str]:
-    """Return the command line, and set the environment variable that it needs.
+    """Return the command line, and set the environment variables that it needs.
 
     Args:
         options: values of long options, by click's parameter name.
@@ -64,7 +64,10 @@ def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], a
         flag = f"--{name.replace('_', '-')}"
         values = given if isinstance(given, tuple) else (given,)
         command += [flag if value is True else f"{flag}={value}" for value in values if value not in (None, False)]
-    assertions = "rewrite" if added_suites() else "plain"  # the built-in checks have none
+    assertions = "plain"
+    if added_suites():  # the built-in checks have no assert statements to explain
+        assertions = "rewrite"
+        os.environ["PYTHONDONTWRITEBYTECODE"] = "1"  # pytest would save the rewritten modules in site-packages
     # The cache would write into site-packages. The variable also reaches nested pytest runs.
     os.environ["PYTEST_ADDOPTS"] = f"-p no:cacheprovider --assert={assertions} {os.environ.get('PYTEST_ADDOPTS', '')}"
     return [*command, *arguments]
