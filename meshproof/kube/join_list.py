@@ -26,7 +26,7 @@ def read_join_variables(cluster: Cluster, spec: KubeObject, database: DatabasePl
     container, namespace = database_container(spec, database), database.namespace(cluster.region)
     maps = {}
     for name in _config_map_names(container, namespace):
-        with suppress_status(HTTPStatus.FORBIDDEN), suppress_status(HTTPStatus.NOT_FOUND):
+        with suppress_status(HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
             maps[name] = cluster.get(f"/api/v1/namespaces/{namespace}/configmaps/{name}").get("data") or {}
     variables = _imported(container.get("envFrom") or (), maps)
     variables += (_with_value(variable, maps) for variable in container.get("env") or ())

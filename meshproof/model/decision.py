@@ -140,7 +140,7 @@ def _connects(paths: Iterable[Location], sources: Sequence[Place], targets: Sequ
     return bool(starts) and has_sources and has_targets
 
 
-def _has_any(nodes: Sequence[Place], places: Sequence[Place]) -> bool:
+def _has_any(nodes: Collection[Place], places: Collection[Place]) -> bool:
     return not places or any(_has(nodes, place) for place in places)
 
 
@@ -198,7 +198,7 @@ def _concerns(finding: Finding, places: Collection[Place]) -> bool:
     """A finding without a place concerns all, and one about a cluster or pod concerns every node of its region."""
     location = locate(finding.subject)
     named = (*location.places, *location.targets)
-    return _has_any(tuple(places), named) or _has_any(named, tuple(places))
+    return _has_any(places, named) or _has_any(named, places)
 
 
 def _with_findings(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:

@@ -72,5 +72,5 @@ def suite_modules(pattern: str, requirement: str = "") -> Iterator[ModuleType]:
     """Import the files of all suites that match a glob pattern, and may name the requirement. Raises SuiteError."""
     for folder in (*sorted(SUITES.glob("*/")), *added_suites()):
         for path in sorted(folder.glob(pattern)):
-            if may_name(path, requirement):
+            if not requirement or may_name(path, requirement):
                 yield import_suite_module(path)

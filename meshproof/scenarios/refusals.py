@@ -1,7 +1,7 @@
 """Which findings refuse a disruption, for the guard of a run and for `meshproof outage plan`. No I/O."""
 
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
 from meshproof.model.catalogue import Catalogue, Requirement
@@ -44,7 +44,7 @@ class Prerequisites:
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
         """Require neither `exempt`, nor that the idle pods of a lab without a database can rejoin one."""
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
-        return type(self)(self.catalogue, self.related, self.required.difference(exempt, idle))
+        return replace(self, required=self.required.difference(exempt, idle))
 
     def refusals(self, findings: Iterable[Unmet]) -> Iterator[str]:
         """Yield a reason and a way forward for each finding that refuses the disruption, worst first."""
