@@ -63,6 +63,7 @@ class ClusterSpec:
             caller must route these CIDRs to the nodes.
         no_snat: with `native_routing`, the destinations that see pod addresses; traffic to all others is masqueraded.
         pod_mtu: with `native_routing`, the MTU of pod interfaces in bytes.
+        node_labels: (key, value) pairs for every Node.
     """
 
     name: str
@@ -77,15 +78,16 @@ class ClusterSpec:
     native_routing: bool = False
     no_snat: tuple[IPv4Network, ...] = ()
     pod_mtu: int = 1500
+    node_labels: tuple[tuple[str, str], ...] = ()
 
     def node_cidr(self, index: int) -> IPv4Network:
         """Return the `spec.podCIDR` of `hosts[index]`. Raises IndexError if `pod_cidr` is too small."""
         return IPv4Network((self.pod_cidr[index << (32 - self.node_prefix)], self.node_prefix))
 
     def labels(self, host: Host) -> dict[str, str]:
-        """Return the topology labels of the host's Node."""
+        """Return the labels of the host's Node."""
         zone = {"topology.kubernetes.io/zone": host.zone} if host.zone else {}
-        return {"topology.kubernetes.io/region": self.name, **zone}
+        return {"topology.kubernetes.io/region": self.name, **zone, **dict(self.node_labels)}
 
     @property
     def cluster_dns(self) -> IPv4Address:

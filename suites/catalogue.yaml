@@ -140,6 +140,7 @@ failure_modes:
     description: The database does not recover from an outage within its budgets.
 
 # Read-only commands for the `confirm` field. A report shows the first alternative whose placeholders are all known.
+# A requirement names one only if it shows every violation of that requirement.
 # Calico's kinds are in crd.projectcalico.org, or only in projectcalico.org if the cluster has native v3 CRDs.
 commands:
   nodes: ["{kubectl} get nodes -o wide --show-labels"]
@@ -149,19 +150,14 @@ commands:
   subnets: ["{aws} ec2 describe-subnets"]
   vpc-routes: ["{aws} ec2 describe-route-tables"]
   vpc-peerings: ["{aws} ec2 describe-vpc-peering-connections"]
-  security-groups: ["{aws_target} ec2 describe-security-group-rules"]
-  ping: ["{ssh} ping -c 3 {peer_ip}"]
-  traceroute: ["{ssh} tracepath -n {peer_ip}"]
-  path-mtu: ["{ssh} ping -c 3 -M do -s {ping_size} {peer_ip}"]
-  clock: ["{ssh} timedatectl status"]
-  interfaces:
-    - "{calico} ip -d link show"
-    - "{cilium} ip -d link show"
-    - "{ssh} ip -d link show"
+  security-groups: ["{aws} ec2 describe-security-group-rules"]
+  ping: ["{ssh} ping -c 3 -w 5 {peer_ip}"]
   ip-pools:
-    - >-
+    - &ip-pools >-
       {kubectl_calico} get ippools.crd.projectcalico.org -o yaml
       || {kubectl_calico} get ippools.projectcalico.org -o yaml
+  encapsulation:
+    - *ip-pools
     - "{kubectl_cilium} -n {cilium_namespace} describe configmap cilium-config"
   ipam-blocks:
     - >-
@@ -184,6 +180,8 @@ commands:
   rib:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show route all"
     - "{cilium} cilium-dbg node list"
+  rib-and-fib:
+    - "{calico} sh -c 'birdcl -r -s /var/run/calico/bird.ctl show route all; ip route show'"
   pod-routes:
     - "{calico} ip route show"
     - "{cilium} cilium-dbg bpf ipcache list"
@@ -193,15 +191,11 @@ commands:
     - "{cilium} ip route show"
     - "{ssh} ip route show"
   routing-rules:
-    - "{calico} ip rule show"
-    - "{cilium} ip rule show"
-    - "{ssh} ip rule show"
+    - "{calico} sh -c 'ip rule show; ip route show'"
+    - "{cilium} sh -c 'ip rule show; ip route show'"
+    - "{ssh} ip rule show && {ssh} ip route show"
+  remote-clusters: ["{cilium} cilium-dbg troubleshoot clustermesh"]
   identities: ["{cilium} cilium-dbg identity list"]
-  remote-clusters:
-    - "{cilium} cilium-dbg troubleshoot clustermesh"
-    - >-
-      {kubectl_calico} get remoteclusterconfigurations.crd.projectcalico.org
-      || {kubectl_calico} get remoteclusterconfigurations.projectcalico.org
   # With KVStoreMesh, an agent connects only to its own cluster's kvstore.
   kvstore:
     - >-
@@ -225,5 +219,12 @@ commands:
   dns-pods: ["{kubectl_dns} get pods -l k8s-app=kube-dns -o wide"]
   database-services: ["{kubectl_database} get services,endpointslices -o yaml"]
   database-pods: ["{kubectl_database} get pods -o wide --show-labels"]
-  database-spec: ["{kubectl_database} describe pods"]
-  disruption-budgets: ["{kubectl_database} get poddisruptionbudgets"]
+  database-labels:
+    - >-
+      {kubectl_database} get statefulsets,pods
+      -o custom-columns=NAME:.metadata.name,LABELS:.metadata.labels,TEMPLATE:.spec.template.metadata.labels
+  database-images:
+    - >-
+      {kubectl_database} get statefulsets,pods
+      -o 'custom-columns=NAME:.metadata.name,IMAGES:..containers[*].image'
+  disruption-budgets: ["{kubectl_database} get poddisruptionbudgets -o yaml"]

@@ -13,6 +13,7 @@ from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.runtime.supervisor import ContainerConfig, StartError, Supervisor
 from meshproof.lab.topology import INTERNET, LabNode, LabRegion
+from meshproof.model.fleet import LAB_LABEL
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.provision.bootstrap.cluster import bootstrap
 from meshproof.provision.bootstrap.ssh import RemoteHost
@@ -99,6 +100,7 @@ class LabContainer:
             node_prefix=region.plan.block_size,
             native_routing=self._topology.cni is Cni.NATIVE and self._settings.until == InstallStage.WORKLOADS,
             no_snat=tuple(cidr for plan in plans for cidr in (*plan.node_cidrs, plan.pod_cidr, plan.service_cidr)),
+            node_labels=((LAB_LABEL, self._topology.name),),
         )
 
 

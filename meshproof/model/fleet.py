@@ -13,6 +13,9 @@ DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
 DEFAULT_FULL_MESH_LIMIT = 100_000
 """Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
 
+LAB_LABEL = "meshproof/lab"
+"""On every node of a lab, with the name of the lab. It tells a run that attaches to one how to reach its nodes."""
+
 
 class Capability(str, Enum):
     """A feature or permission that a check can depend on. Checks never refer to a provider by name."""

@@ -42,7 +42,7 @@ from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.changes import describe_changes
-from meshproof.reporting.confirm import confirm_command, ends_to_inspect, show_setting_command
+from meshproof.reporting.confirm import confirm_command, show_setting_command
 from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import read_optional
 from meshproof.reporting.model import (
@@ -115,11 +115,9 @@ class Report:
         if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
             return ""
         if setting := _setting(findings or check.violations):
-            return show_setting_command(setting, self.fleet)
+            return show_setting_command(setting, self.fleet, self._inventory)
         location = findings[0].location if findings else next(iter(check.locations), Location())
-        ends = ends_to_inspect(row.requirement.layer, location)
-        commands = (confirm_command(row.requirement.confirm, end, self.fleet, self._inventory) for end in ends)
-        return "\n".join(dict.fromkeys(line for command in commands for line in command.splitlines()))
+        return confirm_command(row.requirement.confirm, location, self.fleet, self._inventory)
 
     @cached_property
     def probe_bytes(self) -> int:

@@ -5,9 +5,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from meshproof.analysis.routing.expected import is_reflector
+from meshproof.analysis.underlay.nodes import CONTROL_PLANE
 from meshproof.model.facts import Inventory, Node
-from meshproof.model.fleet import Fleet
-from meshproof.model.layer import Layer
+from meshproof.model.fleet import LAB_LABEL, Fleet
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
 from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Setting
@@ -15,39 +16,30 @@ from meshproof.model.verdict import Setting
 _AGENTS = {"calico": ("calico-node", "calico-node"), "cilium": ("cilium", "cilium-agent")}
 """By placeholder, the k8s-app label and the container of the CNI's agent."""
 
-_ICMP_HEADERS = 28
-
 
 def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, inventory: Inventory) -> str:
     """Return the first template whose placeholders are all known, filled in and shell-quoted; "" if there is none.
 
-    The command is for the first place of `location`. If it has none, there is one line for each cluster.
+    There is one line for each cluster of `location`, or for every cluster if it names none. Of a path, only the source
+    counts, because it holds the routes and the sessions.
     """
     regions = [region.name for region in fleet.plan.regions]
-    places, targets = ([each for each in end if each.region in regions] for end in (location.places, location.targets))
+    places = [each for each in location.places if each.region in regions]
+    targets = [each for each in location.targets if each.region in regions]
     peer = _node(targets[0], fleet.plan, inventory) if targets else None
     lines = []
-    for place in places[:1] or map(Place, regions):
+    for place, *_ in grouped((each.region, each) for each in places or map(Place, regions)).values():
         node = _node(place, fleet.plan, inventory)
         values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, place.region, node, peer)}
         lines.append(_fill(templates, values))
     return "\n".join(filter(None, lines))
 
 
-def ends_to_inspect(layer: Layer, location: Location) -> list[Location]:
-    """Return the locations for `confirm_command`. The source of a path holds its routes and sessions.
-
-    The target comes first for its ingress rules, and for its MTU if the finding singles out no node of the source.
-    """
-    only_target = any(each.node for each in location.targets) and not any(each.node for each in location.places)
-    if location.targets and (layer is Layer.POLICY or (layer is Layer.MTU and only_target)):
-        return [Location(location.targets, location.places), location]
-    return [location]
-
-
-def show_setting_command(setting: Setting, fleet: Fleet) -> str:
+def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -> str:
     """Return the shell command that prints the object of a setting."""
-    kubectl = _kubectl(fleet, setting.region) + (["-n", setting.namespace] if setting.namespace else [])
+    kubectl = _kubectl(fleet, inventory, setting.region)
+    if setting.namespace:
+        kubectl += ["-n", setting.namespace]
     return " || ".join(shlex.join([*kubectl, "get", each, setting.name, "-o", "yaml"]) for each in setting.resources)
 
 
@@ -67,9 +59,26 @@ def _node(place: Place, plan: Plan, inventory: Inventory) -> Node | None:
     return max(nodes.values(), key=lambda node: is_reflector(plan.region(place.region), node), default=None)
 
 
-def _kubectl(fleet: Fleet, region: str) -> list[str]:
-    """Name the kubeconfig if the regions have their own: their contexts can have the same name."""
+def _lab_name(inventory: Inventory) -> str:
+    """A lab's addresses, contexts and cloud regions mean something else on the user's machine."""
+    return next(filter(None, (node.label(LAB_LABEL) for node in inventory.registered_nodes)), "")
+
+
+def _shell(inventory: Inventory, node: Node) -> list[str]:
+    """Return the words that run a command on a node; none if its address is unknown."""
+    if lab := _lab_name(inventory):
+        return ["meshproof", "lab", "exec", lab, f"{node.region}/{node.name}", "--"]
+    address = node.external_ip or node.internal_ip
+    return ["ssh", str(address)] if address else []
+
+
+def _kubectl(fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
+    servers = [node for node in inventory.registered_nodes if node.label(CONTROL_PLANE) is not None]
+    server = next((node for node in servers if node.region == region), None)
+    if server and _lab_name(inventory):  # it has kubectl and an administrator's kubeconfig
+        return [*_shell(inventory, server), "kubectl"]
     cluster, words = fleet.cluster(region), ["kubectl"]
+    # Name the kubeconfig if the regions have their own: their contexts can have the same name.
     if cluster.kubeconfig and len({each.kubeconfig for each in fleet.clusters}) > 1:
         words = ["env", f"KUBECONFIG={cluster.kubeconfig}", *words]  # unlike --kubeconfig, it can be a list
     return [*words, "--context", cluster.context] if cluster.context else words
@@ -79,11 +88,10 @@ def _placeholders(
     fleet: Fleet, inventory: Inventory, region: str, node: Node | None, peer: Node | None
 ) -> Iterator[tuple[str, list[str]]]:
     plan = fleet.plan
-    kubectl = _kubectl(fleet, region)
+    kubectl = _kubectl(fleet, inventory, region)
     yield "kubectl", kubectl
     yield "kubectl_dns", [*kubectl, "-n", plan.dns.namespace]
     yield "dns_config_maps", list(plan.dns.config_maps)
-    yield "ping_size", [str(plan.underlay.path_mtu - _ICMP_HEADERS)]
     if plan.cni is not Cni.NATIVE:
         yield "kubectl_calico" if plan.cni is Cni.CALICO_BGP else "kubectl_cilium", kubectl
     agents = (pod for pod in inventory.pods if pod.host_network and ("k8s-app", "cilium") in pod.labels)
@@ -91,16 +99,15 @@ def _placeholders(
     yield "cilium_namespace", [plan.cni_settings.namespace or observed]
     if plan.database:
         yield "kubectl_database", [*kubectl, "-n", plan.database.namespace(region)]
-    if plan.underlay.cloud == "aws":
+    if plan.underlay.cloud == "aws" and not _lab_name(inventory):
         yield "aws", ["aws", "--region", region]
-        yield "aws_target", ["aws", "--region", peer.region if peer else region]
     if peer and peer.internal_ip:
         yield "peer_ip", [str(peer.internal_ip)]
     if node is None:
         return
     yield "node", [node.name]
-    if address := node.external_ip or node.internal_ip:
-        yield "ssh", ["ssh", str(address)]
+    if shell := _shell(inventory, node):
+        yield "ssh", shell
     for pod in (pod for pod in inventory.pods if (pod.region, pod.node, pod.phase) == (region, node.name, "Running")):
         for name, (label, container) in _AGENTS.items():
             if ("k8s-app", label) in pod.labels and pod.host_network:  # any tenant can copy the label

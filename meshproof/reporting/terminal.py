@@ -156,9 +156,10 @@ def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> 
     if cause.text != cause.observed and (cause.setting or effects or not row.risk):  # a guess presumes a failure
         yield _Field(f"  {cause.text_label}", [cause.text], None, 1)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
-    confirm = cause.confirm or row.confirm
-    command = confirm or ("" if compliance.passed else row.repeat)
-    yield _Field("  confirm" if confirm else "  run again", command.splitlines()[:1], 0)
+    if cause.confirm:
+        yield _Field("  confirm", cause.confirm.splitlines(), 0, 1 if "\n" in cause.confirm else 0)
+    elif row.repeat and not compliance.passed:
+        yield _Field("  run again", [row.repeat], 0)
     yield _Field("  remedy", [cause.remedy], None, 1)
     if effects:
         areas = [area.name for area in compliance.areas if any(each.area == area.id for each in effects)]

@@ -49,7 +49,6 @@ requirements:
     title: No node, pod or service CIDR overlaps another, except shared node subnets and unrouted service CIDRs.
     severity: critical
     ground: proven
-    confirm: ip-pools
     method:
       observation: >-
         Compares the planned node, pod and service CIDRs of all clusters, their IP pools (Calico's enabled IPPools,
@@ -71,7 +70,6 @@ requirements:
     title: Every IPAM block, and every pod address outside the host network, lies in its own cluster's pod CIDR.
     severity: normal
     ground: declared
-    confirm: ipam-blocks
     method:
       observation: >-
         Lists the pods and blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of

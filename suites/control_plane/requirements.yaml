@@ -237,7 +237,6 @@ requirements:
     severity: minor
     level: should
     risk: Nodes can handle the same traffic differently, or fail to interoperate after an upgrade.
-    confirm: interfaces
     cni: [calico, cilium]
     method:
       observation: >-
@@ -293,7 +292,6 @@ requirements:
     severity: minor
     level: should
     risk: A new pod can get its address from the other plugin, outside the mesh.
-    confirm: interfaces
     refuses_outage: true
     method:
       observation: >-

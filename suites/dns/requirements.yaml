@@ -86,7 +86,6 @@ requirements:
     title: Every upstream of a remote zone is a current DNS address of that cluster and responds.
     severity: normal
     ground: measured
-    confirm: corefile
     needs: [shared-dns]
     method:
       observation: >-
@@ -193,7 +192,6 @@ requirements:
     title: A nonexistent remote name returns NXDOMAIN within the DNS latency budget.
     severity: normal
     ground: measured
-    confirm: dns-logs
     needs: [shared-dns]
     method:
       observation: >-
@@ -238,7 +236,6 @@ requirements:
     title: Local names resolve on every node, every DNS pod learns a new one, and a declared external name resolves.
     severity: normal
     ground: measured
-    confirm: dns-logs
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.DOMAIN` and for
@@ -267,7 +264,6 @@ requirements:
     severity: minor
     level: should
     risk: A response that is too large for UDP cannot be retried.
-    confirm: dns-logs
     needs: [shared-dns]
     method:
       observation: >-
@@ -286,7 +282,6 @@ requirements:
     severity: normal
     ground: measured
     risk: The loss of one node interrupts name resolution.
-    confirm: dns-pods
     needs: [shared-dns, disruption]
     method:
       observation: >-

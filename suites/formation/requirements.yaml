@@ -8,7 +8,6 @@ requirements:
     title: Every region has exactly the planned number of live database nodes.
     severity: critical
     ground: declared
-    confirm: database-pods
     needs: [database]
     method:
       observation: >-
@@ -55,7 +54,6 @@ requirements:
     severity: normal
     ground: declared
     risk: No survival goal can name these regions, so replicas may move to where the loss of one costs their quorum.
-    confirm: database-spec
     needs: [database]
     method:
       observation: >-
@@ -81,7 +79,6 @@ requirements:
     title: Every region has the planned number of database pods, which are Ready, healthy and have no ephemeral store.
     severity: normal
     ground: measured
-    confirm: database-pods
     needs: [database-workload]
     method:
       observation: >-
@@ -116,7 +113,6 @@ requirements:
     severity: critical
     ground: proven
     risk: A new pod cannot join while the few nodes in its list are down.
-    confirm: database-spec
     needs: [database-workload]
     method:
       observation: >-
@@ -145,7 +141,6 @@ requirements:
     title: Every live database node advertises a pod name that is valid in all regions, and the RPC port.
     severity: critical
     ground: proven
-    confirm: database-spec
     needs: [database]
     method:
       observation: Reads the advertised addresses from the membership list. Replaced nodes are ignored.
@@ -167,7 +162,7 @@ requirements:
     severity: minor
     level: should
     risk: A replaced pod can run another version, or fail to pull its image.
-    confirm: database-spec
+    confirm: database-images
     needs: [database]
     refuses_outage: true
     method:
@@ -324,7 +319,6 @@ requirements:
     title: SQL is reachable in every region, at the public Service or at the declared address.
     severity: blocker
     ground: measured
-    confirm: database-services
     needs: [database]
     method:
       observation: >-
@@ -368,7 +362,6 @@ requirements:
     title: Mean clock offsets stay below 80 % of the database's maximum, or below the budget if it has none.
     severity: critical
     ground: measured
-    confirm: clock
     needs: [database]
     method:
       observation: >-

@@ -11,7 +11,6 @@ requirements:
     risk: >-
       Full-size packets arrive, but as fragments if `underlay.path_mtu` is right. If the path carries more, raise that
       key.
-    confirm: interfaces
     needs: [probe-traffic]
     method:
       observation: >-
@@ -46,7 +45,6 @@ requirements:
       path.
     severity: normal
     ground: measured
-    confirm: path-mtu
     needs: [probe-traffic]
     method:
       observation: >-
@@ -86,7 +84,6 @@ requirements:
     title: A bulk transfer between any two regions arrives unchanged in both directions, with no stall over the budget.
     severity: blocker
     ground: measured
-    confirm: path-mtu
     needs: [probe-traffic]
     method:
       observation: >-
@@ -110,7 +107,6 @@ requirements:
     title: Captured pod traffic is encapsulated as planned, with node addresses in the outer header.
     severity: normal
     ground: declared
-    confirm: fib
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
     method:
@@ -143,7 +139,7 @@ requirements:
     title: All clusters use the planned encapsulation, in the same mode, and not IP-in-IP on Azure.
     severity: normal
     ground: declared
-    confirm: interfaces
+    confirm: encapsulation
     method:
       observation: >-
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
@@ -167,7 +163,6 @@ requirements:
     severity: minor
     level: should
     risk: Large UDP datagrams between the clusters can be fragmented or lost.
-    confirm: interfaces
     needs: [probe-traffic]
     method:
       observation: >-

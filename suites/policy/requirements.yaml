@@ -28,7 +28,7 @@ requirements:
     title: Database pods and any StatefulSet's pod template have the role and region labels.
     severity: normal
     ground: declared
-    confirm: database-pods
+    confirm: database-labels
     needs: [database-pods]
     method:
       observation: >-
@@ -97,7 +97,6 @@ requirements:
     title: Database pods reach each other, in and between regions, and their dependencies on the declared ports.
     severity: blocker
     ground: measured
-    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -125,7 +124,6 @@ requirements:
     title: Between database pods, ingress and egress policy each allow only the declared ports.
     severity: critical
     ground: proven
-    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -150,7 +148,6 @@ requirements:
     title: Database pods reach their cluster DNS over UDP and TCP.
     severity: blocker
     ground: measured
-    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -173,7 +170,6 @@ requirements:
     title: Ingress to database pods is limited to the declared roles and ports, and to the pod's own node.
     severity: critical
     ground: proven
-    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -201,7 +197,6 @@ requirements:
     title: Every declared client role reaches the database on its declared ports.
     severity: blocker
     ground: measured
-    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -227,7 +222,6 @@ requirements:
     title: Egress from database pods is limited to the declared roles and ports, and to cluster DNS.
     severity: critical
     ground: proven
-    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -297,7 +291,6 @@ requirements:
     title: Each cluster's policy engine can identify the database pods of the other clusters.
     severity: critical
     ground: proven
-    confirm: identities
     cni: [calico, cilium]
     needs: [policy, cni-agents]
     method:

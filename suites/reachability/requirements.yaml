@@ -39,7 +39,6 @@ requirements:
     severity: normal
     ground: measured
     risk: Logs, login rules and any future network policy cannot tell the pods of a remote node apart.
-    confirm: ip-pools
     needs: [probe-traffic]
     method:
       observation: >-
@@ -120,7 +119,6 @@ requirements:
     title: Pods reach the egress target with SNAT, to an address that belongs to no other node.
     severity: normal
     ground: measured
-    confirm: ip-pools
     needs: [egress-target]
     method:
       observation: >-

@@ -346,7 +346,7 @@ requirements:
     title: BGP carries only planned pod and service prefixes, each originated in its own cluster's AS.
     severity: normal
     ground: declared
-    confirm: rib
+    confirm: rib-and-fib
     cni: [calico]
     needs: [bgp]
     method:
@@ -475,7 +475,6 @@ requirements:
     title: Sessions and routes recover automatically after a node's CNI agent restarts.
     severity: critical
     ground: measured
-    confirm: sessions
     cni: [calico, cilium]
     needs: [disruption, node-probes]
     method:

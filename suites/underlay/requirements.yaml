@@ -121,7 +121,6 @@ requirements:
     severity: minor
     level: should
     risk: Traffic between the regions may cross the internet.
-    confirm: traceroute
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
@@ -160,7 +159,6 @@ requirements:
     title: The underlay allows the planned pod traffic, encapsulated as planned, between any two nodes.
     severity: blocker
     ground: measured
-    confirm: security-groups
     method:
       observation: >-
         With Calico BGP, evaluates the `preDNAT` and `doNotTrack` policies of HostEndpoints for the tunnel between any two
@@ -194,7 +192,6 @@ requirements:
     title: The ports that Kubernetes, the CNI and the mesh control plane need are not filtered between nodes.
     severity: normal
     ground: measured
-    confirm: security-groups
     needs: [node-probes]
     method:
       observation: >-
@@ -224,7 +221,6 @@ requirements:
     title: An administrator can connect to the Kubernetes API of every region, and to SSH if it is planned.
     severity: normal
     ground: measured
-    confirm: security-groups
     method:
       observation: >-
         Connects from the administrator's host to TCP 22 on every node's public address, and to TCP 6443 on control
@@ -265,7 +261,6 @@ requirements:
     title: Tunnel, BGP, etcd and database ports are closed to the internet.
     severity: critical
     ground: measured
-    confirm: security-groups
     method:
       observation: >-
         Connects from the `outside` host to the kubelet, etcd, BGP, Typha, Cilium health, Cluster Mesh and database
@@ -358,7 +353,6 @@ requirements:
     severity: minor
     level: should
     risk: A database node stops if its clock offset grows to the database's limit.
-    confirm: clock
     method:
       observation: >-
         Measures each node's clock against the runner's from a probe pod. Each of several exchanges bounds the

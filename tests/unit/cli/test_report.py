@@ -23,13 +23,13 @@ MARKUP = "<img src=http://127.0.0.1:1/injected>"
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory, pytestconfig, fork_client):
-    """A replay in which a pod with markup in its name violates NET-ADDR-006."""
+    """A replay in which a Service with markup in its name violates NET-ADDR-007."""
     folder = tmp_path_factory.mktemp("original")
     recording = shutil.copytree(pytestconfig.rootpath / "tests/recordings/aws-calico", folder / "recording")
     (recording / "manifest.json").unlink()
 
     def misaddress(inventory):
-        next(pod for pod in inventory["pods"] if not pod["host_network"]).update(name=MARKUP, ip="203.0.113.9")
+        inventory["services"].append(inventory["services"][0] | {"name": MARKUP, "cluster_ip": "203.0.113.9"})
 
     edit(recording / "facts/inventory.json.gz", misaddress)
     command = [fork_client, "-m", "pytest", "suites/addressing", f"--replay={recording}", f"--reports={folder}"]
@@ -83,7 +83,7 @@ def test_another_version_keeps_the_checksums_valid(run, monkeypatch, capsys):
 @pytest.mark.parametrize("name", ["compliance.html", "compliance.md", "summary.md", "junit.xml"])
 def test_report_has_confirm_command_and_no_injected_markup(original, name):
     text = (original / name).read_text()
-    assert "get blockaffinities.crd.projectcalico.org -o yaml" in text
+    assert "get services -A" in text
     assert MARKUP not in text
 
 
@@ -192,7 +192,7 @@ def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
         assert len(results) == len(load_run(run).compliance.requirements)
         assert all(result["attachments"] for result in results)
         [failed] = (result for result in results if result["status"] == "failed")
-        assert (failed["fullName"], len(failed["history"])) == ("NET-ADDR-006", 1)
+        assert (failed["fullName"], len(failed["history"])) == ("NET-ADDR-007", 1)
         browser.evaluate(f"location.hash = '{failed['id']}'")
         for text in (MARKUP, "Category: Violated", "Normal", "suites/addressing/", "verdict.json"):
             wait_for(browser, text)

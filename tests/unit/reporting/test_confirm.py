@@ -7,7 +7,7 @@ import pytest
 
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Inventory
-from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.fleet import LAB_LABEL, ClusterHandle, Fleet
 from meshproof.model.formatting import describe_members
 from meshproof.model.subjects import ClusterRef, Location, NodeRef, PathRef, PodRef
 from meshproof.reporting.confirm import confirm_command
@@ -42,7 +42,9 @@ def test_skips_unaffected_nodes():
     nodes = sorted((node.region, node.name) for node in CALICO[1].nodes)
     for spared in nodes:
         subject = describe_members([node for node in nodes if node != spared], nodes, "nodes")
-        assert confirm_command(["{node}"], subject.location, *CALICO) in {name for _, name in nodes} - {spared[1]}
+        chosen = confirm_command(["{node}"], subject.location, *CALICO).splitlines()
+        assert len(chosen) == 3
+        assert set(chosen) <= {name for _, name in nodes} - {spared[1]}
 
 
 def test_runs_on_the_node_of_a_pod():
@@ -85,7 +87,7 @@ def test_names_the_kubeconfig_if_regions_have_their_own():
     assert command == "env KUBECONFIG=/us-east-2 kubectl --context default"
 
 
-@pytest.mark.parametrize("requirement", ["NET-ADDR-005", "NET-ROUTE-008"])
+@pytest.mark.parametrize("requirement", ["NET-MTU-006", "NET-ROUTE-008"])
 def test_uses_the_agents_namespace_and_ignores_copies_of_their_label(requirement):
     fleet, inventory = CILIUM
     copies = [replace(pod, namespace="tenant", host_network=False) for pod in inventory.pods]
@@ -96,7 +98,27 @@ def test_uses_the_agents_namespace_and_ignores_copies_of_their_label(requirement
     assert command.count(" -n cni ") == len(fleet.plan.regions)
 
 
-def test_lists_the_security_groups_of_the_target():
-    path = PathRef(ClusterRef("us-east-2"), ClusterRef("us-east-1"))
-    command = confirm_command(load_catalogue().get("NET-UNDR-011").confirm, path.location, *CALICO)
-    assert command.startswith("aws --region us-east-1 ")
+def test_subject_in_two_clusters_gives_a_line_for_each():
+    subject = NodeRef("us-east-1", "us-east-1-node-2") + NodeRef("us-west-1", "us-west-1-node-2")
+    assert confirm_command(["{node}"], subject.location, *CALICO) == "us-east-1-node-2\nus-west-1-node-2"
+
+
+@pytest.mark.parametrize(
+    ("template", "command"),
+    [
+        ("{ssh} ip route", "meshproof lab exec demo us-east-2/us-east-2-node-2 -- ip route"),
+        ("{kubectl} get nodes", "meshproof lab exec demo us-east-2/us-east-2-node-1 -- kubectl get nodes"),
+        ("{aws} ec2 describe-vpcs", ""),
+    ],
+)
+def test_a_command_for_a_lab_reaches_nothing_outside_it(template, command):
+    fleet, inventory = CALICO
+    nodes = tuple(replace(node, labels=(*node.labels, (LAB_LABEL, "demo"))) for node in inventory.nodes)
+    location = NodeRef("us-east-2", "us-east-2-node-2").location
+    attached = replace(fleet, provider="attach")
+    assert confirm_command([template], location, attached, replace(inventory, nodes=nodes)) == command
+
+
+@pytest.mark.parametrize("requirement", ["NET-MTU-002", "NET-MTU-003", "NET-UNDR-011", "NET-DNS-012", "NET-POL-005"])
+def test_no_command_for_what_only_the_probes_show(requirement):
+    assert not load_catalogue().get(requirement).confirm
