@@ -7,12 +7,13 @@ from enum import Enum
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
 from meshproof.analysis.policy.probe_policies import is_probe_policy
-from meshproof.analysis.trace import analyse_trace, is_routing_fault
+from meshproof.analysis.trace import analyse_trace
 from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome, forwards
 from meshproof.model.facts.flows import LOST_HANDSHAKES, FlowAttempt, Flows
 from meshproof.model.facts.trace import Trace
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import qualify_name
+from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation, Plan
 from meshproof.model.verdict import Outcome
 
@@ -59,7 +60,7 @@ class FlowVerdict:
     def with_trace(self, trace: Trace) -> "FlowVerdict":
         """Return the verdict with the layer "route" if a trace of `probe` shows that, unless policy denies the flow."""
         loss = analyse_trace(trace).loss
-        if self.layer not in (None, FlowLayer.POLICY) and loss and is_routing_fault(trace, loss):
+        if self.layer not in (None, FlowLayer.POLICY) and loss and loss.layer is Layer.FIB:
             return replace(self, layer=FlowLayer.ROUTE)
         return self
 

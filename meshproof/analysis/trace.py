@@ -12,6 +12,7 @@ from itertools import pairwise
 
 from meshproof.model.facts import ProbeOutcome, forwards
 from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket, TracedRoute
+from meshproof.model.layer import Layer
 from meshproof.model.subjects import Place
 
 MIN_FAILURES = 2
@@ -50,11 +51,15 @@ class Loss:
     Attributes:
         hops: one, or several if the points between them are not observable.
         reply: whether it is the reply that is lost; None if it can be either.
+        layer: FIB if there is evidence of a wrong route, POLICY if there is evidence of a filter, and otherwise None.
+        transit_node: a third node that sent an ICMP error. It is the place of the hop NETWORK; see `places_of`.
     """
 
     kind: LossKind
     hops: tuple[Hop, ...]
     reply: bool | None
+    layer: Layer | None = None
+    transit_node: Place | None = None
 
 
 @dataclass(frozen=True)
@@ -95,6 +100,7 @@ def analyse_trace(trace: Trace) -> TraceResult:
     captured = [path.captured(attempt) for attempt in trace.attempts]
     losses = Counter(path.locate(each) for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN)
     loss, lost = next((each for each in losses.most_common(1) if each[1] >= MIN_FAILURES), (None, 0))
+    loss = loss and replace(loss, layer=_captured_layer(trace, loss))
     changes = {(each.field, each.hops, each.reply): each for packets in captured for each in path.changes(packets)}
     points = (
         PointResult(number, number in path.observable, tuple(each[number] for each in captured if number in each))
@@ -111,15 +117,35 @@ def place_of(flow: TracedFlow, hop: Hop) -> Place | None:
     return end if hop in (Hop.SOURCE_POD, Hop.TARGET_POD) else Place(end.region, end.node)
 
 
+def places_of(flow: TracedFlow, loss: Loss) -> list[Place | None]:
+    """Return the pods and nodes that may lose the packets, with None as in `place_of`."""
+    return [loss.transit_node] if loss.transit_node else [place_of(flow, hop) for hop in loss.hops]
+
+
 def routes_at(trace: Trace, loss: Loss) -> list[TracedRoute]:
     """Return the routing decisions for the lost packet on the nodes that may have lost it."""
     places = [place_of(trace.flow, hop) for hop in loss.hops]
     return [each for each in trace.routes if each.reply == loss.reply and Place(each.region, each.node) in places]
 
 
-def is_routing_fault(trace: Trace, loss: Loss) -> bool:
-    """Return whether a node sent the lost packet the wrong way, or has a route that discards it."""
-    return loss.kind is LossKind.MISROUTED or not all(forwards(each.route) for each in routes_at(trace, loss))
+def _captured_layer(trace: Trace, loss: Loss) -> Layer | None:
+    """A node that has a route for a packet, and forwards other traffic on the same path, loses it in a filter."""
+    routes = routes_at(trace, loss)
+    if loss.kind is LossKind.MISROUTED or not all(forwards(each.route) for each in routes):
+        return Layer.FIB
+    if len(loss.hops) > 1 or not routes:
+        return None
+    if loss.kind is LossKind.REJECTED:
+        return Layer.POLICY
+    if any(each.outcome is ProbeOutcome.OPEN for each in trace.attempts):  # a full queue also loses only some
+        return None
+    return Layer.POLICY if any(_passes_both_nodes(trace.flow, each) for each in trace.controls) else None
+
+
+def _passes_both_nodes(flow: TracedFlow, control: TraceAttempt) -> bool:
+    nodes = {(each.point.region, each.point.node) for each in control.packets}
+    ends = {(end.region, end.node) for end in (flow.source, flow.target)}
+    return control.outcome is ProbeOutcome.OPEN and ends <= nodes
 
 
 class _Path:

@@ -35,6 +35,10 @@ def rule(location, text, hook="forward", **options):
     return NftFilter(location, chain(hook, text, **options))
 
 
+def where(facts):
+    return replace(analyse_trace(facts).loss, layer=None)
+
+
 @pytest.fixture(scope="module")
 def trace(mesh):
     start_port_listeners(mesh, mesh.pods[B.region], "trace", {"tcp": [8080], "udp": [8080]}, ttl=timedelta(hours=1))
@@ -79,7 +83,7 @@ LOSSES = {
 
 @pytest.mark.parametrize(("step", "kind", "hops", "reply"), LOSSES.values(), ids=LOSSES)
 def test_loss_is_placed(trace, step, kind, hops, reply):
-    assert analyse_trace(trace(step)).loss == Loss(kind, tuple(hops), reply)
+    assert where(trace(step)) == Loss(kind, tuple(hops), reply)
 
 
 @pytest.mark.parametrize(("route", "kind"), [("default via 10.0.1.1", "misrouted"), ("blackhole default", "dropped")])
@@ -132,7 +136,7 @@ def test_retransmitted_reply_does_not_hide_the_loss(trace, mesh, monkeypatch):
 
     monkeypatch.setattr(tracer, "_send", send_and_await_retransmissions)
     facts = trace(rule(B.netns, f"{REPLY} ct mark 0 ct mark set 1 drop"))
-    assert analyse_trace(facts).loss == Loss(DROPPED, (Hop.TARGET_NODE,), reply=True)
+    assert where(facts) == Loss(DROPPED, (Hop.TARGET_NODE,), reply=True)
 
 
 @pytest.mark.parametrize(("any_sender", "outcome"), [([], "dropped"), ([0], "open")])
@@ -147,7 +151,7 @@ def test_reply_from_another_port_only_disproves_a_denial(mesh, any_sender, outco
 
 def test_node_without_capture_is_not_blamed(trace):
     facts = trace(rule(B.netns, f"{REQUEST} drop"), without=B.netns)
-    assert analyse_trace(facts).loss == Loss(DROPPED, (Hop.NETWORK, Hop.TARGET_NODE, Hop.TARGET_POD), None)
+    assert where(facts) == Loss(DROPPED, (Hop.NETWORK, Hop.TARGET_NODE, Hop.TARGET_POD), None)
 
 
 @pytest.fixture
@@ -166,7 +170,7 @@ def vxlan(mesh):
 def test_other_tunnels(trace, request, tunnel):
     request.getfixturevalue(tunnel)
     result = analyse_trace(trace(rule(A.netns, f"{REPLY} drop")))
-    assert result.loss == Loss(DROPPED, (Hop.SOURCE_NODE,), reply=True)
+    assert replace(result.loss, layer=None) == Loss(DROPPED, (Hop.SOURCE_NODE,), reply=True)
     assert result.points[2].packets[0].encapsulation is Encapsulation(tunnel)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.diagnosis.overlap import End, Extent
-from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, place_of
+from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, places_of
 from meshproof.model.facts.trace import Trace, TracedFlow
 from meshproof.model.subjects import Traffic
 
@@ -41,9 +41,9 @@ class TracedLoss:
     @property
     def _places(self) -> set[object]:
         """The nodes of a cluster have the same rules, and so have its pods. The network has a link to each node."""
-        hops = filter(None, (place_of(self.flow, hop) for hop in self.loss.hops))
+        hops = filter(None, places_of(self.flow, self.loss))
         places: set[object] = {(place.region, bool(place.pod)) for place in hops}
-        if Hop.NETWORK in self.loss.hops:
+        if Hop.NETWORK in self.loss.hops and not self.loss.transit_node:
             places |= {*self._ends, frozenset(end.region for end in self._ends)}
         return places
 

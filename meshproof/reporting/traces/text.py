@@ -11,12 +11,12 @@ from meshproof.analysis.trace import (
     PointResult,
     TraceResult,
     analyse_trace,
-    is_routing_fault,
     place_of,
     routes_at,
 )
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import Trace, TracedFlow
+from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import NodeRef, Place, PodRef
 
@@ -48,7 +48,7 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     changes = result.changes[:1] if flow.target.node else ()  # SNAT is usual on the way out of the clusters
     return "; ".join(
         (
-            f"{_DIRECTIONS[loss.reply]} {loss.kind.value} {_describe_hops(flow, loss.hops)}{share}",
+            f"{_DIRECTIONS[loss.reply]} {loss.kind.value} {_describe_place(flow, loss)}{share}",
             *(f"ip rule {rule}" for rule in _suspect_rules(trace, loss)),
             *(f"changed: {_describe_change(flow, change)}" for change in changes),
         )
@@ -56,10 +56,12 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
 
 
 def _suspect_rules(trace: Trace, loss: Loss) -> list[str]:
-    """A rule without selectors also routes the flows that work, so it matters only if the route is wrong."""
+    """A rule matters only if the route is wrong. One without selectors also routes the flows that work."""
+    if loss.layer is not Layer.FIB:
+        return []
     rules = [rule for each in routes_at(trace, loss) for rule in each.rules]
     selective = [rule for rule in rules if " from all " not in rule]
-    return rules if not selective and is_routing_fault(trace, loss) else selective
+    return selective or rules
 
 
 def name_hop(flow: TracedFlow, hop: Hop) -> str:
@@ -67,6 +69,19 @@ def name_hop(flow: TracedFlow, hop: Hop) -> str:
     if place := place_of(flow, hop):
         return PodRef(place.region, place.pod) if place.pod else NodeRef(place.region, place.node)
     return "network" if hop is Hop.NETWORK else str(flow.target_address)
+
+
+def name_places(flow: TracedFlow, loss: Loss) -> list[str]:
+    """Return the names of the places that may lose the packets, as `name_hop` does."""
+    if node := loss.transit_node:
+        return [NodeRef(node.region, node.node)]
+    return [name_hop(flow, hop) for hop in loss.hops]
+
+
+def _describe_place(flow: TracedFlow, loss: Loss) -> str:
+    if loss.transit_node:
+        return f"on node {name_places(flow, loss)[0]}, which is neither end of the flow"
+    return _describe_hops(flow, loss.hops)
 
 
 def _describe_hops(flow: TracedFlow, hops: Sequence[Hop]) -> str:

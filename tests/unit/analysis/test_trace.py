@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.analysis.trace import analyse_trace, is_routing_fault
+from meshproof.analysis.trace import analyse_trace
 from meshproof.model.facts import ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket, TracedRoute
 from meshproof.model.subjects import Place
@@ -46,6 +46,7 @@ def test_one_lost_packet_is_no_loss():
     ("route", "rules", "named"),
     [
         ("dev tunl0", ["9: from all lookup 1"], []),
+        ("via 10.0.1.1 dev eth1", ["1536: from 10.0.0.1/32 lookup 2"], []),
         ("blackhole", ["9: from all lookup 1"], ["9: from all lookup 1"]),
         ("blackhole", ["8: dport 80 lookup 2", "9: from all lookup 1"], ["8: dport 80 lookup 2"]),
     ],
@@ -56,11 +57,19 @@ def test_summary_names_only_suspect_rules(route, rules, named):
     assert next(format_trace(trace)).split("; ip rule ")[1:] == named
 
 
-@pytest.mark.parametrize(("routes", "expected"), [([], False), (["dev tunl0"], False), (["blackhole"], True)])
-def test_a_loss_is_a_routing_fault_only_if_a_route_shows_that(routes, expected):
+@pytest.mark.parametrize(
+    ("routes", "control", "layer"),
+    [
+        ([], "01234567", None),
+        (["dev tunl0"], "01234567", "policy"),
+        (["dev tunl0"], "0167", None),
+        (["blackhole"], "01234567", "fib"),
+    ],
+)
+def test_a_loss_has_a_layer_only_with_evidence(routes, control, layer):
     found = tuple(TracedRoute("r", "a", False, each) for each in routes)
-    trace = Trace(FLOW, (attempt("0"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), found)
-    assert is_routing_fault(trace, analyse_trace(trace).loss) is expected
+    trace = Trace(FLOW, (attempt("0"),) * 2, (attempt(control, ProbeOutcome.OPEN),), found)
+    assert analyse_trace(trace).loss.layer == layer
 
 
 def with_packet(base, number, **changes):
@@ -90,7 +99,7 @@ ELSEWHERE = {"tunnel_endpoint": IPv4Address("10.9.9.9")}
 )
 def test_loss(failed, kind, hop, reply):
     result = analyse_trace(Trace(FLOW, (failed,) * 2, (COMPLETE,)))
-    assert (astuple(result.loss), result.lost) == ((kind, (hop,), reply), 2)
+    assert (astuple(result.loss)[:3], result.lost) == ((kind, (hop,), reply), 2)
     assert result.hops == ("source-pod", "source-node", "network", "target-node", "target-pod")
 
 
