@@ -31,6 +31,12 @@ def _fleet(plan: Plan) -> Fleet:
 
 def grant_added_suites(plan: Plan, admin_kubeconfig: Path) -> None:
     """Give the verifier of a running lab the roles of observers that `--suite` adds. Raises ProvisionError."""
-    for region in plan.regions if added_suites() else ():
+    if added_suites():
+        grant_verifier_roles(plan, admin_kubeconfig)
+
+
+def grant_verifier_roles(plan: Plan, admin_kubeconfig: Path) -> None:
+    """Apply `verifier_roles` to a running lab, in place of those of `meshproof rbac`. Raises ProvisionError."""
+    for region in plan.regions:
         with connected(ClusterHandle(region.name, str(admin_kubeconfig), region.name)) as cluster:
             apply(cluster, Fleet.probe_namespace, verifier_roles(plan, region.name))

@@ -123,3 +123,25 @@ HARM_SHOWN_BY = {
     "NET-ROUTE-008": "block-of-another-cluster",
 }
 """The names of harmful faults whose own requirement can be an advisory, by the requirement that shows their harm."""
+
+HARMLESS = {
+    "redundancy or hardening is missing": """
+        database-image-differs database-two-on-a-node database-pdb-too-permissive database-pdb-missing
+        database-pdb-selects-no-pods single-dns-server one-upstream-only kvstore-replicas-on-one-node
+        tls-certificate-of-all-regions tls-ca-key-in-secret tls-root-key-mounted tls-client-secret-missing
+    """,
+    "no traffic uses the object or setting": """
+        undeclared-peer second-plugin blackhole-in-route-table full-node-mesh-on nat-for-a-remote-pool
+        identity-of-a-misspelt-cluster policy-selector-matches-nothing policy-peer-cluster-unknown
+        policy-peer-namespace-unknown unplanned-node node-name-used-twice database-labels-on-another-pod
+        kvstore-foreign-entries
+    """,
+    "pods connect and names resolve": """
+        typha-crashes-during-run
+        component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
+        pod-mtu-unequal transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
+        slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha
+        conntrack-table-nearly-full downlink-shaped
+    """,
+}
+"""The faults that may pass the default gate, by reason. Every other fault counts as harmful."""

@@ -10,8 +10,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Protocol
 
-from meshproof.lab.faults.expectations import HARM_SHOWN_BY
-from meshproof.lab.topology import LabRegion
+from meshproof.lab.faults.expectations import HARM_SHOWN_BY, HARMLESS
+from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding
@@ -243,6 +243,11 @@ class Fault:
         return tuple(each for each, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
+    def is_harmful(self) -> bool:
+        """Whether it must fail the default gate."""
+        return not any(self.name in names.split() for names in HARMLESS.values())
+
+    @property
     def must_violate(self) -> tuple[str, ...]:
         """`requirement` and `harm`."""
         return tuple(dict.fromkeys((self.requirement, *self.harm)))
@@ -252,6 +257,11 @@ class Fault:
         """The regions in which the steps act; none if a step chooses its own, or acts outside of them."""
         regions = frozenset(map(_region_of, self.steps))
         return frozenset() if "" in regions else regions
+
+    def nodes(self, lab: LabTopology) -> frozenset[str]:
+        """Return the names of the nodes on which the steps act; none if a step acts on anything else."""
+        nodes = frozenset(_node_of(step, lab) for step in self.steps)
+        return frozenset() if "" in nodes else nodes
 
     def is_placed(self, violations: Sequence[Finding]) -> bool:
         """Return whether `place` is the violations' only subject or, without one, a reader finds one of `regions`."""
@@ -269,6 +279,16 @@ def _region_of(step: Step) -> str:
         return location.partition("/")[0] if "/" in location else ""
     region = getattr(step, "region", "")
     return region.name if isinstance(region, LabRegion) else region
+
+
+def _node_of(step: Step, lab: LabTopology) -> str:
+    if node := getattr(step, "node", None):
+        return str(node.name)
+    location = getattr(step, "location", "")
+    for node in (node for region in lab.regions for node in region.nodes):
+        if location in (f"{node.region}/{node.name}", f"{node.region}/{node.alias}"):
+            return node.name
+    return ""
 
 
 def together(*faults: Fault) -> Fault:

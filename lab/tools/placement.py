@@ -5,13 +5,15 @@ from collections.abc import Collection, Iterable
 from meshproof.reporting.model import TraceEntry
 from meshproof.reporting.traces.text import name_hop
 
-RIGHT, UNPLACED, WRONG = "at the right hop", "without a single hop", "at a WRONG hop"
+RIGHT, AMONG_TWO = "at the right hop", "among two hops"
+UNPLACED, WRONG = "without a single hop", "at a WRONG hop"
 
 
 def judge_placement(planted: Collection[str], traces: Iterable[TraceEntry]) -> str:
     """Return WRONG if a trace names only hops without a fault, and RIGHT if each fault is the only hop of a trace.
 
-    `planted` has values of `Fault.hop`. A packet that is changed and then lost counts where it was changed.
+    `AMONG_TWO` allows a second hop in those traces. `planted` has values of `Fault.hop`. A packet that is changed and
+    then lost counts where it was changed.
     """
     named = [
         {name_hop(trace.flow, hop) for hop in (trace.changes[0].hops if trace.changes else trace.loss.hops)}
@@ -20,4 +22,7 @@ def judge_placement(planted: Collection[str], traces: Iterable[TraceEntry]) -> s
     ]
     if any(hops.isdisjoint(planted) for hops in named):
         return WRONG
-    return RIGHT if all({hop} in named for hop in planted) else UNPLACED
+    if all({hop} in named for hop in planted):
+        return RIGHT
+    narrow = set[str]().union(*(hops for hops in named if len(hops) <= 2))
+    return AMONG_TWO if narrow.issuperset(planted) else UNPLACED

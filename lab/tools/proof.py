@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from meshproof.lab.tools.cause_review import SHOWS_FAULT
 from meshproof.lab.tools.placement import WRONG
 from meshproof.storage.files import write_json, write_text
 
@@ -22,7 +23,7 @@ class FaultTrial:
 
     Attributes:
         name: the fault's name; `requirement` and `layer` are also the fault's.
-        detected: whether its requirement was violated.
+        detected: whether its requirement was violated or, at the `default_tier`, whether any violation failed the gate.
         verdicts: the verdict of each failing requirement, by id.
         red: requirement ids by the node id of each check that reported a violation.
         unexpected: failing requirements that the fault does not explain (false alarms).
@@ -37,6 +38,9 @@ class FaultTrial:
         events: whether the run had random events.
         batch: the other faults that were planted during the same run.
         placement: the result of `judge_placement`, for a fault that has a `hop`.
+        default_tier: whether the run had the file from `init`, the verifier's token and the default gate.
+        wrong_places: the causes that name only other nodes or regions than those of the fault.
+        confirms: the result of `judge_confirm` for each command that the report printed.
     """
 
     name: str
@@ -59,16 +63,26 @@ class FaultTrial:
     events: bool = False
     batch: list[str] = field(default_factory=list)
     placement: str = ""
+    default_tier: bool = False
+    wrong_places: list[str] = field(default_factory=list)
+    confirms: dict[str, str] = field(default_factory=dict)
 
     @property
     def passed(self) -> bool:
-        """Whether the fault was detected without a false alarm, an error or a wrong hop."""
-        return self.detected and not self.unexpected and not self.error and self.placement != WRONG
+        """Whether the fault was detected without a false alarm, an error, a wrong place or a useless command."""
+        is_misplaced = self.placement == WRONG or bool(self.wrong_places)
+        is_misplaced |= self.default_tier and not self.layer_correct
+        return self.detected and not (self.unexpected or self.error or is_misplaced or self.useless_confirms)
+
+    @property
+    def useless_confirms(self) -> list[str]:
+        """The results in `confirms` of the commands that did not show the fault."""
+        return [result for result in self.confirms.values() if result != SHOWS_FAULT]
 
     @property
     def layer_correct(self) -> bool:
-        """Whether root cause analysis reported the fault's layer."""
-        return self.layer_named == self.layer
+        """Whether root cause analysis reported the fault's layer. With less access, it may name none."""
+        return self.layer_named == self.layer or (self.default_tier and self.layer_named is None)
 
     @property
     def misdiagnosed(self) -> bool:
@@ -78,9 +92,17 @@ class FaultTrial:
     @property
     def summary(self) -> str:
         """The result in one line."""
-        alarms = f", false alarms: {', '.join(self.unexpected)}" if self.unexpected else ""
-        error = f", {' '.join(self.error.split())}" if self.error else ""
-        return f"{'detected' if self.detected else 'MISSED'}{self.placement and ' '}{self.placement}{alarms}{error}"
+        parts = [f"{'detected' if self.detected else 'MISSED'} {self.placement}".rstrip()]
+        if self.unexpected:
+            parts.append(f"false alarms: {', '.join(self.unexpected)}")
+        if self.wrong_places:
+            parts.append("a cause names a WRONG place")
+        if self.default_tier and not self.layer_correct:
+            parts.append(f"a cause has the WRONG layer {self.layer_named}")
+        parts += (f"its command {result}" for result in self.useless_confirms)
+        if self.error:
+            parts.append(" ".join(self.error.split()))
+        return ", ".join(parts)
 
 
 @dataclass
@@ -98,7 +120,7 @@ class ProofRecord:
     trials: dict[tuple[str, str], FaultTrial] = field(default_factory=dict)
     baseline: dict[str, dict[str, str]] = field(default_factory=dict)
 
-    def resume(self, *, narrow: bool) -> None:
+    def resume(self, *, narrow: bool, default_tier: bool = False) -> None:
         """Load the earlier trials, if there are any.
 
         Raises:
@@ -109,6 +131,10 @@ class ProofRecord:
             if any(trial.narrow != narrow for trial in trials):
                 scope = "whole" if narrow else "narrow"
                 raise ValueError(f"{path} has {scope} trials; repeat that run's options, or choose other --reports")
+            if any(trial.default_tier != default_tier for trial in trials):
+                raise ValueError(
+                    f"{path} has trials of another tier; repeat that run's options, or choose other --reports"
+                )
             self.trials = {(trial.profile, trial.name): trial for trial in trials}
 
     @property
@@ -163,9 +189,11 @@ def summarize(data: Mapping[str, Any]) -> str:
     """Return the totals of `proof.json` in one line."""
     placements = Counter(filter(None, (each.get("placement") for each in data["faults"])))
     placed = "".join(f"{count} {placement}, " for placement, count in placements.items())
+    confirms = Counter(result for each in data["faults"] for result in each["confirms"].values())
+    confirmed = f"{confirms[SHOWS_FAULT]} of {confirms.total()} commands show their fault, " if confirms else ""
     return (
         f"{len(data['faults'])} faults tried, {len(data['not_tried'])} not tried, "
-        f"detection rate {data['detection_rate']:.0%}, {placed}"
+        f"detection rate {data['detection_rate']:.0%}, {placed}{confirmed}"
         f"{data['false_alarms']} false alarms, correct layer for {data['layers_right']:.0%}, {data['seconds']} s"
     )
 
@@ -174,6 +202,15 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
     yield from ("# Proof that the checks can fail", "", f"{summarize(data)}.")
     notes = {
         "Commits": sorted({trial.commit for trial in trials} - {""}),
+        "Causes that name a wrong place": [
+            f"{t.name} ({t.profile}): {each}" for t in trials for each in t.wrong_places
+        ],
+        "Commands that do not confirm their fault": [
+            f"{t.name} ({t.profile}): `{' '.join(command.split())}` {result}"
+            for t in trials
+            for command, result in t.confirms.items()
+            if result != SHOWS_FAULT
+        ],
         "Trials that were repeated or did not complete": [
             f"{t.name} ({t.profile}): {'; then '.join([*t.earlier, t.summary])}" for t in trials if t.earlier or t.error
         ],
@@ -192,6 +229,6 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
 def _cells(trial: FaultTrial) -> Iterator[str]:
     yield from (trial.name, trial.requirement, "yes" if trial.detected else "NO")
     yield ", ".join(check.rpartition("::")[2] for check, owner in trial.red.items() if owner == trial.requirement)
-    yield from (trial.layer, "the same" if trial.layer_correct else (trial.layer_named or "none").upper())
+    yield from (trial.layer, "the same" if trial.layer_named == trial.layer else (trial.layer_named or "none").upper())
     yield ", ".join(each for each in trial.verdicts if each not in (trial.requirement, *trial.unexpected))
     yield from (", ".join(trial.unexpected), f"{trial.seconds:.1f}")

@@ -2,7 +2,7 @@
 
     python -m meshproof.lab.tools.proof_table [PROOF_JSON ...]
 
-`docs/internals/trials.jsonl` keeps the last narrow and the last whole trial of each fault and profile.
+`docs/internals/trials.jsonl` keeps the last narrow, whole and default-tier trial of each fault and profile.
 
 Exit code: 0, or 4 if a file is unreadable, in which case nothing is written.
 """
@@ -42,7 +42,7 @@ WITHOUT_FAULT = {
 }
 """By requirement: why the catalogue has no fault for it, and the test that violates it instead."""
 
-_UNPUBLISHED = ("verdicts", "red", "not_checked", "seconds", "causes")
+_UNPUBLISHED = ("verdicts", "red", "not_checked", "seconds", "causes", "confirms")
 _SHOWN_PLACES = 2
 _LAB_REGIONS = 3
 
@@ -55,14 +55,19 @@ def published_trials() -> list[FaultTrial]:
 def merged(trials: Iterable[FaultTrial]) -> list[FaultTrial]:
     """Return the last trial of each fault, profile and scope, sorted. Those of removed faults are left out."""
     known = _faults()
-    last = {(each.requirement, each.name, each.profile, each.narrow): each for each in trials}
+    last = {(each.requirement, each.name, each.profile, each.default_tier, each.narrow): each for each in trials}
     return [trial for _, trial in sorted(last.items()) if (trial.profile, trial.name) in known]
 
 
 def unproven(trials: Iterable[FaultTrial]) -> list[str]:
     """Return the requirements with neither a passed trial nor an entry in `WITHOUT_FAULT`."""
-    proven = {trial.requirement for trial in trials if trial.passed}
+    proven = _proven(trials)
     return [each.id for each in load_catalogue().requirements if each.id not in proven.union(WITHOUT_FAULT)]
+
+
+def _proven(trials: Iterable[FaultTrial]) -> set[str]:
+    """At the default tier, any requirement may have detected the fault."""
+    return {trial.requirement for trial in trials if trial.passed and not trial.default_tier}
 
 
 def render_page(trials: Sequence[FaultTrial]) -> str:
@@ -77,7 +82,8 @@ def _faults() -> dict[tuple[str, str], Fault]:
 
 def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
     whole = [trial for trial in trials if _scope(trial) == "whole" and not trial.error]
-    proven, tried = {trial.requirement for trial in trials if trial.passed}, {trial.name for trial in trials}
+    proven, tried = _proven(trials), {trial.name for trial in trials}
+    default = [trial for trial in trials if trial.default_tier]
     totals = {
         "Requirements with a detected fault": f"{len(proven)} of {len(load_catalogue().requirements)}",
         "Requirements with a test instead": len(WITHOUT_FAULT),
@@ -86,6 +92,7 @@ def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
         "Whole trials": len(whole),
         "Whole trials with a false alarm": sum(bool(trial.unexpected) for trial in whole),
         "Whole trials with the root cause in another layer": sum(trial.misdiagnosed for trial in whole),
+        "Trials at the default tier that failed the gate": f"{sum(x.detected for x in default)} of {len(default)}",
     }
     yield from ("", "| Total | |", "| --- | --- |")
     yield from (f"| {name} | {value} |" for name, value in totals.items())
@@ -116,18 +123,22 @@ def _rows(
 
 
 def _scope(trial: FaultTrial) -> str:
+    if trial.default_tier:
+        return "default tier"
     if trial.batch:
         return "batch"
     return "narrow" if trial.narrow or trial.requirement.startswith(SURVIVAL_AREA) else "whole"
 
 
 def _result(trial: FaultTrial, fault: Fault) -> str:
-    result = trial.summary + _verified_place(fault) if trial.passed else f"**{trial.summary}**"
+    result = trial.summary + _verified_place(trial, fault) if trial.passed else f"**{trial.summary}**"
     result = "; then ".join([*trial.earlier, result])
     return f"{result} ({trial.profile}, {_scope(trial)}{', events' if trial.events else ''})"
 
 
-def _verified_place(fault: Fault) -> str:
+def _verified_place(trial: FaultTrial, fault: Fault) -> str:
+    if trial.default_tier:
+        return ""
     if fault.place:
         return " at its place"
     return " in its region" if 0 < len(fault.regions) < _LAB_REGIONS else ""

@@ -1,7 +1,8 @@
 """Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
 A fault is detected if its requirement is violated, at its `place` or in its region. Any other failing requirement
-outside `Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence
+outside `Fault.follows` is a false alarm. With `--default-tier`, the runs have a user's access, and a fault is
+detected if it fails the default gate. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence
 of unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
 Exit code: 0 if all faults were detected without a false alarm and the root cause layer was correct for at least 95%; 1
@@ -25,6 +26,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, TypeAlias
 from zlib import crc32
 
@@ -35,14 +37,16 @@ from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
 from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.generated import PREFIX, generate
-from meshproof.lab.faults.model import Fault, FaultError, PlantedFault, together
+from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault, together
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
 from meshproof.lab.runtime.stages import Stage
+from meshproof.lab.tools.cause_review import judge_confirm, run_confirm, wrong_places
+from meshproof.lab.tools.default_access import DefaultAccess, default_access
 from meshproof.lab.tools.placement import judge_placement
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
-from meshproof.lab.tools.trial_batches import one_per_requirement, take_batch
+from meshproof.lab.tools.trial_batches import one_per_requirement, suits_default_tier, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
@@ -161,6 +165,16 @@ class SuiteRun:
         return [self.report["root_cause"], *self.report["other_causes"]] if self.report["root_cause"] else []
 
     @property
+    def blocking(self) -> dict[str, str]:
+        """Those of `failing` that fail the gate."""
+        return {name: verdict for name, verdict in self.failing.items() if name in self.report["gate"]["blocking"]}
+
+    @property
+    def blocking_causes(self) -> list[dict[str, Any]]:
+        """The `causes` that fail the gate, themselves or by their effects. A healthy lab has advisories too."""
+        return [each for each in self.causes if self.blocking.keys() & {each["requirement"], *each["explains"]}]
+
+    @property
     def unchecked(self) -> list[str]:
         """The requirements without a verdict or with deselected checks."""
         without_verdict = {row["id"] for row in self.rows if row["verdict"] in NO_VERDICT}
@@ -195,6 +209,7 @@ class TrialLab:
 
     Attributes:
         control: administrative access to the lab.
+        access: while it is set, runs have this access and the default gate; see `as_user`.
         reusable: False after a fault could not be applied or healed, which leaves the lab's state unknown.
     """
 
@@ -218,12 +233,14 @@ class TrialLab:
         self._topology = LabAccess(self._lab).topology
         self.profile = self._topology.profile
         self.control = LabControl(name)
+        self.access: DefaultAccess | None = None
         self.reusable = True
         self._reports = scratch / name
         self._reports.mkdir(parents=True, exist_ok=True)
         self._evidence = evidence or scratch / EVIDENCE
         self._narrow = narrow
         self._seed = seed
+        self._confirm_results: dict[str, CommandOutput | None] = {}  # by command, while the last fault was planted
         # An interrupted trial need not clean up in a lab that is about to be removed.
         self._outlives_run = name != LAB_NAME
         self._await_database()
@@ -232,15 +249,27 @@ class TrialLab:
         if self._topology.database:
             wait_for(lambda: not database_health_error(self.control), DATABASE_TIMEOUT, "the database to be healthy")
 
+    @contextmanager
+    def as_user(self) -> Iterator[None]:
+        """Run the block's trials with the access that the README's commands give. Raises FaultError."""
+        with default_access(self.control, self._reports / "access") as self.access:
+            try:
+                yield
+            finally:
+                self.access = None
+
     def run_suites(self, *selection: str) -> SuiteRun:
         """Run the suites on the lab with additional pytest arguments.
 
         Raises:
             FaultError: the run timed out or produced no usable report, or the lab stopped.
         """
-        arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", "--gate=all", *NO_EXTRA_REPORTS]
-        arguments += ["--port-scan", "sample"]  # a fault that needs the full scan has that among its options
-        arguments += ["--env", str(self.control.folder.environment), "--reports", str(self._reports), *selection]
+        arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *NO_EXTRA_REPORTS]
+        if self.access:
+            arguments += ["--env", str(self.access.environment)]
+        else:  # a fault that needs the full scan has that among its options
+            arguments += ["--env", str(self.control.folder.environment), "--gate=all", "--port-scan", "sample"]
+        arguments += ["--reports", str(self._reports), *selection]
         output, latest = self._reports / "output.txt", self._reports / "latest"
         code = self._run_pytest(arguments, output)
         if not (latest / "compliance.json").exists() or code not in (0, 1, 11):
@@ -252,11 +281,12 @@ class TrialLab:
 
     def _run_pytest(self, arguments: Sequence[str], output: Path) -> int:
         """Return the exit code. No process or temporary file of the run outlasts the call, however it ends."""
+        token = {"KUBECONFIG": str(self.access.kubeconfig)} if self.access else {}
         with output.open("wb") as log, tempfile.TemporaryDirectory(dir=self._reports) as temporary:
             process = subprocess.Popen(
                 ["setpriv", "--pdeathsig=INT", *PYTEST, *arguments],
                 cwd=ROOT,
-                env=os.environ | {"TMPDIR": temporary},
+                env=os.environ | token | {"TMPDIR": temporary},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
@@ -277,7 +307,7 @@ class TrialLab:
         return process.returncode
 
     def run_baseline(self) -> dict[str, str]:
-        """Run all checks without a fault and return those that pass, with their requirement ids.
+        """Run all checks without a fault and return those that pass, with their requirement ids; none with `access`.
 
         Raises:
             FaultError: a requirement failed.
@@ -288,15 +318,16 @@ class TrialLab:
             with self._events("baseline"):
                 run = self.run_suites("-m", "not disruptive")
             self.control.wait_healthy(HEAL_TIMEOUT)
-        if run.failing:
-            directory = self._save_evidence(run, "baseline", run.failing)
-            raise FaultError(f"the baseline run on {self.profile} failed: {run.failing}; see {directory}")
-        return run.checks(Outcome.MET)
+        if failing := run.blocking if self.access else run.failing:
+            directory = self._save_evidence(run, "baseline", failing)
+            raise FaultError(f"the baseline run on {self.profile} failed: {failing}; see {directory}")
+        return {} if self.access else run.checks(Outcome.MET)
 
     def run_batch(self, faults: Sequence[Fault]) -> list[FaultTrial]:
         """Plant independent faults (see `trial_batches`), run the suites once, heal, and wait for a healthy lab."""
         started = time.monotonic()
         combined = together(*faults) if len(faults) > 1 else faults[0]
+        self._confirm_results.clear()
         run, error = self._run_with(combined)
         trials = []
         for fault in faults:
@@ -310,6 +341,7 @@ class TrialLab:
                 narrow=self._narrow,
                 events=self._seed is not None,
                 batch=[other.name for other in faults if other is not fault],
+                default_tier=self.access is not None,
             )
             trials.append(self._evaluate(trial, replace(fault, follows=combined.follows), run) if run else trial)
         return trials
@@ -335,6 +367,9 @@ class TrialLab:
                 wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
             with self._events(fault.name):
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._declare_flows(fault))
+            if self.access:
+                commands = filter(None, (cause["confirm"] for cause in run.blocking_causes))
+                self._confirm_results = {command: run_confirm(command) for command in commands}
         except FaultError as failure:
             error = str(failure)
         try:
@@ -377,16 +412,42 @@ class TrialLab:
             not_checked=run.unchecked,
             commit=run.report["run"]["commit"] or "",
         )
+        if self.access:
+            trial = self._evaluate_as_user(trial, fault, run)
         if not trial.passed or trial.misdiagnosed:
             self._save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
         return trial
+
+    def _evaluate_as_user(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
+        """Judge what the user reads, whichever requirement has found the fault. The lab must have been healed."""
+        causes = run.blocking_causes
+        layers = [cause["layer"] for cause in causes if cause["layer"]]
+        planted = {each.layer.value for each in fault.parts or (fault,)}
+        other_layers = [layer for layer in layers if layer not in planted]
+        texts = [" ".join((*cause["where"], cause["text"])) for cause in causes]
+        is_generated = fault.name.startswith(PREFIX)  # it has no `follows`
+        return replace(
+            trial,
+            detected=Outcome.VIOLATED.value in run.blocking.values(),
+            causes=[cause["requirement"] for cause in causes],
+            places=[place for cause in causes for place in cause["where"]],
+            unexpected=[] if is_generated else [each for each in trial.unexpected if each in run.blocking],
+            layer_named=next(iter(other_layers), trial.layer if layers else None),
+            wrong_places=[] if trial.placement else wrong_places(fault, self._topology, texts),
+            confirms={
+                command: judge_confirm(with_fault, run_confirm(command))
+                for command, with_fault in self._confirm_results.items()
+            },
+        )
 
     def _selection(self, fault: Fault) -> tuple[str, ...]:
         """Return pytest arguments that select the non-disruptive checks and those of the fault's requirement.
 
         Outages dominate the run time, so survival faults run only their own requirement. Port scans run only for policy
-        faults. Other faults run the policy checks in a deterministic sample.
+        faults. Other faults run the policy checks in a deterministic sample. A user selects nothing.
         """
+        if self.access:
+            return ()
         requirements = [each for part in fault.parts or (fault,) for each in part.must_violate]
         is_policy_fault = any(each.startswith(POLICY_AREA) for each in requirements)
         ports = () if is_policy_fault else ("--port-scan", "none")
@@ -411,21 +472,29 @@ class TrialLab:
 
 
 def prove(
-    faults: Faults, record: ProofRecord, scratch: Path, *, narrow: bool, seed: str | None = None, batch_size: int = 1
+    faults: Faults,
+    record: ProofRecord,
+    scratch: Path,
+    *,
+    narrow: bool,
+    seed: str | None = None,
+    batch_size: int = 1,
+    default_tier: bool = False,
 ) -> None:
     """Try the pending faults in temporary labs, one at a time.
 
     The faults of a profile share two labs, one with and one without the database. A lab is replaced if a fault could
     not be applied or healed. If it does not start or fails its baseline, its faults are not tried. `narrow` checks only
     each fault's requirement and skips the baseline, so it detects neither false alarms nor uncovered requirements.
-    With a `seed`, the labs have other teams, a default deny and random events.
+    With a `seed`, the labs have other teams, a default deny and random events. With `default_tier`, every lab has the
+    database.
     """
     for stale in state.all_labs():  # of a run that got SIGKILL
         if stale.state.name.startswith(LAB_PREFIX) and not stale.state.process.alive:
             state.remove(stale)
     queues: dict[LabKind, deque[Fault]] = {}
     for key in record.pending:
-        queues.setdefault((key[0], faults[key].database), deque()).append(faults[key])
+        queues.setdefault((key[0], default_tier or faults[key].database), deque()).append(faults[key])
     for kind, queue in queues.items():
         needs_baseline = not narrow
         try:
@@ -434,10 +503,11 @@ def prove(
                     lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow, seed=seed)
                     if seed is not None:
                         add_tenants(lab.control)
-                    if needs_baseline:
-                        record.baseline.setdefault(lab.profile, {}).update(lab.run_baseline())
-                    needs_baseline = False
-                    _run_trials(lab, queue, record, batch_size)
+                    with lab.as_user() if default_tier else nullcontext():
+                        if needs_baseline:
+                            record.baseline.setdefault(lab.profile, {}).update(lab.run_baseline())
+                        needs_baseline = False
+                        _run_trials(lab, queue, record, batch_size)
         except (FaultError, ProvisionError) as error:
             print(f"{kind[0]}: {error}", file=sys.stderr, flush=True)
 
@@ -451,10 +521,12 @@ def prove_on(
     narrow: bool,
     seed: str | None = None,
     batch_size: int = 1,
+    default_tier: bool = False,
 ) -> None:
     """Run trials on a running lab, which is left running. Raises FaultError if its state becomes unknown."""
     lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow, seed=seed)
-    _run_trials(lab, deque(faults[key] for key in record.pending), record, batch_size)
+    with lab.as_user() if default_tier else nullcontext():
+        _run_trials(lab, deque(faults[key] for key in record.pending), record, batch_size)
     if not lab.reusable:
         raise FaultError(f"the state of lab {name} is unknown after the last fault; take it down and start it again")
 
@@ -468,7 +540,7 @@ def _run_trials(lab: TrialLab, queue: deque[Fault], record: ProofRecord, batch_s
 
 def _describe(trial: FaultTrial) -> str:
     line = f"{trial.name}: {trial.summary} in {trial.seconds:.1f} s"
-    if trial.misdiagnosed:
+    if trial.misdiagnosed and not trial.default_tier:
         line += f"; the diagnosis names {trial.layer_named or 'no layer'}, not {trial.layer}"
     if len(trial.causes) > 1 and not trial.batch:
         line += f"; {len(trial.causes)} causes: {', '.join(trial.causes)}"
@@ -483,6 +555,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault, or A+B at once; repeatable")
     parser.add_argument("--seeds", type=int, nargs=2, metavar=("FIRST", "LAST"), help="only these generated faults")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
+    parser.add_argument("--shuffle", metavar="SEED", help="order the faults at random, also for --sample")
+    parser.add_argument("--default-tier", action="store_true", help="run as a user does, with the file from init")
     parser.add_argument("--each-requirement", action="store_true", help="only one fault for each requirement")
     parser.add_argument("--batch", type=int, default=1, metavar="N", help="up to N independent faults per narrow run")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
@@ -507,6 +581,10 @@ def _select_faults(options: argparse.Namespace) -> Faults:
             hint = f"--lab {options.lab} --list" if options.lab else "--list"
             raise ValueError(f"unknown fault {', '.join(unknown)}; see `{hint}`")
         selected = [(profile, fault) for profile, fault in selected if fault.name in options.fault]
+    if options.default_tier and (options.seeds or not options.fault):
+        selected = [(profile, fault) for profile, fault in selected if suits_default_tier(fault)]
+    if options.shuffle:
+        Random(options.shuffle).shuffle(selected)
     if options.each_requirement:
         selected = one_per_requirement(selected)
     if options.sample and options.sample < len(selected):
@@ -546,16 +624,20 @@ def _interrupt(*_: object) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
-    options = _parser().parse_args(arguments)
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if options.default_tier and (options.narrow or options.batch > 1):
+        parser.error("--default-tier runs all checks, so it excludes --narrow and --batch")
     if options.seeds:
         seeds = range(min(options.seeds), max(options.seeds) + 1)
         options.fault = [*(options.fault or ()), *(f"{PREFIX}{seed}" for seed in seeds)]
-    options.narrow |= options.batch > 1 or bool(_seeds(options.fault))  # a generated fault has no `follows`
+    if not options.default_tier:
+        options.narrow |= options.batch > 1 or bool(_seeds(options.fault))  # a generated fault has no `follows`
     try:
         faults = _select_faults(options)
         record = ProofRecord(options.reports, list(faults))
         if options.resume:
-            record.resume(narrow=options.narrow)
+            record.resume(narrow=options.narrow, default_tier=options.default_tier)
     except (ProvisionError, ValueError) as error:
         print(error, file=sys.stderr)
         return 4
@@ -574,7 +656,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
             run = partial(prove_on, options.lab) if options.lab else prove
-            run(faults, record, Path(scratch), narrow=options.narrow, seed=options.events, batch_size=options.batch)
+            run(
+                faults,
+                record,
+                Path(scratch),
+                narrow=options.narrow,
+                seed=options.events,
+                batch_size=options.batch,
+                default_tier=options.default_tier,
+            )
     except FaultError as error:
         print(error, file=sys.stderr)
         return 1

@@ -7,10 +7,37 @@ from collections import deque
 from collections.abc import Iterable
 from functools import cache
 
-from meshproof.fixtures.checks import all_checks
+from meshproof.fixtures.checks import all_checks, checks_of
+from meshproof.lab.faults.generated import PREFIX
 from meshproof.lab.faults.model import Fault, NftFilter
+from meshproof.model.catalogue import load_catalogue
+from meshproof.model.fleet import Capability
 
 _DATABASE_PREREQUISITES = ("NET-POD-002", "NET-DNS-006", "NET-POL-005")
+
+_NOT_IN_THE_CLUSTERS = frozenset(
+    {
+        Capability.DISRUPTION,
+        Capability.CLOUD_NETWORK,
+        Capability.NODE_SHELL,
+        Capability.OUTSIDE,
+        Capability.EGRESS_TARGET,
+        Capability.FLOWS,
+    }
+)
+"""What no tier gives, because the user must provide or declare it."""
+
+
+def suits_default_tier(fault: Fault) -> bool:
+    """Return whether a run with the file from `init` should fail under a fault, if need be at a higher tier."""
+    if fault.name.startswith(PREFIX):
+        return not fault.database  # only a higher tier sends from the database's pods
+    return fault.is_harmful and any(map(_needs_only_clusters, fault.must_violate))
+
+
+def _needs_only_clusters(requirement: str) -> bool:
+    needs = load_catalogue().get(requirement).needs
+    return any(_NOT_IN_THE_CLUSTERS.isdisjoint(needs | check.needs) for check in checks_of(requirement))
 
 
 def one_per_requirement(faults: Iterable[tuple[str, Fault]]) -> list[tuple[str, Fault]]:

@@ -1,0 +1,79 @@
+"""Compare the causes in a report with the planted fault: the places that they name, and their `confirm` commands."""
+
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Collection, Iterable
+
+from meshproof.lab.faults.control import COMMAND_TIMEOUT
+from meshproof.lab.faults.model import CommandOutput, Fault
+from meshproof.lab.topology import LabTopology
+from meshproof.paths import IMPORT_ROOT
+
+LAB_EXEC = "meshproof lab exec "
+
+SHOWS_FAULT, SAME_RESULT, OUTSIDE_LAB = "shows the fault", "has the SAME result without it", "leaves the LAB"
+
+_VOLATILE = re.compile(
+    "|".join(
+        (
+            r"(resourceVersion|generation|uid|Resource Version|Generation|UID):.*",
+            r"\d{4}-\d\d-\d\d([T ][\d:.]+Z?)?",  # a date
+            r"\b\d\d:\d\d:\d\d(\.\d+)?",  # a time of day
+            r"\b(\d+(\.\d+)? ?(ns|us|µs|ms|s|m|h|d))+\b",  # a duration or an age
+            r"(?<![\d.])\d+\.\d+(?![\d.])",  # a measurement, unlike an address
+            r"\b(Hold|Keepalive) timer:.*",  # BIRD
+            r"\b(Import|Export) (updates|withdraws):.*",
+            r"\bpackets \d+ bytes \d+",  # nftables
+        )
+    )
+)
+"""Output that differs between any two calls, and so says nothing about a fault."""
+
+
+def wrong_places(fault: Fault, lab: LabTopology, causes: Iterable[str]) -> list[str]:
+    """Return the texts of the causes that name nodes or regions of the lab, but none in which the fault was planted."""
+    nodes = [node.name for region in lab.regions for node in region.nodes]
+    regions = [region.name for region in lab.regions]
+    planted_nodes = fault.nodes(lab)
+    return [
+        text
+        for text in causes
+        if _names_only_others(text, nodes, planted_nodes) or _names_only_others(text, regions, fault.regions)
+    ]
+
+
+def _names_only_others(text: str, names: Iterable[str], planted: Collection[str]) -> bool:
+    named = {name for name in names if name in text}
+    return bool(planted and named) and named.isdisjoint(planted)
+
+
+def run_confirm(command: str) -> CommandOutput | None:
+    """Run a report's `confirm` as a user's shell would. Return None, and run nothing, if it does not stay in a lab."""
+    parts = re.split(r"\n| \|\| | && ", command)
+    if not all(part.startswith(LAB_EXEC) for part in parts):
+        return None
+    script = f'meshproof() {{ {shlex.quote(sys.executable)} -m meshproof "$@"; }}\n{command}'
+    limit = ("timeout", str(COMMAND_TIMEOUT.total_seconds() * len(parts)))  # it ends the whole process group
+    result = subprocess.run(
+        [*limit, "sh", "-c", script],
+        cwd=IMPORT_ROOT,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    return CommandOutput(result.returncode, result.stdout, result.stderr)
+
+
+def judge_confirm(with_fault: CommandOutput | None, without_fault: CommandOutput | None) -> str:
+    """Return `SHOWS_FAULT` if two results of `run_confirm` differ in more than times, counters and order."""
+    if with_fault is None or without_fault is None:
+        return OUTSIDE_LAB
+    return SAME_RESULT if _stable_part(with_fault) == _stable_part(without_fault) else SHOWS_FAULT
+
+
+def _stable_part(output: CommandOutput) -> tuple[int, list[list[str]]]:
+    lines = _VOLATILE.sub("", output.out + output.err).splitlines()
+    return output.code, sorted(line.split() for line in lines)

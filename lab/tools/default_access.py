@@ -1,0 +1,77 @@
+"""Set up the access to a lab that the README gives a user: the file from `init`, and the verifier's token."""
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from meshproof.lab.cluster.verifier import grant_verifier_roles
+from meshproof.lab.database.certificates import database_access
+from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.model import FaultError
+from meshproof.paths import IMPORT_ROOT
+from meshproof.provision.errors import ProvisionError
+
+
+@dataclass(frozen=True)
+class DefaultAccess:
+    """The unedited file that `meshproof init` wrote, and the kubeconfig of its verifier."""
+
+    environment: Path
+    kubeconfig: Path
+
+
+@contextmanager
+def default_access(
+    control: LabControl, folder: Path, *, python: str = sys.executable, root: Path = IMPORT_ROOT
+) -> Iterator[DefaultAccess]:
+    """Run `init`, `rbac --apply` and `kubeconfig`. These replace the lab's own roles, which it gets back at the exit.
+
+    Args:
+        control: of a lab with a database.
+        folder: receives the files. The caller removes it.
+        python: the interpreter that runs the commands.
+        root: their source tree.
+
+    Raises:
+        FaultError: the lab has no database, or a command failed.
+    """
+    if not control.topology.database:
+        raise FaultError(f"lab {control.topology.name} has no database; start it with --database")
+    access = DefaultAccess(folder / "prod.yaml", folder / "verifier.kubeconfig")
+    contexts = [f"--context={region.name}" for region in control.plan.regions]
+    commands = (
+        ("init", *contexts, f"--certs-dir={_copy_certificates(control, folder / 'certs')}", "-o", access.environment),
+        ("rbac", access.environment, "--apply"),
+        ("kubeconfig", access.environment, "-o", access.kubeconfig, "--duration=24h"),
+    )
+    try:
+        for command in commands:
+            _run_as_administrator([python, "-m", "meshproof", *map(str, command)], root, control)
+        yield access
+    finally:
+        with suppress(ProvisionError):  # the lab has stopped
+            grant_verifier_roles(control.plan, control.folder.admin_kubeconfig)
+
+
+def _copy_certificates(control: LabControl, folder: Path) -> Path:
+    """Name the files as `cockroach cert` does."""
+    login = database_access(control.pki)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    files = {"ca.crt": login.ca_file, "client.root.crt": login.certificate, "client.root.key": login.key}
+    for name, source in files.items():
+        shutil.copy(str(source), folder / name)
+    return folder
+
+
+def _run_as_administrator(argv: Sequence[str], root: Path, control: LabControl) -> None:
+    variables = os.environ | {"KUBECONFIG": str(control.folder.admin_kubeconfig)}
+    result = subprocess.run(
+        argv, cwd=root, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
+    if result.returncode:
+        raise FaultError(f"`{' '.join(argv[2:])}` exited with {result.returncode}: {result.stderr.strip()[-2000:]}")
