@@ -7,7 +7,7 @@ import pytest
 from meshproof.analysis.trace import Hop, Loss, LossKind
 from meshproof.lab.faults import CATALOGUES
 from meshproof.lab.faults.generated import generate
-from meshproof.lab.tools.placement import RIGHT, UNPLACED, WRONG, judge_placement
+from meshproof.lab.tools.placement import AMONG_TWO, RIGHT, UNPLACED, WRONG, judge_placement
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.subjects import NodeRef
 from tests.unit.analysis.test_trace import FLOW
@@ -28,7 +28,13 @@ def test_seeds_are_reproducible_and_reach_every_place(profile):
 
 @pytest.mark.parametrize(
     ("named", "placement"),
-    [(["network"], RIGHT), ([], UNPLACED), (["network target-node"], UNPLACED), (["network", "target-node"], WRONG)],
+    [
+        (["network"], RIGHT),
+        ([], UNPLACED),
+        (["network target-node"], AMONG_TWO),
+        (["source-node network target-node"], UNPLACED),
+        (["network", "target-node"], WRONG),
+    ],
 )
 def test_placement(named, placement):
     losses = (Loss(LossKind.DROPPED, tuple(map(Hop, hops.split())), reply=False) for hops in named)
