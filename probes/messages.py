@@ -448,6 +448,7 @@ class HandshakeOptions(TypedDict, total=False):
     plain: bool
     certificate: str | None
     key: str | None
+    key_files: tuple[str, str]
     request: str
     upgrade: bool
     ca: str

@@ -7,7 +7,7 @@ from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
 from meshproof.fixtures.checks import SkipRule
 from meshproof.model.facts import POSTGRESQL, Policies
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Encapsulation, Plan
+from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.verdict import Verdict, not_applicable, not_tested
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -31,6 +31,15 @@ ENCRYPTED = not_applicable_if(
 SINGLE_NODES = not_applicable_if(
     lambda plan: all(region.node_counts[-1] < 2 for region in plan.regions), "every cluster has a single node"
 )
+
+NEEDS_NODE_INTERFACES = not_tested("", "needs the tier node-access, with probes.host_network", opt_in=True)
+
+
+def native_routing_without_node_probes(fleet: Fleet) -> Verdict | None:
+    """Predict that nothing shows the nodes' datapath: a native CNI has no configuration that meshproof reads."""
+    if fleet.plan.cni is Cni.NATIVE and Capability.NODE_PROBES not in fleet.effective_capabilities:
+        return NEEDS_NODE_INTERFACES
+    return None
 
 
 def stand_in_without(feature: str) -> SkipRule:

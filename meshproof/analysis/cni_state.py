@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from meshproof.model.facts import Federation, RemoteCluster
+from meshproof.model.facts import Components, Federation, RemoteCluster
 from meshproof.model.facts.findings import remote_ref
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import PathRef, RegionRef
@@ -75,3 +75,10 @@ def describe_health_age(federation: Federation) -> str:
     """State how old the successful cilium-health probes are."""
     age = federation.health_age
     return "probes of unknown age" if age is None else f"probes up to {age:.0f} s old"
+
+
+def unread_interfaces(components: Components) -> list[str]:
+    """Return the remark of a verdict that rests on the clusters' configuration, and not on the nodes' interfaces."""
+    if not components.configured_only:
+        return []
+    return ["only the configuration was examined: the nodes' interfaces need probes.host_network"]

@@ -5,7 +5,7 @@ from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.plan import CLUSTER_DOMAIN, BgpTopology, Plan
+from meshproof.model.plan import CLUSTER_DOMAIN, BgpTopology, Cni, Plan
 from meshproof.model.tier import Tier
 
 DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
@@ -36,10 +36,13 @@ class Capability(str, Enum):
     """The VPC configuration is available from the cloud API, a file or the lab."""
 
     PROBE_PODS = "probe-pods"
-    """A run may create unprivileged pods. Follows from the tier, as do the next three."""
+    """A run may create unprivileged pods. Follows from the tier, as do the next four."""
 
     CNI_AGENTS = "cni-agents"
     """A run may exec into the CNI's agents."""
+
+    CILIUM_AGENTS = "cilium-agents"
+    """Like `CNI_AGENTS`, for evidence that only Cilium keeps in its agents. Other designs have it at every tier."""
 
     SECRETS = "secrets"
     """A run may read the database's Secrets and exec into its pods."""
@@ -148,6 +151,7 @@ ENABLED_BY = {
 GRANTED_BY = {
     Capability.PROBE_PODS: Tier.PROBES,
     Capability.CNI_AGENTS: Tier.NODE_ACCESS,
+    Capability.CILIUM_AGENTS: Tier.NODE_ACCESS,
     Capability.SECRETS: Tier.SECRETS,
     Capability.POLICY_UPDATES: Tier.DISRUPTION,
 }
@@ -373,7 +377,10 @@ class Fleet:
     @property
     def effective_capabilities(self) -> frozenset[Capability]:
         """The enabled capabilities that the tier allows."""
-        return self.enabled_capabilities - {each for each, tier in MINIMUM_TIER.items() if tier > self.tier}
+        denied = {each for each, tier in MINIMUM_TIER.items() if tier > self.tier}
+        if self.plan.cni is not Cni.CILIUM_CLUSTERMESH:
+            denied.discard(Capability.CILIUM_AGENTS)
+        return self.enabled_capabilities - denied
 
     @property
     def enabled_capabilities(self) -> frozenset[Capability]:

@@ -126,9 +126,9 @@ def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
         yield RbacRule("list", OPERATOR_GROUP, "tigerastatuses", None, purpose)
 
 
-@observer("components", needs=["cni-agents"], rbac=_component_rules)
+@observer("components", needs=(), rbac=_component_rules)
 def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
-    """Read the health and versions of the CNI's components, and each node's datapath."""
+    """Read the health and versions of the CNI's components, and each node's datapath as far as the tier allows."""
     return _by_cni(clusters, calico_components, cilium_components, native.observe_components)(clusters, probe_set)
 
 
@@ -146,7 +146,7 @@ def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
         yield RbacRule("get", "", "pods/log", scope.cni_namespace, "to read remote cluster status from Typha's log")
 
 
-@observer("federation", phase=Phase.IMMEDIATE, needs=["cni-agents"], rbac=_federation_rules)
+@observer("federation", phase=Phase.IMMEDIATE, needs=["probe-pods", "cilium-agents"], rbac=_federation_rules)
 def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
     """Read each cluster's connections to the datastores of the others. Native routing has none."""
     return _by_cni(clusters, calico_federation, cilium_federation, lambda _clusters, _pods: Federation())(

@@ -22,6 +22,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.shared_rows import (
     distinct_rows,
 )
+from meshproof.model.fleet import Capability
 from meshproof.model.plan import RegionPlan
 from meshproof.probes.observers.inventory import TERMINAL_PHASES, read_pod
 from meshproof.probes.observers.observer import merge_regions
@@ -89,7 +90,9 @@ def observe_configuration(clusters: Clusters, _probe_set: ProbeSet) -> MeshConfi
 
 
 def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
-    """Read the network devices of every node."""
+    """Read the network devices of every node, if probe pods may use the host network."""
+    if Capability.NODE_PROBES not in clusters.fleet.effective_capabilities:
+        return Components((), configured_only=True)
     kernels = observe_kernels(clusters, probe_set)
     links = defaultdict(list)
     routed = {

@@ -136,7 +136,7 @@ def test_remote_access_is_read_only(plan: Plan, federation: Federation) -> Verdi
     )
 
 
-@requirement("MESH-CP-005")
+@requirement("MESH-CP-005", may_need=["node-probes"])
 def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federation) -> Verdict:
     """Verify that every datastore rejects plaintext and unauthenticated clients (MESH-CP-005)."""
     control_passed = {
@@ -178,7 +178,7 @@ def _check_rejected(subject: str, trials: Sequence[AccessTrial], control_passed:
     return Findings(gaps=[Finding(subject, "rejected, while valid credentials are accepted", observed)])
 
 
-@requirement("MESH-CP-006")
+@requirement("MESH-CP-006", may_need=["node-probes"])
 def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     """Verify every datastore's certificate with each remote cluster's CAs and host name (MESH-CP-006)."""
     certificates = {(item.seen_from, item.region): item for item in federation.certificates}

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age
+from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age, unread_interfaces
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
@@ -232,7 +232,7 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
             *missing_node_gaps(planned_nodes(plan, inventory), observed, "its datapath settings", components.gaps),
             *unknown,
         ],
-        warnings=remarks,
+        warnings=[*remarks, *unread_interfaces(components)],
     )
 
 
@@ -276,18 +276,23 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
                 Finding(subject, f"started with {flag}", problem, "k3s was installed with its default CNI")
                 for problem, flag in missing_flags
             ]
+    examined = {(node.region, node.name) for node in nodes}
+    measured = "no pod or annotation of another plugin"
+    if not components.configured_only:
+        examined &= observed.keys()
+        devices = (name for item in observed.values() for name in item.foreign_devices)
+        measured = format_values(devices, "foreign devices:")
     return conclude(
         expected=f"{PLUGIN_NAMES[plan.cni]} is the only CNI plugin on every node",
-        examined=sum((node.region, node.name) in observed for node in nodes),
+        examined=len(examined),
         what="nodes",
-        measured=format_values(
-            (name for item in observed.values() for name in item.foreign_devices), "foreign devices:"
-        ),
+        measured=measured,
         violations=violations,
         gaps=[
             *gap_findings(inventory.gaps),
-            *missing_node_gaps(nodes, observed, "its network interfaces", components.gaps),
+            *missing_node_gaps(nodes, examined, "its network interfaces", components.gaps),
         ],
+        warnings=unread_interfaces(components),
     )
 
 

@@ -147,7 +147,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
     )
 
 
-@requirement("MESH-CP-012")
+@requirement("MESH-CP-012", needs=["node-probes"])
 def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every node can connect to every configured address of the remote datastores (MESH-CP-012)."""
     regions = regions_by_mesh_name(plan)

@@ -104,23 +104,26 @@ requirements:
     explains: [slow-pod-traffic]
 
   NET-MTU-004:
-    title: Captured pod traffic is encapsulated as planned, with node addresses in the outer header.
+    title: Pod traffic is encapsulated as planned, with node addresses in the outer header.
     severity: normal
     ground: declared
     cni: [calico, cilium]
-    needs: [node-probes, packet-capture]
     method:
       observation: >-
-        Sends marked UDP probes between pods of different regions. On the underlay interfaces of both nodes, captures
-        them, their replies and all packets with an outer address in a `regions[].pod_cidr`. Also reads the mode of
-        every enabled IP pool. Large meshes are sampled. Not applicable with `cni.encryption`.
+        With `probes.capture`, sends marked UDP probes between pods of different regions. On the underlay interfaces of
+        both nodes, captures them, their replies and all packets with an outer address in a `regions[].pod_cidr`.
+        Otherwise, takes the path MTU between pods, and the hop count from the TTL of their echo replies. That cannot
+        show a bypass of the tunnel if the underlay does not decrement the TTL. Also reads the mode of every enabled IP
+        pool. Large meshes are sampled. Not applicable with `cni.encryption`.
       met: >-
         Every marked packet has the IP protocol of `cni.encapsulation`, the UDP port and VNI of the receiver's tunnel
         device, and both nodes' InternalIPs in its outer header. No packet has a pod address there, except within one
-        region with `cni.cross_subnet`. An outer DF bit on VXLAN or Geneve produces a remark.
+        region with `cni.cross_subnet`. An outer DF bit on VXLAN or Geneve produces a remark. Without a capture: every
+        cluster is configured for the tunnel, its header fits in `underlay.path_mtu`, and no reply took more than two
+        hops, or than replies within a cluster.
       violated: >-
-        A packet is not encapsulated, one of these fields differs, or a pool uses `CrossSubnet` although
-        `cni.cross_subnet` is not set.
+        A packet is not encapsulated, one of these fields differs, a reply took more hops, or a pool uses `CrossSubnet`
+        although `cni.cross_subnet` is not set.
       inconclusive: >-
         A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
         between two regions. Also if nodes, pools or tunnel devices could not be read.
@@ -143,7 +146,7 @@ requirements:
     method:
       observation: >-
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
-        CIDR. If no datapath can be read, only the pools are evaluated.
+        CIDR. Without `probes.host_network`, only the pools are evaluated.
       met: All nodes and pools use `cni.encapsulation`, and all pools have the same mode.
       violated: >-
         A node or pool uses another encapsulation, a pool's mode differs from the majority, or IP-in-IP is planned and

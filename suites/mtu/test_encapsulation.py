@@ -1,4 +1,4 @@
-"""Check tunnel encapsulation and encryption with packet captures and crafted packets."""
+"""Check tunnel encapsulation and encryption with packet captures, hop counts and crafted packets."""
 
 from base64 import b64decode
 from collections import defaultdict
@@ -13,6 +13,7 @@ from meshproof.analysis.underlay.nodes import (
     confirmed_public_addresses,
 )
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
+from meshproof.model.catalogue import missing_capability_verdict
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,
@@ -22,18 +23,29 @@ from meshproof.model.facts import (
     CraftedTunnelPacket,
     EncapsulationFacts,
     Inventory,
+    Mtu,
     PacketOrigin,
     ProbeEndpoint,
+    ReachabilityMatrix,
     TunnelInterface,
     Underlay,
 )
 from meshproof.model.facts.encapsulation import EncryptionCapture
 from meshproof.model.facts.findings import describe_node_path, describe_nodes, gap_findings, missing_node_gaps
-from meshproof.model.formatting import NodeKey, format_list, group_by_location, grouped, missing_pair_gaps, qualify_name
+from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import (
+    NodeKey,
+    format_list,
+    group_by_location,
+    grouped,
+    missing_pair_gaps,
+    pluralize,
+    qualify_name,
+)
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.sampling import coverage_note
-from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_tested
+from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude, not_applicable, not_tested
 from meshproof.storage.evidence import Evidence
 from meshproof.suites import skips
 
@@ -44,8 +56,19 @@ FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
 
 PCAP_HEADER_BYTES = 24
 
+INITIAL_TTL = 64
+"""Linux's default, with which a probe pod sends an echo reply."""
 
-@requirement("NET-MTU-004", needs=["node-probes", "packet-capture"], skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED])
+TUNNEL_HOPS = 2
+"""The two nodes. Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one."""
+
+
+@requirement(
+    "NET-MTU-004",
+    needs=["node-probes", "packet-capture"],
+    skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED],
+    supplementary=True,
+)
 def test_packets_between_clusters_are_encapsulated(
     plan: Plan, inventory: Inventory, addressing: Addressing, encapsulation: EncapsulationFacts, evidence: Evidence
 ) -> Verdict:
@@ -81,6 +104,81 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
         ],
         warnings=headers.warnings,
     )
+
+
+def _decided_by_capture(fleet: Fleet) -> Verdict | None:
+    if fleet.effective_capabilities >= {Capability.NODE_PROBES, Capability.PACKET_CAPTURE}:
+        return not_applicable("", "the packets are captured instead")
+    return missing_capability_verdict(fleet, frozenset({Capability.PROBE_TRAFFIC}))
+
+
+@requirement("NET-MTU-004", skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED, _decided_by_capture])
+def test_tunnel_hides_the_routers(
+    plan: Plan, fleet: Fleet, inventory: Inventory, addressing: Addressing, reachability: ReachabilityMatrix, mtu: Mtu
+) -> Verdict:
+    """Verify the tunnel without a capture: it is configured, its header fits, and it hides the underlay's routers."""
+    expected = f"packets between clusters use {ENCAPSULATION_NAMES[plan.encapsulation]} from node to node"
+    hops = count_hops(reachability)
+    remote = {path: count for path, count in hops.items() if path[0][0] != path[1][0]}
+    # A datapath that routes a packet twice on one node does so within its cluster too.
+    limit = max([TUNNEL_HOPS, *(count for path, count in hops.items() if path not in remote)])
+    sizes = [path.largest for path in mtu.paths if path.largest and not path.source.on_host]
+    violations = [*_routed_paths(inventory, remote, limit), *_undeclared_cross_subnet_pools(plan, addressing)]
+    gaps = gap_findings([*inventory.gaps, *reachability.gaps])
+    gaps += gap_findings(addressing.gaps, "pools")
+    gaps += gap_findings(mtu.gaps, "paths")
+    if not violations and not gaps and (reason := _missing_tunnel_evidence(plan, addressing, remote, sizes)):
+        return not_tested(expected, f"needs probes.capture: {reason}", opt_in=True)
+    return conclude(
+        expected=expected,
+        examined=len(remote),
+        what=f"paths between nodes of different clusters{coverage_note(set(remote))}",
+        measured=f"from configuration, path MTU and hop count; not captured: at most {max(sizes, default=0)} bytes "
+        f"and {pluralize(max(remote.values(), default=0), 'hop')}",
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]:
+    """Return how often echo replies between pods were routed, at most, by their sending and their receiving node."""
+    hops: dict[tuple[NodeKey, NodeKey], int] = {}
+    for probe in matrix.probes:
+        if probe.ttl is None or matrix.endpoints[probe.source].on_host:
+            continue
+        path = _node(matrix.endpoints[probe.target]), _node(matrix.endpoints[probe.source])
+        hops[path] = max(hops.get(path, 0), INITIAL_TTL - probe.ttl)
+    return hops
+
+
+def _routed_paths(inventory: Inventory, hops: Mapping[tuple[NodeKey, NodeKey], int], limit: int) -> Iterator[Finding]:
+    for count, paths in sorted(grouped((count, path) for path, count in hops.items() if count > limit).items()):
+        for senders, receivers in group_by_location(paths):
+            yield Finding(
+                describe_node_path(senders, receivers, inventory),
+                f"at most {limit} hops, because a tunnel hides the routers between the nodes",
+                f"{count} hops, by the TTL of echo replies",
+                "a route on the sending node bypasses the tunnel, or leads to a third node",
+            )
+
+
+def _missing_tunnel_evidence(
+    plan: Plan, addressing: Addressing, paths: Iterable[tuple[NodeKey, NodeKey]], sizes: Sequence[int]
+) -> str:
+    """Return why the facts do not show the planned tunnel, or "". Other requirements report these defects."""
+    configured = {pool.region for pool in addressing.pools if pool.encapsulation == plan.encapsulation.value}
+    for region in plan.regions:
+        if region.name not in configured:
+            return f"no pool of {region.name} is configured for the planned tunnel"
+    answered = {(sender[0], receiver[0]) for sender, receiver in paths}
+    for sender, receiver in plan.ordered_pairs():
+        if (sender.name, receiver.name) not in answered:
+            return f"no pod of {sender.name} answered a ping from {receiver.name}, so the hop count is unknown"
+    if not sizes:
+        return "the path MTU between pods is unknown"
+    if max(sizes) + plan.overhead > plan.underlay.path_mtu:
+        return f"packets of {max(sizes)} bytes leave no room for the tunnel's header in underlay.path_mtu"
+    return ""
 
 
 def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Findings:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, requirement
+from meshproof.analysis.cni_state import unread_interfaces
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.reachability.integrity import corruption_finding, describe_compared
 from meshproof.model.cidr import overlaps
@@ -35,9 +36,10 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_values
-from meshproof.model.plan import Encapsulation, Encryption, Plan
+from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.suites import skips
 
 FLUSH_PMTU = "run `ip route flush cache` there, or wait for net.ipv4.route.mtu_expires (600 s by default)"
 
@@ -236,13 +238,16 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
     )
 
 
-@requirement("NET-MTU-006")
+@requirement("NET-MTU-006", predicted_skip=skips.native_routing_without_node_probes)
 def test_encapsulation_is_consistent(
     plan: Plan, inventory: Inventory, addressing: Addressing, components: Components
 ) -> Verdict:
     """Verify that all nodes and IP pools use the planned encapsulation, in the same mode (NET-MTU-006)."""
+    if components.configured_only and plan.cni is Cni.NATIVE:
+        return skips.NEEDS_NODE_INTERFACES
     planned = {region.name for region in plan.regions}
-    nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
+    observed = () if components.configured_only else components.datapaths  # those only repeat the pools
+    nodes = [datapath for datapath in observed if datapath.region in planned]
     pools = [pool for pool in addressing.pools if pool.region in planned and _is_local_pool(plan, pool)]
     kinds = Counter(datapath.encapsulation for datapath in nodes)
     encapsulation = plan.encapsulation.value
@@ -253,7 +258,7 @@ def test_encapsulation_is_consistent(
     violations += _nodes_with_other_encapsulation(encapsulation, nodes, inventory)
     violations += _pools_with_other_mode(encapsulation, pools)
     seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
-    # Without node probes, the verdict is based on the pools alone.
+    # If no node was read, the verdict is based on the pools alone.
     fact_gaps = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
     return conclude(
         expected=f"all clusters encapsulate as planned ({encapsulation}), in the same mode",
@@ -262,6 +267,7 @@ def test_encapsulation_is_consistent(
         measured=format_counts([*kinds.elements(), *(f"pool mode {pool.encapsulation_mode}" for pool in pools)]),
         violations=violations,
         gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
+        warnings=unread_interfaces(components),
     )
 
 

@@ -292,7 +292,7 @@ requirements:
     severity: critical
     ground: proven
     cni: [calico, cilium]
-    needs: [policy, cni-agents]
+    needs: [policy, cilium-agents]
     method:
       observation: >-
         For Calico, reads the federation status from Typha's log and the GlobalNetworkSets with the database label or,

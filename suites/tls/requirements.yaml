@@ -8,11 +8,11 @@ requirements:
     title: The SQL port rejects logins without TLS.
     severity: critical
     ground: measured
-    needs: [database, secrets]
+    needs: [database]
     method:
       observation: >-
-        Sends a plaintext startup message to every database pod from every region. A control login with
-        `database.access` runs before and after.
+        Sends a plaintext startup message to every database pod. The regions take turns as the source. A control login
+        with `database.access` runs before and after.
       met: Every plaintext login is rejected, and every control login succeeds.
       violated: A pod accepts a plaintext login or requests a password without TLS.
       inconclusive: >-
@@ -232,12 +232,12 @@ requirements:
     title: The declared SQL user cannot log in without credentials, or with a certificate from an untrusted CA.
     severity: critical
     ground: measured
-    needs: [database, secrets]
+    needs: [database]
     method:
       observation: >-
-        Attempts TLS logins as `database.access.user` at every pod from every region, without credentials and with a
-        certificate from a CA that has the planned CA's subject but another key. A control login with `database.access`
-        runs before and after.
+        Attempts TLS logins as `database.access.user` at every pod, without credentials and with a certificate from a CA
+        that has the planned CA's subject but another key. The regions take turns as the source. A control login with
+        `database.access` runs before and after.
       met: All these logins are rejected, and every control login succeeds.
       violated: A pod accepts one of them.
       inconclusive: >-
@@ -254,15 +254,16 @@ requirements:
     title: The demo users of public tutorials cannot log in with their published password.
     severity: critical
     ground: measured
-    needs: [database, secrets]
+    needs: [database]
     method:
       observation: >-
-        Attempts logins as `craig` and `cockroach` with the tutorials' password at every pod from every region. A
-        control login with `database.access` runs before and after.
-      met: All these logins are rejected, and every control login succeeds.
+        Looks for the users `craig` and `cockroach` in `pg_roles`. For each that exists, attempts a login with the
+        tutorials' password at every pod. A control login with `database.access` runs before and after.
+      met: Neither user exists, or all these logins are rejected and every control login succeeds.
       violated: A pod accepts one of them.
       inconclusive: >-
-        A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+        The users could not be read, a control login failed, an attempt failed for a reason unrelated to authentication,
+        or a region was not probed.
     remedy: Remove the user with `DROP USER`, or change its password.
     layer: hygiene
     depends_on: [DB-FORM-001]
@@ -271,10 +272,10 @@ requirements:
     title: Inter-node mTLS rejects a node certificate from an untrusted CA.
     severity: critical
     ground: measured
-    needs: [database, secrets]
+    needs: [database]
     method:
       observation: >-
-        Presents a certificate with CN `node` from an untrusted CA to every pod from every region, over HTTP/2 on
+        Presents a certificate with CN `node` from an untrusted CA to every pod, over HTTP/2 on
         CockroachDB's RPC port or in a PostgreSQL replication login. A control login with `database.access` runs before
         and after; its certificate, if any, is also the control on the RPC port.
       met: Every such connection is rejected, and every control login succeeds.

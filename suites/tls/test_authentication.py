@@ -123,11 +123,22 @@ def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
 @requirement("SEC-TLS-014")
 def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that demo users cannot log in with their published password."""
+    expected = "the demo users of public tutorials cannot log in with their published password"
+    unread = gap_findings(tls.gaps_naming("demo_users"))
+    if unread or tls.demo_users == ():
+        return conclude(
+            expected=expected,
+            examined=0 if unread else 1,
+            what="lists of the database's users",
+            measured="no demo user exists, so no password was tried",
+            violations=(),
+            gaps=unread,
+        )
     return _check_logins_rejected(
         plan,
         tls,
         (LoginKind.PUBLISHED_PASSWORD,),
-        expected="the demo users of public tutorials cannot log in with their published password",
+        expected=expected,
         cause="the user and password were copied from a tutorial",
     )
 

@@ -13,10 +13,13 @@ DB-SURV-011 test_failover_from_primary_region: disruptive
 DB-SURV-013 test_graceful_shutdown: disruptive
 DB-SURV-014 test_clients_fail_over_to_remote_region: disruptive
 MESH-CP-001 test_no_cni_container_crashes: supplementary
+MESH-CP-005 test_datastores_reject_unauthorized_clients: may_need node-probes
+MESH-CP-006 test_certificates_verify: may_need node-probes
 MESH-CP-010 test_other_clusters_stay_connected: disruptive, needs cilium, needs cni-agents, needs cni-disruption
 MESH-CP-010 test_traffic_continues_during_outage: disruptive, needs cni-disruption
 MESH-CP-011 test_ipcache_converges_after_recovery: disruptive, needs cilium, needs cni-agents, needs cni-disruption
 MESH-CP-011 test_new_pod_is_reachable_after_recovery: disruptive, needs bgp, needs cni-disruption
+MESH-CP-012 test_mesh_endpoints_are_open: needs node-probes
 MESH-CP-015 test_agents_reach_all_nodes: needs cilium
 MESH-CP-015 test_all_sessions_are_established: needs bgp
 MESH-CP-018 test_global_services_span_clusters: supplementary
@@ -29,7 +32,7 @@ NET-DNS-015 test_local_names_survive_remote_dns_outage: disruptive, needs dns-di
 NET-DNS-016 test_forwarding_survives_server_restart: disruptive, needs dns-disruption
 NET-DNS-017 test_dns_is_not_exposed_to_internet: needs outside
 NET-MTU-002 test_security_groups_allow_pmtu_discovery: supplementary, needs cloud-network
-NET-MTU-004 test_packets_between_clusters_are_encapsulated: needs node-probes, needs packet-capture
+NET-MTU-004 test_packets_between_clusters_are_encapsulated: supplementary, needs node-probes, needs packet-capture
 NET-MTU-009 test_external_tunnel_packets_reach_no_pod: needs node-probes, needs outside
 NET-MTU-010 test_large_rows_cross_between_regions: needs database
 NET-POD-004 test_policy_admits_translated_sources: supplementary, needs database-pods

@@ -154,8 +154,14 @@ class Datapath:
 
 @dataclass(frozen=True)
 class Components(FactFamily):
-    """The health, versions and datapath settings of the CNI in all clusters."""
+    """The health, versions and datapath settings of the CNI in all clusters.
+
+    Attributes:
+        configured_only: no probe pod may use the host network, so no node's interfaces were read. Each datapath is then
+            what its cluster is configured for, and native routing has none.
+    """
 
     components: tuple[Component, ...]
     datapaths: tuple[Datapath, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    configured_only: bool = False

@@ -184,8 +184,9 @@ class Tls(FactFamily):
     Attributes:
         at: the time of observation. Validity is evaluated against it, so that a replay gives the same verdict.
         trusted_cas: the planned CA certificates.
-        handshakes_only: the tier allows neither reading Secrets and files nor logins from a probe pod.
+        handshakes_only: the tier allows reading neither Secrets nor the files of the pods.
         console_cas: the CA certificates that are declared for the console port.
+        demo_users: the users of public tutorials that exist in the database; None if they were not looked up.
     """
 
     EXTRA_PARTS = ("other_secrets",)
@@ -199,6 +200,7 @@ class Tls(FactFamily):
     gaps: tuple[Gap, ...] = ()
     handshakes_only: bool = False
     console_cas: tuple[Certificate, ...] = ()
+    demo_users: tuple[str, ...] | None = None
 
     @property
     def first_expiry(self) -> datetime | None:

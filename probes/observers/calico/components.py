@@ -3,16 +3,18 @@
 import re
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import replace
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
+from meshproof.model.fleet import Capability
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import calico_group, calico_namespace, calico_objects
+from meshproof.probes.runtime.cni_api import calico_agents, calico_group, calico_namespace, calico_objects
 from meshproof.probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -23,13 +25,22 @@ FOREIGN_DEVICE = re.compile(r"flannel[.-]|cni0$|cilium_|lxc|weave|kube-bridge$|a
 
 
 def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
-    """Read statuses and workloads from the API server, and interfaces from each node's probe pod."""
+    """Read statuses and workloads from the API server, and interfaces from each node's probe pod, if any."""
     components: list[Component] = []
     pools: dict[str, list[AddressPool]] = {}
     gaps: list[Gap] = []
     for region, result in clusters.observe_regions(_observe, gaps, "Calico's components").items():
         components += result[0]
         pools[region] = result[1]
+    if Capability.NODE_PROBES not in clusters.fleet.effective_capabilities:
+        agents = clusters.observe_regions(calico_agents, gaps, "calico-node pods")
+        configured = (
+            configured_datapath(region, agent.node, pools[region])
+            for region in pools
+            for agent in agents.get(region, ())
+            if pools[region]
+        )
+        return Components(tuple(components), tuple(configured), tuple(gaps), configured_only=True)
     kernels = observe_kernels(clusters, probe_set, NO_TABLE)
     by_node: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
     for link in kernels.links:
@@ -73,6 +84,13 @@ def read_tigera_status(region: str, item: KubeObject) -> Component:
         message="; ".join(messages) or ("" if available else "not Available"),
         progressing=states.get("Progressing") == "True" and states.get("Degraded") != "True",
     )
+
+
+def configured_datapath(region: str, node: str, pools: list[AddressPool]) -> Datapath:
+    """Return the datapath that a cluster's pools, of which there is at least one, give a node."""
+    encapsulation = min(pools, key=lambda pool: (pool.disabled, pool.encapsulation == "none")).encapsulation
+    routing = "native" if encapsulation == "none" else "tunnel"
+    return replace(read_datapath(region, node, (), pools), routing=routing, encapsulation=encapsulation)
 
 
 def read_datapath(region: str, node: str, links: Iterable[NetworkDevice], pools: list[AddressPool] | None) -> Datapath:

@@ -1,13 +1,16 @@
 """Collect Cilium workloads, agent health and each node's datapath settings."""
 
 import re
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from meshproof.analysis.parsers.cilium import AgentStatus, parse_status
 from meshproof.analysis.parsers.images import image_tag
 from meshproof.kube.cluster import Cluster
+from meshproof.kube.objects import is_ready
 from meshproof.model.facts import Component, Components, Datapath, Gap, NetworkDevice
+from meshproof.model.fleet import Capability
+from meshproof.model.formatting import grouped
+from meshproof.model.plan import CILIUM_VXLAN_PORT, GENEVE_PORT
 from meshproof.probes.observers.cilium.addressing import encapsulation_of
 from meshproof.probes.observers.cilium.api import STATUS, all_agents, config_map, query_agents
 from meshproof.probes.observers.control_plane.workloads import observe_workload
@@ -19,6 +22,7 @@ from meshproof.probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SE
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 WORKLOADS = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
+DEFAULT_TUNNEL_PORTS = {"vxlan": CILIUM_VXLAN_PORT, "geneve": GENEVE_PORT}
 HEALTHY_STATES = ("Ok", "Disabled")
 FOREIGN_DEVICE = re.compile(
     r"flannel[.-]|cni0$|cbr0$|cali|vxlan\.calico$|vxlan-v6\.calico$|tunl0$|weave|kube-bridge$|antrea-|ovn|ovs-system$"
@@ -27,26 +31,34 @@ FOREIGN_DEVICE = re.compile(
 
 
 def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
-    """Read workloads and cilium-config, each agent's status, and interfaces from each node's probe pod."""
+    """Read workloads and cilium-config and, if the tier allows, each agent's status and each node's interfaces."""
     components: list[Component] = []
     configs: dict[str, dict[str, str]] = {}
     gaps: list[Gap] = []
     for region, result in clusters.observe_regions(_observe, gaps, "Cilium's components").items():
         workloads, configs[region] = result
         components += workloads
-    links: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
-    kernels = observe_kernels(clusters, probe_set, table=NO_TABLE)
-    for link in kernels.links:
-        links[link.region, link.node].append(link)
     agents, agent_gaps = all_agents(clusters, "agent status")
-    datapaths: list[Datapath] = []
-    statuses = query_agents(clusters, agents, STATUS, lambda outputs: outputs["status"].read(parse_status))
-    for agent, status in node_results(statuses, gaps, "agent status"):
-        components.append(read_agent(agent, status))
-        devices = links.get((agent.region, agent.node))
-        if devices and agent.region in configs:
-            datapaths.append(read_datapath(agent, status, configs[agent.region], devices))
-    return Components(tuple(components), tuple(datapaths), (*gaps, *agent_gaps, *kernels.gaps))
+    gaps += agent_gaps
+    allowed = clusters.fleet.effective_capabilities
+    statuses: list[tuple[AgentPod, AgentStatus]] = []
+    if Capability.CNI_AGENTS in allowed:
+        results = query_agents(clusters, agents, STATUS, lambda outputs: outputs["status"].read(parse_status))
+        statuses += node_results(results, gaps, "agent status")
+        components += (read_agent(agent, status) for agent, status in statuses)
+    else:
+        components += map(read_agent_pod, agents)
+    if Capability.NODE_PROBES not in allowed:
+        configured = (configured_datapath(agent, configs[agent.region]) for agent in agents if agent.region in configs)
+        return Components(tuple(components), tuple(configured), tuple(gaps), configured_only=True)
+    kernels = observe_kernels(clusters, probe_set, table=NO_TABLE)
+    links = grouped(((link.region, link.node), link) for link in kernels.links)
+    datapaths = (
+        read_datapath(agent, status, configs[agent.region], links[agent.region, agent.node])
+        for agent, status in statuses
+        if (agent.region, agent.node) in links and agent.region in configs
+    )
+    return Components(tuple(components), tuple(datapaths), (*gaps, *kernels.gaps))
 
 
 def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
@@ -58,15 +70,41 @@ def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
 def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
     """Convert an agent's status. Failing controllers appear in the message but do not make it unhealthy."""
     messages = [f"{status.state}: {status.message}", *status.failing]
-    image = next((image_tag(container["image"]) for container in agent.pod["spec"]["containers"]), "")
     return Component(
         region=agent.region,
         name="cilium-agent",
         node=agent.node,
         healthy=status.state in HEALTHY_STATES,
-        version=status.version or image.removeprefix("v"),
+        version=status.version or _image_version(agent),
         message="; ".join(messages),
     )
+
+
+def read_agent_pod(agent: AgentPod) -> Component:
+    """Convert an agent's pod. Its readiness probe asks the agent for the state that `cilium-dbg status` prints."""
+    ready = is_ready(agent.pod)
+    return Component(
+        region=agent.region,
+        name="cilium-agent",
+        node=agent.node,
+        healthy=ready,
+        version=_image_version(agent),
+        message="" if ready else "the pod is not Ready",
+    )
+
+
+def _image_version(agent: AgentPod) -> str:
+    tags = (image_tag(container["image"]) for container in agent.pod["spec"]["containers"])
+    return next(tags, "").removeprefix("v")
+
+
+def configured_datapath(agent: AgentPod, config: dict[str, str]) -> Datapath:
+    """Return the datapath in cilium-config, which an agent reads only at startup."""
+    encapsulation = encapsulation_of(config)
+    if encapsulation == "none":
+        return Datapath(agent.region, agent.node, "native", encapsulation)
+    port = int(config.get("tunnel-port") or 0) or DEFAULT_TUNNEL_PORTS.get(encapsulation)
+    return Datapath(agent.region, agent.node, "tunnel", encapsulation, port)
 
 
 def read_datapath(

@@ -1,12 +1,14 @@
 """Attempt TLS handshakes and logins at every database pod from every region.
 
-One probe pod per region makes all attempts in a single agent run. At each database pod, a control login with the
-credentials of `database.access` precedes and follows the attempts that must fail.
+One probe pod per region makes the attempts that must fail in a single agent run. A control login precedes and follows
+them. The runner makes it through a tunnel, because whoever may exec into a probe pod could read credentials there.
 """
 
 import base64
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import TypeAlias
@@ -15,12 +17,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from meshproof.analysis.formation.members import client_regions, database_of
+from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import register
-from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain
-from meshproof.model.fleet import Capability, DatabaseAccess
-from meshproof.model.plan import DatabasePlan
+from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain, Tls
+from meshproof.model.fleet import DatabaseAccess
+from meshproof.model.plan import DatabasePlan, Plan
+from meshproof.probes.agent.authentication import attempt_login
+from meshproof.probes.database.interface import DatabaseError, Dialer
+from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import (
@@ -36,6 +42,9 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 5.0
+CONTROL_TIMEOUT = timedelta(seconds=10)
+"""Longer, because a control login also crosses the API server."""
+
 EXEC_TIMEOUT = timedelta(seconds=45)
 PARTS = ("presented", "logins")
 
@@ -47,6 +56,9 @@ REPLICATOR = "replicator"
 
 DEMO_USERS = ("craig", "cockroach")
 PUBLISHED_PASSWORD = "cockroach"  # noqa: S105 - from public tutorials
+FIND_USERS = "SELECT rolname FROM pg_catalog.pg_roles WHERE rolname IN (%s, %s)"
+"""Any user may read this view, in both engines."""
+
 LOGIN_DATABASE = "postgres"
 """Exists by default in both engines."""
 
@@ -60,10 +72,14 @@ UNRELATED_SQLSTATES = ("53", "57P03", "58", "XX")
 
 @dataclass(frozen=True)
 class LoginCredentials:
-    """Valid and forged credentials. They must never appear in an argv, log, fact or report."""
+    """Valid and forged credentials. They must never appear in an argv, log, fact or report.
+
+    Attributes:
+        key_files: the paths of the user's certificate and key on the runner; None for a login by password.
+    """
 
     user: str
-    authorized: ClientCredential | None
+    key_files: tuple[str, str] | None
     password: str
     forged_user: ClientCredential
     forged_node: ClientCredential
@@ -90,91 +106,154 @@ class LoginProbe:
 
 
 AuthProbe: TypeAlias = HandshakeProbe | LoginProbe
+Route: TypeAlias = tuple[str, MemberPod]
+"""The region of a client, and the pod at which it logs in."""
 
 
 def observe_authentication(
     clusters: Clusters,
     probe_set: ProbeSet,
+    facts: Tls,
     members: Sequence[MemberPod],
     trusted: Sequence[x509.Certificate],
     console_cas: Sequence[x509.Certificate] = (),
-) -> tuple[tuple[PresentedChain, ...], tuple[Login, ...], tuple[Gap, ...]]:
-    """Run all handshakes and logins from every region. Probe errors become gaps."""
-    plan, access = database_of(clusters.fleet.plan), clusters.fleet.database
-    if Capability.SECRETS not in clusters.fleet.effective_capabilities:
-        access = None  # whoever may exec into a probe pod could read the credentials there
+) -> Tls:
+    """Add the handshakes and logins of every region to `facts`. Probe errors become gaps."""
+    design, access = clusters.fleet.plan, clusters.fleet.database
+    plan = database_of(design)
     addressable = [member for member in members if member.address is not None]
-    gaps = [
+    gaps = list(facts.gaps)
+    gaps += (
         Gap(member.region, f"{member.namespace}/{member.name}", "the pod has no address", PARTS)
         for member in members
         if member.address is None
-    ]
+    )
     if not addressable:
-        return (), (), tuple(gaps)
+        return replace(facts, gaps=tuple(gaps))
     try:
         credentials = load_credentials(access or DatabaseAccess(user=NODE, ca_file=""), trusted)
     except OSError as error:
-        return (), (), (*gaps, Gap.of("", "credentials of the database", error, PARTS))
+        return replace(facts, gaps=(*gaps, Gap.of("", "credentials of the database", error, PARTS)))
     sources = {pod.region: pod for pod in reversed(probe_set.clients())}
     gaps += [
         Gap.of(region, "database login probes", probe_set.absence(region), PARTS)
         for region in clusters.regions
         if region not in sources
     ]
-    probes = {region: list(plan_auth_probes(clusters, plan, region, addressable, credentials)) for region in sources}
-    if access is None:  # a rejected login proves nothing without the control login, so none is attempted
-        probes = {
-            region: [
-                probe for probe in planned if isinstance(probe, HandshakeProbe) or probe.port is DatabasePort.CONSOLE
-            ]
-            for region, planned in probes.items()
-        }
+    probes = {region: list(plan_handshakes(design, region, addressable)) for region in sources}
+    # A rejected login proves nothing without the control login, so none is attempted without `database.access`.
+    routes = choose_routes(design, sorted(sources), addressable) if access else []
+    with closing(Tunnels(clusters, probe_set)) as tunnels:
+        before = _control_logins(tunnels, plan, routes, credentials)
+        working = [route for route, controls in before.items() if controls[0].accepted]
+        demo_users = _find_demo_users(tunnels, plan, access, working, gaps) if access else None
+        for source, member in routes:
+            probes[source] += plan_rejected_logins(plan, member, credentials.user, demo_users or ())
+        results = list(_run_in_pods(clusters, sources, probes, credentials, gaps))
+        after = _control_logins(tunnels, plan, working, credentials)
+    presented = []
+    logins = [login for controls in before.values() for login in controls]
+    for source, probe, result in results:
+        if isinstance(probe, HandshakeProbe):
+            presented.append(parse_handshake(source, probe, result, (*trusted, *console_cas)))
+        else:
+            logins.append(parse_login(source, probe, result))
+    logins += (login for controls in after.values() for login in controls)
+    return replace(facts, presented=tuple(presented), logins=tuple(logins), demo_users=demo_users, gaps=tuple(gaps))
+
+
+def _run_in_pods(
+    clusters: Clusters,
+    sources: Mapping[str, ProbePod],
+    probes: Mapping[str, Sequence[AuthProbe]],
+    credentials: LoginCredentials,
+    gaps: list[Gap],
+) -> Iterator[tuple[str, AuthProbe, Handshake]]:
+    """Yield each probe with its source region and its result."""
+    plan = database_of(clusters.fleet.plan)
 
     def work(cluster: Cluster, pod: ProbePod) -> HandshakesResult:
         targets = [build_target(probe, plan, credentials) for probe in probes[pod.region]]
         return run_operation(cluster, pod, ops.authenticate(timeout=TIMEOUT_S, targets=targets), within=EXEC_TIMEOUT)
 
-    presented: list[PresentedChain] = []
-    logins: list[Login] = []
     for pod, response in clusters.each(sources.values(), lambda pod: pod.region, work):
         if isinstance(response, ProbeError):
             gaps.append(Gap.of(pod.region, "database login probes", response, PARTS))
             continue
         for probe, result in zip(probes[pod.region], response["targets"], strict=True):
-            if isinstance(probe, HandshakeProbe):
-                presented.append(parse_handshake(pod.region, probe, result, (*trusted, *console_cas)))
-            else:
-                logins.append(parse_login(pod.region, probe, result))
-    return tuple(presented), tuple(logins), tuple(gaps)
+            yield pod.region, probe, result
+
+
+def _control_logins(
+    tunnels: Tunnels, plan: DatabasePlan, routes: Sequence[Route], credentials: LoginCredentials
+) -> dict[Route, list[Login]]:
+    """Log in from the runner on each route. The first login of a route is that on the SQL port."""
+    ports = [DatabasePort.SQL]
+    if plan.engine == COCKROACHDB and credentials.key_files:  # TLS on the RPC port accepts any certificate of the CA
+        ports.append(DatabasePort.RPC)
+
+    def log_in(route: Route) -> list[Login]:
+        source, member = route
+        probes = (LoginProbe(member, port, LoginKind.AUTHORIZED, credentials.user) for port in ports)
+        targets = ((probe, build_target(probe, plan, credentials)) for probe in probes)
+        return [_log_in_through(tunnels, source, probe, target) for probe, target in targets]
+
+    if routes:
+        tunnels.start()
+    return dict(map_concurrently(log_in, routes))
+
+
+def _log_in_through(dialer: Dialer, source: str, probe: LoginProbe, target: HandshakeTarget) -> Login:
+    address, port = dialer.forward(source, target["address"], target["port"])
+    seconds = CONTROL_TIMEOUT.total_seconds()
+    result = attempt_login({**target, "address": address, "port": port}, seconds, time.monotonic() + seconds)
+    login = parse_login(source, probe, result)
+    error = dialer.last_error(source, target["address"], target["port"])
+    if error and not login.accepted:  # the runner sees only that the tunnel closed the connection
+        return replace(login, accepted=None, detail=error)
+    return login
+
+
+def _find_demo_users(
+    dialer: Dialer, plan: DatabasePlan, access: DatabaseAccess, routes: Sequence[Route], gaps: list[Gap]
+) -> tuple[str, ...] | None:
+    """Return those of `DEMO_USERS` that exist, from the first pod that answers; None, with a gap, if none does."""
+    from meshproof.probes.database import session  # psycopg is slow to load, and every process imports the observers
+
+    parameters = session.login_parameters(access) | {"dbname": LOGIN_DATABASE}
+    failure: object = "no control login succeeded"
+    for source, member in routes:
+        endpoint = dialer.forward(source, str(member.address), plan.sql_port)
+        deadline = time.monotonic() + CONTROL_TIMEOUT.total_seconds()
+        try:
+            connection = session.open_connection(parameters, member.fqdn, endpoint, deadline)
+            with closing(session.SqlSession(connection)) as sql:
+                return tuple(sorted(name for (name,) in sql.query(FIND_USERS, DEMO_USERS, within=CONTROL_TIMEOUT)))
+        except DatabaseError as error:
+            failure = error
+    gaps.append(Gap.of("", "the database's users", failure, ("demo_users",)))
+    return None
 
 
 def load_credentials(access: DatabaseAccess, trusted: Sequence[x509.Certificate]) -> LoginCredentials:
     """Load the declared credentials and forge untrusted ones. Raises OSError if a file is unreadable."""
-
-    def text(file: str | None) -> str:
-        return Path(file).read_text(encoding="utf-8") if file else ""
-
-    authorized = ClientCredential(text(access.certificate), text(access.key)) if access.certificate else None
+    password = Path(access.password).read_text(encoding="utf-8") if access.password else ""
     return LoginCredentials(
         access.user,
-        authorized,
-        register(text(access.password).rstrip("\n")),
+        (access.certificate, access.key) if access.certificate and access.key else None,
+        register(password.rstrip("\n")),
         forged_credential(trusted[0], access.user),
         forged_credential(trusted[0], NODE),
         "".join(ca.public_bytes(Encoding.PEM).decode("ascii") for ca in trusted),
     )
 
 
-def plan_auth_probes(
-    clusters: Clusters, plan: DatabasePlan, source: str, members: Sequence[MemberPod], credentials: LoginCredentials
-) -> Iterator[AuthProbe]:
-    """Yield the probes to run from a region, where policy admits its clients. A control login is first and last."""
-    design = clusters.fleet.plan
+def plan_handshakes(design: Plan, source: str, members: Sequence[MemberPod]) -> Iterator[AuthProbe]:
+    """Yield the handshakes and plain HTTP requests of a region, where policy admits its clients."""
+    plan = database_of(design)
     for member in members:
         sql_clients = client_regions(design, member.region, plan.sql_port)
         console_clients = client_regions(design, member.region, plan.console_port)
-        if source in sql_clients:
-            yield LoginProbe(member, DatabasePort.SQL, LoginKind.AUTHORIZED, credentials.user)
         if source in _preferably_remote(sql_clients, member):
             yield HandshakeProbe(member, DatabasePort.SQL, member.fqdn)
         if source in _preferably_remote(console_clients, member):
@@ -184,19 +263,33 @@ def plan_auth_probes(
             yield HandshakeProbe(member, DatabasePort.SQL, plan.pod_fqdn(source, f"{plan.service_in(source)}-0"))
         if source in console_clients:
             yield LoginProbe(member, DatabasePort.CONSOLE, LoginKind.PLAINTEXT, "")
-        if source not in sql_clients:
-            continue
-        for attempt in (LoginKind.PLAINTEXT, LoginKind.WITHOUT_CREDENTIALS, LoginKind.FOREIGN_CERTIFICATE):
-            yield LoginProbe(member, DatabasePort.SQL, attempt, credentials.user)
-        for user in DEMO_USERS:
-            yield LoginProbe(member, DatabasePort.SQL, LoginKind.PUBLISHED_PASSWORD, user)
-        if plan.engine == COCKROACHDB:
-            yield LoginProbe(member, DatabasePort.RPC, LoginKind.FOREIGN_NODE, NODE)
-            if credentials.authorized:  # the control: TLS on the RPC port accepts any certificate of the CA
-                yield LoginProbe(member, DatabasePort.RPC, LoginKind.AUTHORIZED, credentials.user)
-        else:
-            yield LoginProbe(member, DatabasePort.SQL, LoginKind.FOREIGN_NODE, REPLICATOR)
-        yield LoginProbe(member, DatabasePort.SQL, LoginKind.AUTHORIZED, credentials.user)
+
+
+def choose_routes(design: Plan, sources: Sequence[str], members: Sequence[MemberPod]) -> list[Route]:
+    """Give each pod one region whose clients policy admits, because every failed login shows in the database's log.
+
+    The regions take turns: a pod's flags apply to all clients, and CockroachDB's rules for a client to all pods.
+    """
+    routes = []
+    for turn, member in enumerate(members, start=1):
+        clients = client_regions(design, member.region, database_of(design).sql_port)
+        if admitted := [region for region in sources if region in clients]:
+            routes.append((admitted[turn % len(admitted)], member))
+    return routes
+
+
+def plan_rejected_logins(
+    plan: DatabasePlan, member: MemberPod, user: str, demo_users: Sequence[str]
+) -> Iterator[LoginProbe]:
+    """Yield the logins that a pod must reject. None of them has a real credential."""
+    for attempt in (LoginKind.PLAINTEXT, LoginKind.WITHOUT_CREDENTIALS, LoginKind.FOREIGN_CERTIFICATE):
+        yield LoginProbe(member, DatabasePort.SQL, attempt, user)
+    for demo_user in demo_users:
+        yield LoginProbe(member, DatabasePort.SQL, LoginKind.PUBLISHED_PASSWORD, demo_user)
+    if plan.engine == COCKROACHDB:
+        yield LoginProbe(member, DatabasePort.RPC, LoginKind.FOREIGN_NODE, NODE)
+    else:
+        yield LoginProbe(member, DatabasePort.SQL, LoginKind.FOREIGN_NODE, REPLICATOR)
 
 
 def _preferably_remote(regions: Sequence[str], member: MemberPod) -> Sequence[str]:
@@ -223,19 +316,23 @@ def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredent
     if probe.attempt is LoginKind.FOREIGN_NODE:
         return _with_certificate(_as_inter_node(target, plan), credentials.forged_node)
     if probe.port is DatabasePort.RPC:
-        return _with_certificate(_as_inter_node(target, plan), credentials.authorized)
+        return _with_key_files(_as_inter_node(target, plan), credentials)
     if probe.attempt is LoginKind.FOREIGN_CERTIFICATE:
         return _with_certificate(login, credentials.forged_user)
     if probe.attempt is LoginKind.PUBLISHED_PASSWORD:
         return {**login, "password": PUBLISHED_PASSWORD}
-    if probe.attempt is LoginKind.AUTHORIZED and credentials.authorized is None:
+    if probe.attempt is LoginKind.AUTHORIZED and credentials.key_files is None:
         # Send the real password only to a verified server.
         return {**login, "password": credentials.password, "ca": credentials.ca_pem}
-    return _with_certificate(login, credentials.authorized) if probe.attempt is LoginKind.AUTHORIZED else login
+    return _with_key_files(login, credentials) if probe.attempt is LoginKind.AUTHORIZED else login
 
 
-def _with_certificate(target: HandshakeTarget, credential: ClientCredential | None) -> HandshakeTarget:
-    return {**target, "certificate": credential.certificate, "key": credential.key} if credential else target
+def _with_certificate(target: HandshakeTarget, credential: ClientCredential) -> HandshakeTarget:
+    return {**target, "certificate": credential.certificate, "key": credential.key}
+
+
+def _with_key_files(target: HandshakeTarget, credentials: LoginCredentials) -> HandshakeTarget:
+    return {**target, "key_files": credentials.key_files} if credentials.key_files else target
 
 
 def _as_inter_node(target: HandshakeTarget, plan: DatabasePlan) -> HandshakeTarget:

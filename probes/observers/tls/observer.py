@@ -54,22 +54,17 @@ def observe_tls(clusters: Clusters, probe_set: ProbeSet) -> Tls:
             gaps.append(Gap(region, "database pods", error, ("files", "presented", "logins")))
     cas = tuple(describe_certificates(trusted))
     console_cas = _read_console_cas(access.console_ca_file, gaps) if access and access.console_ca_file else []
-    facts = Tls(at, cas, console_cas=tuple(describe_certificates(console_cas)))
+    facts = Tls(at, cas, gaps=tuple(gaps), console_cas=tuple(describe_certificates(console_cas)))
     if Capability.SECRETS not in clusters.fleet.effective_capabilities:
-        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted, console_cas)
-        return replace(facts, presented=presented, logins=logins, gaps=(*gaps, *login_gaps), handshakes_only=True)
+        facts = replace(facts, handshakes_only=True)
+        return observe_authentication(clusters, probe_set, facts, members, trusted, console_cas)
     with ThreadPoolExecutor(max_workers=2, thread_name_prefix="tls") as pool:
         secrets_future = pool.submit(observe_secrets, clusters, plan, trusted)
         files_future = pool.submit(observe_files, clusters, members)
-        presented, logins, login_gaps = observe_authentication(clusters, probe_set, members, trusted, console_cas)
+        facts = observe_authentication(clusters, probe_set, facts, members, trusted, console_cas)
         (secrets, secret_gaps), (files, file_gaps) = secrets_future.result(), files_future.result()
     return replace(
-        facts,
-        secrets=secrets,
-        files=mark_ca_keys(files, cas, secrets),
-        presented=presented,
-        logins=logins,
-        gaps=(*gaps, *secret_gaps, *file_gaps, *login_gaps),
+        facts, secrets=secrets, files=mark_ca_keys(files, cas, secrets), gaps=(*facts.gaps, *secret_gaps, *file_gaps)
     )
 
 

@@ -93,6 +93,7 @@ def test_validate_replay_and_attach(lab, control, folder, request):
                 request.addfinalizer(partial(control.delete, region.name, f"{path}/{each['metadata']['name']}"))
     meshproof(f"run prod.yaml -n 1 --record today {selection}")
     assert verdicts("reports") == expected
-    assert "meshproof[capture]" in meshproof(f"replay today --reports again {selection} --requirement NET-MTU-004", 11)
-    assert verdicts("again") == expected | {"NET-MTU-004": "not-tested"}
+    # Without the extra `capture`, the tunnel is judged by the path MTU, which this recording lacks.
+    meshproof(f"replay today --reports again {selection} --requirement NET-MTU-004", 11)
+    assert verdicts("again") == expected | {"NET-MTU-004": "inconclusive"}
     assert set(folder.glob("venv/lib/*/site-packages/meshproof/**/*")) == installed

@@ -63,6 +63,7 @@ NET-MTU-002 test_path_mtu_equals_pod_mtu: {examined: 24, mtu: all}
 NET-MTU-002 test_security_groups_allow_pmtu_discovery: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-MTU-003 test_bulk_transfers_do_not_stall: {examined: 6, mtu: '* transfers'}
 NET-MTU-004 test_packets_between_clusters_are_encapsulated: {examined: 48, addressing: '* pools', encapsulation: '* captures tunnels', inventory: all}
+NET-MTU-004 test_tunnel_hides_the_routers: {}
 NET-MTU-006 test_encapsulation_is_consistent: {examined: 9, addressing: all, components: all, inventory: none}
 NET-MTU-008 test_pod_mtu_is_consistent: {examined: 6, inventory: none, mtu: '* paths'}
 NET-MTU-009 test_external_tunnel_packets_reach_no_pod: {examined: 6, encapsulation: '* crafted external_hosts', networks: none, underlay: none}
@@ -153,5 +154,5 @@ SEC-TLS-009 test_node_and_client_secrets_exist: {examined: 6, tls: '* secrets'}
 SEC-TLS-010 test_key_file_modes: {examined: 6, tls: '* files'}
 SEC-TLS-012 test_certificate_validity: {examined: 10, tls: '* files other_secrets presented secrets'}
 SEC-TLS-013 test_login_requires_credentials: {examined: 18, tls: '* logins presented'}
-SEC-TLS-014 test_published_passwords_are_rejected: {examined: 18, tls: '* logins presented'}
+SEC-TLS-014 test_published_passwords_are_rejected: {examined: 18, tls: '* demo_users logins presented'}
 SEC-TLS-015 test_untrusted_nodes_are_rejected: {examined: 9, tls: '* logins presented'}

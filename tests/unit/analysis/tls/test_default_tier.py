@@ -1,4 +1,4 @@
-"""Below the tier secrets, the served certificates are judged against the given CA, and no credential enters a pod."""
+"""Below the tier secrets, served certificates and rejected logins are judged, and no credential enters a pod."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -10,14 +10,17 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from meshproof.cli.coverage import predict_coverage
-from meshproof.model.facts import DatabasePort, Workloads
+from meshproof.model.facts import DatabasePort, LoginKind, Tls, Workloads
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.model.plan import CLIENT, DATABASE, AllowedFlow
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
+from meshproof.probes.database import session
+from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls import authentication
 from meshproof.probes.observers.tls.observer import observe_tls
+from meshproof.suites.tls import test_authentication as logins
 from meshproof.suites.tls import test_certificates as checks
 from meshproof.suites.tls.test_authentication import test_console_requires_https as check_console
 from tests.topologies import vary
@@ -43,10 +46,10 @@ def serving(**changes):
     return replace(SERVED, presented=tuple(map(change, SERVED.presented)))
 
 
-def test_the_default_tier_tests_handshakes_and_ingress():
+def test_the_default_tier_tests_handshakes_logins_and_ingress():
     fleet = replace(FLEET, capabilities=FLEET.capabilities | {Capability.POLICY})
     tested = [row.requirement.id for row in predict_coverage(fleet).with_outcome(Outcome.MET) if not row.remarks]
-    assert [each[-3:] for each in tested if each.startswith("SEC-TLS")] == ["002", "003", "004", "006", "012"]
+    assert [int(each[-3:]) for each in tested if each.startswith("SEC-TLS")] == [1, 2, 3, 4, 6, 12, 13, 14, 15]
     assert "NET-POL-011" in tested
 
 
@@ -77,36 +80,97 @@ def test_a_certificate_that_may_be_renewed_in_time_gets_a_remark():
     assert "renew it" in verdict.warnings[0]
 
 
-def targets_by_source(monkeypatch, plan):
-    """Return what the agent of each region is asked to do at one pod. The files of the login do not exist."""
-    sent = {}
+MEMBERS = [
+    MemberPod(at, at, "db-0", f"db-0.{at}", IPv4Address(f"192.168.{index}.5"), ())
+    for index, at in enumerate(policy_world.REGIONS)
+]
+REJECTED = {"outcome": "open", "code": "28000"}
+LOGIN_CHECKS = (
+    logins.test_plaintext_is_rejected,
+    logins.test_login_requires_credentials,
+    logins.test_published_passwords_are_rejected,
+    logins.test_untrusted_nodes_are_rejected,
+)
+
+
+def fake_tunnels(monkeypatch, users=(), error=""):
+    """Replace the runner's own connections, and return the list that receives the targets of its logins."""
+    targets = []
+
+    def attempt_login(target, *_limits):
+        targets.append(target)
+        return {"outcome": "open", "closed": True} if error else {"outcome": "open", "ready": True}
+
+    tunnels = Mock(forward=lambda *_: ("127.0.0.1", 1), last_error=lambda *_: error)
+    query = Mock(side_effect=users) if isinstance(users, Exception) else lambda *_, **__: [(each,) for each in users]
+    monkeypatch.setattr(authentication, "Tunnels", lambda *_: tunnels)
+    monkeypatch.setattr(authentication, "attempt_login", attempt_login)
+    monkeypatch.setattr(session, "open_connection", Mock())
+    monkeypatch.setattr(session, "SqlSession", lambda _: Mock(query=query))
+    return targets
+
+
+def observe(monkeypatch, plan=PLAN, members=MEMBERS, answer=lambda _target: REJECTED, tier=Tier.PROBES, **database):
+    """Return the facts, the targets of each region's agent, and those of the runner."""
+    sent, controls = {}, fake_tunnels(monkeypatch, **database)
 
     def run_operation(_cluster, pod, operation, **_options):
         sent[pod.region] = operation["targets"]
-        return {"targets": [{"outcome": "dropped"}] * len(operation["targets"])}
+        return {"targets": list(map(answer, operation["targets"]))}
 
     monkeypatch.setattr(authentication, "run_operation", run_operation)
-    fleet = replace(FLEET, plan=plan, database=DatabaseAccess("root", "ca.crt", "absent.crt", "absent.key"))
+    fleet = replace(FLEET, plan=plan, tier=tier, database=DatabaseAccess("root", "ca.crt", "root.crt", "root.key"))
     regions = policy_world.REGIONS
     clusters = Mock(fleet=fleet, regions=regions, each=lambda pods, _, work: [(pod, work(None, pod)) for pod in pods])
     probes = Mock(clients=lambda: [Mock(region=region) for region in regions])
-    member = MemberPod(EAST, EAST, "db-0", "db-0.east", IPv4Address("192.168.0.5"), ())
-    authentication.observe_authentication(clusters, probes, [member], [CertificateAuthority().certificate])
-    return sent
+    trusted = [CertificateAuthority().certificate]
+    return authentication.observe_authentication(clusters, probes, Tls(AT), members, trusted), sent, controls
 
 
-def test_no_login_is_attempted(monkeypatch):
-    sent = targets_by_source(monkeypatch, FLEET.plan)
-    keys = {key for targets in sent.values() for target in targets for key in target}
-    assert "ca" in keys
-    assert not keys & {"key", "password", "startup"}
+def outcomes(tls):
+    return [check(PLAN, tls).outcome.value for check in LOGIN_CHECKS]
+
+
+@pytest.mark.parametrize("tier", [Tier.PROBES, Tier.SECRETS])
+def test_only_the_runner_uses_the_credentials(monkeypatch, tier):
+    tls, sent, controls = observe(monkeypatch, tier=tier)
+    assert not {key for targets in sent.values() for target in targets for key in target} & {"key_files", "password"}
+    assert {target["key_files"] for target in controls} == {("root.crt", "root.key")}
+    assert outcomes(tls) == ["met"] * 4
+
+
+def test_each_pod_logs_four_failed_logins_and_each_region_sends_some(monkeypatch):
+    tls, _, _ = observe(monkeypatch)
+    failed = [each for each in tls.logins if each.accepted is False and each.port is not DatabasePort.CONSOLE]
+    assert sorted(each.region for each in failed) == sorted(4 * policy_world.REGIONS)
+    assert {each.source for each in failed} == set(policy_world.REGIONS)
+
+
+def test_a_published_password_is_tried_only_for_a_user_that_exists(monkeypatch):
+    def answer(target):
+        return {"outcome": "open", "ready": True} if target.get("password") else REJECTED
+
+    tls, _, _ = observe(monkeypatch, answer=answer, users=["craig"])
+    assert {each.user for each in tls.logins if each.attempt is LoginKind.PUBLISHED_PASSWORD} == {"craig"}
+    assert outcomes(tls) == ["met", "met", "violated", "met"]
+
+
+def test_unread_users_leave_only_their_requirement_undecided(monkeypatch):
+    tls, _, _ = observe(monkeypatch, users=DatabaseError("permission denied"))
+    assert outcomes(tls) == ["met", "met", "inconclusive", "met"]
+
+
+def test_a_rejection_needs_the_control_login(monkeypatch):
+    tls, _, _ = observe(monkeypatch, error="Connection refused")
+    assert outcomes(tls) == ["inconclusive"] * 4
+    assert "Connection refused" in logins.test_plaintext_is_rejected(PLAN, tls).observed
 
 
 def test_only_declared_connections_are_made(monkeypatch):
     local_sql = AllowedFlow(CLIENT, DATABASE, (26257,), same_region=True)
     plan = vary(FLEET.plan, policy=replace(FLEET.plan.policy, all_flows=(local_sql,)))
-    sent = targets_by_source(monkeypatch, plan)
-    assert [(region, target["port"]) for region in sent for target in sent[region]] == [(EAST, 26257)]
+    _, sent, _ = observe(monkeypatch, plan, members=MEMBERS[:1])
+    assert {(region, target["port"]) for region in sent for target in sent[region]} == {(EAST, 26257)}
     assert check_console(plan, SERVED).outcome is Outcome.NOT_TESTED
 
 
@@ -121,6 +185,7 @@ def test_declared_ca_of_the_console(monkeypatch, tmp_path, declared, outcome):
         return {"outcome": "open", "closed": True, "chain": ["".join(pem.splitlines()[1:-1])]}
 
     monkeypatch.setattr(authentication, "run_operation", lambda *x, **_: {"targets": map(answer, x[2]["targets"])})
+    fake_tunnels(monkeypatch)
     access = DatabaseAccess("root", str(tmp_path / "db"), console_ca_file=str(tmp_path / declared))
     regions, address = policy_world.REGIONS, IPv4Address("192.168.0.5")
     clusters = Mock(

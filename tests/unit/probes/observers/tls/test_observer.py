@@ -34,11 +34,11 @@ from tests.unit.probes.certificate_authority import CertificateAuthority
 
 PLAN = DatabasePlan(engine="postgresql")
 CA = CertificateAuthority()
-NODE, ROOT = CA.issue("node", names=("db.east", "*.db.east")), CA.issue("root")
+NODE = CA.issue("node", names=("db.east", "*.db.east"))
 MEMBER = MemberPod("east", "east", "cockroachdb-0", "cockroachdb-0.east", IPv4Address("192.168.0.5"), ("/certs",))
 CREDENTIALS = LoginCredentials(
     "root",
-    ROOT,
+    ("client.root.crt", "client.root.key"),
     "",
     forged_credential(CA.certificate, "root"),
     forged_credential(CA.certificate, "node"),
@@ -159,7 +159,7 @@ def entry(attempt, port=DatabasePort.SQL, user="root"):
 def test_only_control_login_uses_real_key():
     for attempt in LoginKind:
         target = build_target(entry(attempt), PLAN, CREDENTIALS)
-        assert (target.get("key") == ROOT.key) is (attempt is LoginKind.AUTHORIZED)
+        assert ("key_files" in target) is (attempt is LoginKind.AUTHORIZED)
 
 
 def test_password_requires_server_verification():
