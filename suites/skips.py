@@ -31,6 +31,15 @@ ENCRYPTED = not_applicable_if(
 SINGLE_NODES = not_applicable_if(
     lambda plan: all(region.node_counts[-1] < 2 for region in plan.regions), "every cluster has a single node"
 )
+NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.probe_traffic, "needs underlay.probe_traffic")
+
+
+def kernel_routes_are_read(fleet: Fleet) -> Verdict | None:
+    """Skip a check whose evidence is weaker than the routing tables of the nodes."""
+    if fleet.effective_capabilities >= {Capability.CNI_AGENTS, Capability.NODE_PROBES}:
+        return not_applicable("", "another check reads the routes of the nodes")
+    return None
+
 
 NEEDS_NODE_INTERFACES = not_tested("", "needs the tier node-access, with probes.host_network", opt_in=True)
 

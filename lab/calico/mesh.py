@@ -14,6 +14,7 @@ from meshproof.lab.calico.cni import CalicoPodNetwork
 from meshproof.lab.calico.control_plane import BGP_SECRET, FELIX_HEALTH_PORT, LOOPBACK, NAMESPACE
 from meshproof.lab.calico.federation import FederatedServices, Typha
 from meshproof.lab.calico.ipam import Ipam
+from meshproof.lab.calico.node_status import NodeStatusReporter
 from meshproof.lab.calico.operator import TigeraOperator
 from meshproof.lab.calico.policy.engine import PolicyEngine
 from meshproof.lab.calico.resources import (
@@ -215,6 +216,13 @@ class CalicoMesh:
         self._agents = [_NodeReconciler(node) for node in topology.nodes]
         self._changed = asyncio.Event()
         self._operators = [TigeraOperator(clients[region.name, TIGERA_OPERATOR]) for region in topology.regions]
+        self._reporters = [
+            NodeStatusReporter(
+                clients[region.name, CALICO_NODE],
+                {node.name: host_tree(node.name) / BIRD_FOLDER / "bird.ctl" for node in region.nodes},
+            )
+            for region in topology.regions
+        ]
 
     def network(self, region: str) -> CalicoPodNetwork:
         """Return the CNI plugin of a region."""
@@ -236,7 +244,7 @@ class CalicoMesh:
             tasks.create_task(self._reconcile_loop())
             for watch in self._watches.values():
                 await watch.synced()
-            for components in (self._engines.values(), self._typhas, self._services, self._operators):
+            for components in (self._engines.values(), self._typhas, self._services, self._operators, self._reporters):
                 for component in components:
                     tasks.create_task(component.run())
 

@@ -37,6 +37,7 @@ def _resource(plural: str, kind: str) -> Resource:
 BGP_CONFIGURATIONS = _resource("bgpconfigurations", "BGPConfiguration")
 BGP_PEERS = _resource("bgppeers", "BGPPeer")
 BLOCK_AFFINITIES = _resource("blockaffinities", "BlockAffinity")
+NODE_STATUSES = _resource("caliconodestatuses", "CalicoNodeStatus")
 FELIX_CONFIGURATIONS = _resource("felixconfigurations", "FelixConfiguration")
 IPAM_BLOCKS = _resource("ipamblocks", "IPAMBlock")
 IP_POOLS = _resource("ippools", "IPPool")

@@ -66,6 +66,7 @@ def _definitions() -> list[KubeObject]:
             for kinds in (_CLUSTER_KINDS, _NAMESPACED_KINDS)
             for plural, kind in kinds.items()
         ),
+        custom_resource_definition(GROUP, "v1", "caliconodestatuses", "CalicoNodeStatus", status=True),
         custom_resource_definition(OPERATOR_GROUP, "v1", "installations", "Installation"),
         custom_resource_definition(OPERATOR_GROUP, "v1", "tigerastatuses", "TigeraStatus", status=True),
     ]

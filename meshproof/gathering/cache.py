@@ -28,7 +28,15 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families, needs_of, predecessors
 from meshproof.storage.changes import ChangeLog
-from meshproof.storage.facts import GATHERING, facts_file, read_facts, read_failure, write_facts, write_failure
+from meshproof.storage.facts import (
+    GATHERING,
+    facts_file,
+    lock_path,
+    read_facts,
+    read_failure,
+    write_facts,
+    write_failure,
+)
 from meshproof.storage.files import write_json
 from meshproof.storage.locks import hold_lock, lease_folder, lock_file
 from meshproof.storage.run_folder import Run
@@ -113,7 +121,7 @@ class FactCache:
 
     def lock(self, family: str) -> AbstractContextManager[object]:
         """Return the lock that is held while a family is pending or being gathered."""
-        return lock_file(self._folder / f".{family}.lock")
+        return lock_file(lock_path(self._folder, family))
 
     def await_families(self, names: Iterable[str]) -> None:
         """Wait for those of the families that are pending or being gathered."""

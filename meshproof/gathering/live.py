@@ -23,7 +23,7 @@ from meshproof.logs import ignore_errors, log
 from meshproof.model.bugs import is_bug, report_bug
 from meshproof.model.changes import Dependency
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.facts import CloudNetworks, PodSample, Policies
+from meshproof.model.facts import CloudNetworks, PodSample, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
@@ -46,7 +46,7 @@ from meshproof.provision.outages.recovery import exclusive_disruption, recorded_
 from meshproof.provision.progress import Progress
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
 from meshproof.storage.changes import ChangeLog
-from meshproof.storage.facts import facts_file, read_facts
+from meshproof.storage.facts import facts_file, lock_path, read_facts
 from meshproof.storage.files import write_json, write_text
 from meshproof.storage.locks import hold_pod_ip_lock, lock_file
 from meshproof.storage.run_folder import ENVIRONMENT, Run
@@ -266,6 +266,7 @@ class LiveSource:
                 fleet, run.id, lambda: _gathered(run, "networks", CloudNetworks) or self.provider.networks(fleet)
             )
             self._clusters.policies = lambda: _gathered(run, "policies", Policies)
+            self._clusters.reachability = partial(_await_reachability, run)
             self._clusters.before_delete = ChangeLog(run).announce_deletion
             self._clusters.pod_ip_lock = partial(hold_pod_ip_lock, fleet, exclusive=False)
             self._clusters.known_to_respond = run.fleet.exists()  # in a worker, the controller has reached them
@@ -358,6 +359,11 @@ def _lock_probe_set(run: Run) -> AbstractContextManager[object]:
 def _gathered(run: Run, family: str, kind: type[F]) -> F | None:
     path = facts_file(run.facts, family)
     return read_facts(path, kind) if path.exists() else None
+
+
+def _await_reachability(run: Run) -> ReachabilityMatrix | None:
+    with lock_file(lock_path(run.facts, "reachability")):
+        return _gathered(run, "reachability", ReachabilityMatrix)
 
 
 def journal_probes(fleet: Fleet, run: str) -> Journal:

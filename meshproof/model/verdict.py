@@ -34,6 +34,8 @@ class GapReason(str, Enum):
     """The Kubernetes API denied a request. The requirement is not tested, rather than inconclusive."""
     UNOBSERVED = "unobserved"
     """An API or exec request failed despite retries, which says nothing about the network under test."""
+    UNSUPPORTED = "unsupported"
+    """The cluster does not show the fact at this tier. Without other gaps, the requirement is not tested."""
     UNRECORDED = "unrecorded"
     """A replay needs facts that its recording lacks."""
     BUG = "bug"
@@ -227,7 +229,8 @@ def conclude(
     """Build a verdict from a check's findings.
 
     The outcome is violated if there is a violation, even if other facts are missing. Otherwise it is inconclusive if
-    there is a gap or nothing was examined, and else met: "9/9 WHAT conform (MEASURED)".
+    there is a gap or nothing was examined, and else met: "9/9 WHAT conform (MEASURED)". If all gaps are
+    `GapReason.UNSUPPORTED`, it is not tested instead.
 
     Args:
         expected: the required state in one sentence.
@@ -262,6 +265,8 @@ def conclude(
             layer=lowest_layer(violated),
             gaps=missing,
         )
+    if missing and all(gap.reason is GapReason.UNSUPPORTED for gap in missing):
+        return not_tested(expected, missing[0].observed, opt_in=True)
     if missing or examined == 0:
         observed = (
             f"{missing[0].subject}: {missing[0].observed}"

@@ -32,6 +32,11 @@ def facts_file(folder: Path, name: str) -> Path:
     return compressed if name.startswith(_COMPRESSED) or compressed.exists() else folder / f"{name}.json"
 
 
+def lock_path(folder: Path, family: str) -> Path:
+    """Return the file that is locked while a family is pending or being gathered."""
+    return folder / f".{family}.lock"
+
+
 def write_facts(path: Path, facts: object) -> None:
     """Write a family or an outage."""
     write_text(path, to_json(facts, compact=path.suffix == ".gz"))

@@ -16,8 +16,9 @@ from meshproof.model.facts import (
     Routing,
 )
 from meshproof.model.fleet import Capability
-from meshproof.model.plan import Cni
+from meshproof.model.plan import BgpTopology, Cni
 from meshproof.probes.observers import native
+from meshproof.probes.observers.calico import node_status
 from meshproof.probes.observers.calico.addressing import observe_addressing as calico_addressing
 from meshproof.probes.observers.calico.components import observe_components as calico_components
 from meshproof.probes.observers.calico.configuration import observe_configuration as calico_configuration
@@ -102,10 +103,21 @@ def observe_configuration(clusters: Clusters, probe_set: ProbeSet) -> MeshConfig
     )
 
 
-@observer("routing", phase=Phase.SNAPSHOT, needs=["cni-agents"], rbac=agent_exec_rules)
+def _routing_rules(scope: RbacScope) -> Iterator[RbacRule]:
+    yield from agent_exec_rules(scope)
+    if scope.has(Capability.BGP):
+        yield from node_status.RULES
+
+
+@observer("routing", phase=Phase.SNAPSHOT, rbac=_routing_rules)
 def observe_routing(clusters: Clusters, probe_set: ProbeSet) -> Routing:
-    """Read the BGP sessions and routes. Only Calico has any."""
-    return calico_routing(clusters, probe_set) if clusters.fleet.plan.cni is Cni.CALICO_BGP else Routing((), ())
+    """Read Calico's BGP sessions and routes: from BIRD if the tier allows exec, and otherwise from CalicoNodeStatus."""
+    plan = clusters.fleet.plan
+    if plan.cni is not Cni.CALICO_BGP or plan.bgp is BgpTopology.NONE:
+        return Routing((), ())
+    if Capability.CNI_AGENTS in clusters.fleet.effective_capabilities:
+        return calico_routing(clusters, probe_set)
+    return node_status.observe_node_statuses(clusters)
 
 
 @observer("forwarding", phase=Phase.SNAPSHOT, needs=["cni-agents"], rbac=agent_exec_rules)

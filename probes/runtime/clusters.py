@@ -16,7 +16,7 @@ from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
-from meshproof.model.facts import CloudNetworks, Gap, Policies
+from meshproof.model.facts import CloudNetworks, Gap, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
 from meshproof.probes.runtime.measurements import MeasurementCache
 
@@ -47,6 +47,7 @@ class Clusters:
         created: when the clients were created; in the controller, at the start of the run.
         networks: fetches the cloud's VPC facts on demand.
         policies: returns the family `policies` if the run has gathered it already.
+        reachability: waits for the family `reachability`, and returns it if the run gathers it.
         port_scan_width: a value of `SweepWidth`.
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
         known_to_respond: another process has reached the servers, so they are waited for from the first request on.
@@ -71,6 +72,7 @@ class Clusters:
         self.created = datetime.now(UTC)
         self.networks = networks
         self.policies: Callable[[], Policies | None] = lambda: None
+        self.reachability: Callable[[], ReachabilityMatrix | None] = lambda: None
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self._clients: dict[str, Cluster] = {}

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import yaml
 
+from meshproof.kube import node_statuses
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED
@@ -156,15 +157,22 @@ def rbac_objects(
 def admission_objects(
     fleet: Fleet, roles: Sequence[FeatureRole], account: Account, *others: Account
 ) -> Iterator[KubeObject]:
-    """Yield the ValidatingAdmissionPolicy that limits the accounts to the pods of this fleet, then its binding."""
+    """Yield the ValidatingAdmissionPolicies that limit the accounts to the objects of runs, and their bindings."""
     users = json.dumps([each.user for each in (account, *others)])
+    conditions = {"matchConditions": [{"name": account.name, "expression": f"request.userInfo.username in {users}"}]}
     values = _admission_values(fleet, roles)
-    spec = yaml.safe_load(Path(__file__).with_name("admission.yaml").read_bytes())
-    spec["matchConditions"] = [{"name": account.name, "expression": f"request.userInfo.username in {users}"}]
-    spec["variables"][:0] = [{"name": key, "expression": json.dumps(value)} for key, value in values.items()]
-    name = account.qualify("probe-pods")
-    yield _object(account, POLICY, name) | {"spec": spec}
-    yield _object(account, f"{POLICY}Binding", name) | {"spec": {"policyName": name, "validationActions": ["Deny"]}}
+    for_pods = _read_policy("admission.yaml")
+    for_pods["variables"][:0] = [{"name": key, "expression": json.dumps(value)} for key, value in values.items()]
+    specs = {account.qualify("probe-pods"): for_pods}
+    if any(rule.resource == node_statuses.RESOURCE for role in roles for rule in role.rules):
+        specs[account.qualify("node-statuses")] = _read_policy("node_status_admission.yaml")
+    for name, spec in specs.items():
+        yield _object(account, POLICY, name) | {"spec": spec | conditions}
+        yield _object(account, f"{POLICY}Binding", name) | {"spec": {"policyName": name, "validationActions": ["Deny"]}}
+
+
+def _read_policy(file: str) -> KubeObject:
+    return dict(yaml.safe_load(Path(__file__).with_name(file).read_bytes()))
 
 
 def _admission_values(fleet: Fleet, roles: Sequence[FeatureRole]) -> dict[str, object]:

@@ -27,7 +27,7 @@ from meshproof.model.facts import (
     PodPurpose,
     Routing,
 )
-from meshproof.model.facts.findings import describe_node_path, describe_nodes, missing_node_gaps, node_gap
+from meshproof.model.facts.findings import describe_node_path, describe_nodes, missing_node_gaps
 from meshproof.model.facts.shared_rows import distinct_rows, equivalent_nodes, node_tables
 from meshproof.model.formatting import (
     NodeKey,
@@ -387,13 +387,13 @@ def test_all_sessions_are_established(
     return conclude(
         expected="every BGP session is with a declared peer, and is Established",
         examined=len(sessions),
-        what="BGP sessions",
+        what=f"BGP sessions{routing.sample_note}",
         measured=format_counts((session.region for session in sessions if session.established), "Established in"),
         violations=_undeclared_or_down_sessions(inventory, configuration, nodes, sessions),
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
             *identity_gaps(plan, configuration),
-            *(node_gap(node, "BGP sessions", routing.gaps) for key, node in nodes.items() if key not in observed),
+            *missing_node_gaps(routing.sampled(nodes.values()), observed, "BGP sessions", routing.gaps),
         ],
         warnings=[
             f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"

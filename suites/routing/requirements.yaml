@@ -109,6 +109,7 @@ requirements:
         mesh between them is expected. Not applicable if all Calico clusters have one node. Cilium: reads every agent's
         status. With `cni.bgp: full-mesh`, every pair of nodes in a cluster needs a session. A session that is less than
         40 s old is read again until it reaches that age, unless it began within 120 s of a start of BIRD at either end.
+        Below the tier `node-access`, Calico's sessions are read from a CalicoNodeStatus, of a sample in large clusters.
       met: >-
         Both ends of each session report Established with `regions[].as_number`, or every Cilium agent reports that it
         is healthy. A remark names sessions that restarted in the last 10 minutes while BIRD kept running.
@@ -137,7 +138,8 @@ requirements:
     method:
       observation: >-
         Calico: runs `birdcl show protocols all` on every route reflector. Cilium: reads the remote cluster status of
-        every agent, and of KVStoreMesh if agents use its cache, and opens new connections as MESH-CP-002 does.
+        every agent, and of KVStoreMesh if agents use its cache, and opens new connections as MESH-CP-002 does. Below the
+        tier `node-access`, Calico's sessions are read as for NET-ROUTE-005, and their ASNs from the BGPPeers.
       met: >-
         Every route reflector has an Established session, with the planned ASN, to at least one route reflector of each
         remote cluster. With Cilium, every connection is up, ready and synchronized, and reports no unplanned cluster
@@ -193,19 +195,20 @@ requirements:
     severity: blocker
     ground: proven
     confirm: pod-routes
-    needs: [node-probes]
     method:
       observation: >-
         Reads the IPAM blocks and every node's kernel routes and devices, plus Cilium's BPF maps. Resolves each route to
         its tunnel endpoint or, without encapsulation, its BGP next hop; routes through Calico's WireGuard have neither.
         Routing tables that no `ip rule` selects are ignored. With native routing, each remote pod CIDR is checked
         instead of its blocks, the default route counts, and the next hops are read from the VPC route tables if there
-        are cloud facts and `block_size` is not 32.
+        are cloud facts and `block_size` is not 32. Without access to the nodes, the evidence is the pods' probes and, with
+        Calico, the prefixes that BIRD has learned; next hops and devices are then not verified.
       met: >-
         The longest matching route and all more specific routes are unicast routes through a device of the type
         `cni.encapsulation` or `cni.encryption`, with the block's owner as next hop. A /32 for a pod or tunnel address
         points to the node that hosts it, because Calico can borrow addresses from another node's block. With native
-        routing, the routes have a gateway.
+        routing, the routes have a gateway. Without access to the nodes, each route has carried a probe or, if the block
+        was not probed, is in BIRD's table. If a probe fails although no route is known to be wrong, it is not tested.
       violated: >-
         A route is missing, discards traffic, uses another device, has another next hop, or points into an unallocated
         part of a remote pod CIDR; a borrowed address has no /32 route; or the VPC has no route for a node's pod CIDR.
@@ -229,11 +232,10 @@ requirements:
     severity: normal
     ground: declared
     confirm: fib
-    needs: [node-probes]
     method:
       observation: >-
         Reads every node's routes and Calico's `serviceClusterIPs`. The default route counts only for routed services
-        with native routing.
+        with native routing. Without access to the nodes, only a routed service CIDR that BIRD has not learned is found.
       met: >-
         With `cni.services_routed`, each cluster advertises its service CIDR and every remote node routes it to a node
         of that cluster; with native routing, a route to a gateway suffices. Without it, nothing is advertised, no
@@ -350,7 +352,9 @@ requirements:
     cni: [calico]
     needs: [bgp]
     method:
-      observation: Runs `birdcl show route all` on every node and checks the prefix and origin AS of every BGP path.
+      observation: >-
+        Runs `birdcl show route all` on every node and checks the prefix and origin AS of every BGP path. Below the tier
+        `node-access`, reads the prefixes from a CalicoNodeStatus, which has no origin AS or next hop.
       met: >-
         Each prefix originates in its cluster's AS and is an owned IPAM block, an aggregate within the pod CIDR, a
         routed service CIDR or a /32 in it (`externalTrafficPolicy: Local`), or a pod or tunnel /32 via the node that

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 
@@ -12,6 +12,7 @@ from meshproof.analysis.routing.bgp import (
     describe_state,
     down_cause,
     identity_gaps,
+    is_local,
     peer_covers,
 )
 from meshproof.analysis.routing.expected import (
@@ -36,7 +37,7 @@ from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Plan
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
 from meshproof.suites import skips
 
 RECOMMENDED_REFLECTORS = 2
@@ -70,7 +71,7 @@ def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, rou
             ),
         ],
         gaps=[
-            *gap_findings([*configuration.gaps, *routing.gaps]),
+            *gap_findings([*configuration.gaps, *routing.gaps_in("sessions")]),
             *identity_gaps(plan, configuration),
             *(
                 Finding(ClusterRef(region), "nodeToNodeMeshEnabled to be observed", "its value is unknown")
@@ -176,27 +177,27 @@ def test_ibgp_sessions_are_established(
     peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     expected = f"every node has an Established iBGP session with each {peer} of its cluster"
     index = _SessionIndex(routing, configuration)
-    sessions = list(expected_ibgp_sessions(plan, inventory))
+    sessions = [each for each in expected_ibgp_sessions(plan, inventory) if index.sampled(each.node, each.peer)]
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for session in sessions:
         # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
         reverse = ExpectedSession(session.peer, session.node, session.peer_as)
         ends = [end for end in (session, reverse) if index.is_observed(end.node)]
-        unobserved += [end.node for end in (session, reverse) if end not in ends]
+        unobserved += index.sampled(*(end.node for end in (session, reverse) if end not in ends))
         errors = [fault for end in ends if (fault := index.check(end))]
         # Report a failed session once, preferring the end that indicates a cause.
         faults += sorted(errors, key=lambda fault: fault.cause is None)[:1]
     return conclude(
         expected=expected,
         examined=len(sessions),
-        what="iBGP sessions",
+        what=f"iBGP sessions{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=True),
         warnings=_age_remarks(plan, inventory, routing, internal=True),
         violations=_group_findings(faults, inventory),
         gaps=[
             *gap_findings(inventory.gaps),
-            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
+            *map(index.gap, dict.fromkeys(unobserved)),
             *_reflector_gaps(plan, inventory),
         ],
     )
@@ -218,6 +219,8 @@ def test_ebgp_sessions_are_established(
         if not up and len(errors) == len(sessions):
             faults += filter(None, errors.values())
             continue
+        if up:
+            unread = index.sampled(*unread)
         # One end stays Established until its hold timer expires, so the other must confirm it.
         reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in up]
         remote_errors = [index.check(each) for each in reverse if index.is_observed(each.node)]
@@ -229,13 +232,13 @@ def test_ebgp_sessions_are_established(
         expected=f"every {speaker} has an Established BGP session with each remote cluster's ASN: "
         + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
         examined=len(peerings),
-        what=f"BGP peerings of a {speaker} with a remote cluster",
+        what=f"BGP peerings of a {speaker} with a remote cluster{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=False),
         warnings=_age_remarks(plan, inventory, routing, internal=False),
         violations=_group_findings(dict.fromkeys(faults), inventory),
         gaps=[
             *gap_findings(inventory.gaps),
-            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
+            *map(index.gap, dict.fromkeys(unobserved)),
             *_reflector_gaps(plan, inventory),
         ],
     )
@@ -251,6 +254,8 @@ def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) ->
             groups = [
                 [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
             ]
+        else:
+            groups = [group for node, group in zip(nodes, groups, strict=True) if index.sampled(node)]
         yield from filter(None, groups)
 
 
@@ -322,7 +327,20 @@ class _SessionIndex:
         self._peerings = configuration.peerings
         self._sessions = grouped(((session.region, session.node), session) for session in routing.sessions)
         self._with_routes = reporting_nodes(routing.routes)
-        self._gaps = routing.gaps
+        self._gaps = routing.gaps_in("sessions")
+        self._unsampled = set(routing.unsampled)
+        self._from_node_status = routing.from_node_status
+
+    def sampled(self, *nodes: Node) -> list[Node]:
+        """Return those of the nodes that should have been read."""
+        return [node for node in nodes if (node.region, node.name) not in self._unsampled]
+
+    def gap(self, node: Node) -> Finding:
+        """Return the finding for a node whose sessions are needed, but were not read."""
+        gap = node_gap(node, "BGP sessions", self._gaps)
+        if self.sampled(node):
+            return gap
+        return replace(gap, observed="needs the tier node-access, which reads all nodes", reason=GapReason.UNSUPPORTED)
 
     def is_observed(self, node: Node) -> bool:
         """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
@@ -341,10 +359,10 @@ class _SessionIndex:
         expected = "an Established session" + (f" with AS {planned.peer_as}" if planned.peer_as else "")
         sessions = self.find(planned)
         if not sessions:
-            return _SessionFault(
-                node, peer, expected, "session not configured", _missing_cause(node, peer, self._peerings)
-            )
+            return self._missing(node, peer, expected)
         session = max(sessions, key=lambda candidate: candidate.established)
+        if self._from_node_status:
+            session = replace(session, peer_as=self._configured_as(node, peer))
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
             observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
             cause = f"the peer ASN is {session.peer_as}, but {planned.peer_as} is planned"
@@ -362,6 +380,23 @@ class _SessionIndex:
             return _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
         return None
 
+    def _missing(self, node: Node, peer: Node, expected: str) -> _SessionFault:
+        observed = "session not configured"
+        if not any(peer_covers(peering, node, peer) for peering in self._peerings):
+            cause = f"no BGPPeer of {node.region} selects these two nodes"
+        elif self._from_node_status:
+            observed = "session disabled or not configured"
+            cause = "a matching BGPPeer exists, but the session is disabled in BIRD, or calico-node has not applied it"
+        else:
+            cause = "a matching BGPPeer exists, but calico-node has not applied it"
+        return _SessionFault(node, peer, expected, observed, cause, misconfigured=self._from_node_status)
+
+    def _configured_as(self, node: Node, peer: Node) -> int | None:
+        """Return the ASN in the BGPPeers for the peer's address, if they agree."""
+        peerings = (each for each in self._peerings if each.peer_ip == peer.internal_ip and is_local(each, node))
+        numbers = {each.as_number for each in peerings}
+        return numbers.pop() if len(numbers) == 1 else None
+
 
 def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
     """Merge identical deviations with the same peer. The end that is misconfigured comes first, then larger groups."""
@@ -378,12 +413,6 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]
-
-
-def _missing_cause(node: Node, peer: Node, peerings: Sequence[BgpPeering]) -> str | None:
-    if any(peer_covers(peering, node, peer) for peering in peerings):
-        return "a matching BGPPeer exists, but calico-node has not applied it"
-    return f"no BGPPeer of {node.region} selects these two nodes"
 
 
 def _is_cross_cluster(plan: Plan, peering: BgpPeering, owners: Mapping[IPv4Address, Node]) -> bool:
@@ -442,4 +471,6 @@ def _age_remarks(plan: Plan, inventory: Inventory, routing: Routing, *, internal
 def _describe_sessions(plan: Plan, inventory: Inventory, routing: Routing, *, internal: bool) -> str:
     """Count the session ends by peer AS and state."""
     ends = _session_ends(plan, inventory, routing, internal=internal)
+    if routing.from_node_status:
+        return format_counts(f"{end.state} in {end.region}" for end in ends)
     return format_counts(f"{end.region} -> AS {end.peer_as or 'unknown'} {end.state}" for end in ends)

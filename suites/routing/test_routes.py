@@ -17,7 +17,12 @@ from meshproof.analysis.routing.expected import (
     remote_blocks,
     remote_filter,
 )
-from meshproof.analysis.routing.settings import RouteSettings, pool_without_tunnel, unadvertised_services
+from meshproof.analysis.routing.settings import (
+    RouteSettings,
+    not_learned_cause,
+    pool_without_tunnel,
+    unadvertised_services,
+)
 from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers, overlaps
 from meshproof.model.facts import (
@@ -55,9 +60,6 @@ BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
 FELIX_PROTOCOL = "80"
 """The default kernel route protocol of the routes that Felix programs to other nodes."""
 
-KERNEL_PROTOCOL = "kernel"
-"""The name prefix of BIRD's kernel protocol instances."""
-
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
 _FLOWS = ("NET-FLOW-001", "NET-FLOW-002")
@@ -72,7 +74,7 @@ _ALIAS_IP_RANGES = skips.not_tested_if(
 )
 
 
-@requirement("NET-ROUTE-008")
+@requirement("NET-ROUTE-008", needs=["node-probes"], supplementary=True)
 def test_nodes_have_routes_to_all_remote_blocks(
     plan: Plan,
     inventory: Inventory,
@@ -134,7 +136,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
     )
 
 
-@requirement("NET-ROUTE-011")
+@requirement("NET-ROUTE-011", needs=["node-probes"])
 def test_nodes_have_routes_to_remote_services(
     plan: Plan,
     inventory: Inventory,
@@ -291,9 +293,11 @@ def test_only_planned_prefixes_are_exchanged(
     learned = [(route, nodes) for route, nodes in rib if route.from_bgp and route.region in as_numbers]
     for route, holders in learned:
         origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
+        if routing.from_node_status:
+            origin = None
         reason = prefixes.validate(route, origin)
         if reason:
-            deviations += product(holders, [(route.prefix, f"from AS {origin}", reason)])
+            deviations += product(holders, [(route.prefix, f"from AS {origin}, " if origin else "", reason)])
             if route.learned_from:
                 sources[route.prefix].add(route.learned_from)
     reference_gaps = [*inventory.gaps, *addressing.gaps]
@@ -302,10 +306,14 @@ def test_only_planned_prefixes_are_exchanged(
     return conclude(
         expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
         examined=sum(len(holders) for _, holders in learned),
-        what="routes learned by BGP",
-        measured=format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
+        what=f"routes learned by BGP{routing.sample_note}",
+        measured=format_values((route.prefix for route, _ in learned), "AS paths not read; prefixes")
+        if routing.from_node_status
+        else format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
         violations=_unplanned_prefix_findings(inventory, routing, deviations, sources),
-        gaps=missing_node_gaps(inventory.nodes, reporting_nodes(routing.routes), "the RIB", routing.gaps),
+        gaps=missing_node_gaps(
+            routing.sampled(inventory.nodes), reporting_nodes(routing.routes), "the RIB", routing.gaps
+        ),
         reference_gaps=gap_findings(reference_gaps),
     )
 
@@ -318,13 +326,16 @@ def _unplanned_prefix_findings(
 ) -> Iterator[Finding]:
     """Yield one finding per prefix, origin and reason, naming the peers in `sources` that advertise the prefix."""
     names = {node.internal_ip: NodeRef(node.region, node.name) for node in inventory.registered_nodes}
+    addresses = {node.internal_ip: (node.region, node.name) for node in inventory.registered_nodes}
     redistributed = _kernel_imports(routing)
     for nodes, details in group_by_location(deviations):
         for prefix, origin, reason in sorted(details):
-            subject = f"{prefix} on " + describe_nodes(nodes, inventory)
+            senders = {addresses[source] for source in sources.get(prefix, ()) if source in addresses}
+            originators = senders & _originators(routing, prefix)
+            subject = f"{prefix} on " + describe_nodes(originators or nodes, inventory)
             peers = format_list(names.get(source, str(source)) for source in sorted(sources.get(prefix, ())))
-            observed = f"{reason}; {origin}, learned from " + (peers or "an unknown peer")
-            if prefix in redistributed:
+            observed = f"{reason}; {origin}learned from " + (peers or "an unknown peer")
+            if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
                 cause = _redistribution_cause(redistributed[prefix])
                 yield Finding(subject, "not advertised", observed, cause, Layer.FIB)
             else:
@@ -332,7 +343,18 @@ def _unplanned_prefix_findings(
                 yield Finding(subject, "not advertised", observed, cause)
 
 
-@requirement("NET-ROUTE-018")
+def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:
+    """Return the nodes that have the prefix, but not from BGP. Without AS paths, nothing else shows its origin."""
+    if not routing.from_node_status:
+        return set()
+    holders: dict[bool, set[NodeKey]] = {True: set(), False: set()}
+    for route, nodes in distinct_rows(routing.routes):
+        if route.prefix == prefix:
+            holders[route.from_bgp].update(nodes)
+    return holders[False] - holders[True]
+
+
+@requirement("NET-ROUTE-018", needs=["cni-agents"])
 def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing) -> Verdict:
     """Verify that best paths between directly peered clusters have no transit AS (NET-ROUTE-018)."""
     direct = _directly_peered_regions(inventory, routing)
@@ -727,7 +749,7 @@ class _Fib:
                     "Disabled in the FelixConfiguration: from Calico 3.33, the defaults leave IP-in-IP pools to Felix"
                 )
         if not learned:
-            return _not_learned_cause(nodes, blocks, self._regions_with_route(blocks[0]))
+            return not_learned_cause(nodes, blocks, self._regions_with_route(blocks[0]))
         return "the routes are in BIRD's RIB but not in the FIB: check BIRD's kernel protocol and its export filter"
 
     def _regions_with_route(self, block: RemoteBlock) -> set[str]:
@@ -898,7 +920,7 @@ class _PlannedPrefixes:
         if not owners:
             return self._describe_unplanned(route.prefix)
         expected = {self._as_numbers.get(region) for region in owners}
-        return None if origin in expected or None in expected else f"belongs to {format_list(sorted(owners))}"
+        return None if origin in (None, *expected) or None in expected else f"belongs to {format_list(sorted(owners))}"
 
     def is_external(self, prefix: IPv4Network) -> bool:
         """Return whether a route to the prefix would attract no traffic of pods, ClusterIPs or nodes."""
@@ -952,30 +974,11 @@ def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
     return route.tunnel_endpoints or [each if isinstance(each, IPv4Address) else None for each in gateways]
 
 
-def _not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], reached: set[str]) -> str:
-    """Guess where routes are lost. `reached` are the regions that have them, which shows that they are advertised."""
-    regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
-    if len(nodes) == 1:
-        return "only this node is affected: a route filter on it rejects the route, or its agent missed the update"
-    if regions <= reached:
-        return "other nodes of the same cluster have the route: check the sessions and route filters of these nodes"
-    if reached:
-        return (
-            f"{format_list(sorted(regions - reached))} may not receive or accept the route from {blocks[0].region}, "
-            f"which reaches {format_list(sorted(reached))}: check the peering between them and its filters"
-        )
-    if len(owners) == 1:
-        return f"no other cluster has the route: {format_list(blocks[0].owners)} may not advertise the block"
-    if len(regions) == 1:
-        return f"{next(iter(regions))} receives no routes from {blocks[0].region}: check the peering between them"
-    return f"no other cluster has the routes: {blocks[0].region} may not advertise them; check its peerings"
-
-
 def _kernel_imports(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
     """Map each prefix that BIRD imported from a kernel to the nodes that imported it."""
     importers: defaultdict[IPv4Network, list[NodeKey]] = defaultdict(list)
     for route, nodes in distinct_rows(routing.routes):
-        if route.protocol.startswith(KERNEL_PROTOCOL) and not route.from_bgp:
+        if route.from_kernel:
             importers[route.prefix] += nodes
     return dict(importers)
 

@@ -60,13 +60,17 @@ NET-ROUTE-006 test_agents_are_connected_to_remote_clusters: needs cilium
 NET-ROUTE-006 test_ebgp_sessions_are_established: needs bgp
 NET-ROUTE-007 test_peer_ips_are_current: needs bgp
 NET-ROUTE-007 test_remote_endpoints_are_current: needs cilium
+NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: supplementary, needs node-probes
 NET-ROUTE-008 test_vpc_routes_pod_cidrs_to_nodes: supplementary, needs native-routing, needs cloud-network
+NET-ROUTE-011 test_nodes_have_learned_remote_service_cidrs: supplementary, needs bgp
+NET-ROUTE-011 test_nodes_have_routes_to_remote_services: needs node-probes
 NET-ROUTE-014 test_traffic_between_clusters_is_not_masqueraded: needs cilium
 NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: needs cilium
 NET-ROUTE-015 test_tunnels_are_accepted_from_remote_nodes_only: needs bgp
 NET-ROUTE-017 test_drained_node_stays_reachable: disruptive, needs node-disruption
 NET-ROUTE-017 test_ipcache_converges_within_budget: disruptive, needs cilium
 NET-ROUTE-017 test_routes_converge_within_budget: disruptive, needs bgp
+NET-ROUTE-018 test_best_paths_are_direct: needs cni-agents
 NET-ROUTE-020 test_identities_are_synchronized: needs cilium
 NET-ROUTE-021 test_routes_recover_after_agent_restart: disruptive, needs cni-disruption
 NET-UNDR-006 test_security_groups_allow_ping: supplementary, needs cloud-network

@@ -67,7 +67,7 @@ def _add_to_filter(
 
 
 def _advertise(node: LabNode, prefix: object) -> EditBirdConfig:
-    route = f"protocol static planted {{ ipv4; route {prefix} blackhole; }}"
+    route = f"protocol static static_planted {{ ipv4; route {prefix} blackhole; }}"
     return _add_to_filter(node, _EXPORT_FILTER, f"if net = {prefix} then accept;", append=route)
 
 

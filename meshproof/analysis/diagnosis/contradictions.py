@@ -7,28 +7,30 @@ stale forwarding state and fails at the next change. Both are derived from facts
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from meshproof.analysis.cni_state import describe_health_age
 from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.analysis.routing.expected import prefix_table, remote_blocks, remote_filter
-from meshproof.model.cidr import covers
+from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.facts import (
     Addressing,
     Federation,
+    FibRoute,
     Forwarding,
     Inventory,
     ProbeProtocol,
     ReachabilityMatrix,
+    RibRoute,
     Routing,
 )
 from meshproof.model.facts.shared_rows import (
     distinct_rows,
     node_tables,
 )
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import NodeKey, format_list, pluralize
 from meshproof.model.plan import Plan, RegionPlan, mesh_name
 from meshproof.model.subjects import NodeRef
 
@@ -183,7 +185,7 @@ def _control_state(
             state.down.append(
                 f"nodes of {local.name} lack {pluralize(missing, 'route')} to blocks of {remote_region.name}"
             )
-        else:
+        elif observed.forwarding.routes:  # a RIB does not show that the kernel has them
             state.healthy.append(f"every node of {local.name} has a route to every block of {remote_region.name}")
     health = [
         item.reachable
@@ -227,12 +229,15 @@ def _add_kvstore_state(local: RegionPlan, remote_region: RegionPlan, observed: M
 
 
 class _RemoteRoutes:
-    """The nodes' FIB entries for the IPAM blocks of remote regions."""
+    """The nodes' FIB entries for the IPAM blocks of remote regions or, if no FIB was read, their RIB entries."""
 
     def __init__(self, plan: Plan, observed: MeshFacts) -> None:
         self._observed = observed
         self._blocks = {} if plan.vpc_routes_pods else remote_blocks(plan, observed.inventory, observed.addressing)
+        self._tables: Mapping[NodeKey, PrefixTable[FibRoute] | PrefixTable[RibRoute]]
         self._tables = node_tables(observed.forwarding.routes, prefix_table, remote_filter(plan))
+        if not self._tables:
+            self._tables = node_tables(observed.routing.routes, prefix_table, remote_filter(plan))
 
     def count_missing(self, local: RegionPlan, remote_region: RegionPlan) -> int | None:
         """Count the (node, remote block) pairs without a route; None if no FIB or no block was observed."""
@@ -253,8 +258,10 @@ class _RemoteRoutes:
 
     def has_transit_path(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
         """Return whether BGP has failed over to a path through a third region."""
+        ends = (*local.node_cidrs, *remote_region.node_cidrs)
         return any(
-            route.best and route.from_bgp and len(route.as_path) > 1 and covers(remote_region.pod_cidrs, route.prefix)
+            len(route.as_path) > 1 or (route.learned_from is not None and not covers(ends, route.learned_from))
             for route, _ in distinct_rows(self._observed.routing.routes)
             if route.region == local.name
+            if route.best and route.from_bgp and covers(remote_region.pod_cidrs, route.prefix)
         )

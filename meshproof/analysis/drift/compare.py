@@ -139,6 +139,10 @@ def _differences(
                     earlier.routes, later.routes, lambda route: route.prefix, is_compared, replaced
                 )
                 earlier, later = replace(earlier, routes=old_routes), replace(later, routes=new_routes)
+            if family == "routing" and earlier.from_node_status != later.from_node_status:
+                continue
+            if family == "routing" and (earlier.unsampled or later.unsampled):  # each run draws another sample
+                continue
             if family == "tls" and earlier.handshakes_only != later.handshakes_only:
                 earlier, later = replace(earlier, secrets=()), replace(later, secrets=())
             old_values = _by_key(read(earlier, contexts[0]))

@@ -83,11 +83,13 @@ def routing_settings(facts: Routing, context: Context) -> Settings:
     """Yield BGP sessions and best paths."""
     for session in facts.sessions:
         subject = f"BGP session with {session.peer_address or session.name}"
-        state = f"Established, AS {session.peer_as}" if session.established else DOWN
+        state = f"Established, AS {session.peer_as or 'not read'}" if session.established else DOWN
         yield Key(Category.SESSIONS, "sessions", session.region, session.node, subject), state
     for route in facts.routes:
         if route.best and route.from_bgp and not context.follows_pods(route.prefix):
             path = f"via {route.next_hop}, AS path {' '.join(map(str, route.as_path)) or 'empty'}"
+            if facts.from_node_status:
+                path = "learned"
             yield Key(Category.ROUTES, "routes", route.region, route.node, f"BGP route to {route.prefix}"), path
 
 

@@ -5,12 +5,13 @@ resource reference for BGPFilter, BGPPeer, BGPConfiguration and IPPool.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Network
 
 from meshproof.analysis.routing.bgp import is_local, peer_covers
+from meshproof.analysis.routing.expected import RemoteBlock
 from meshproof.model.cidr import covers
 from meshproof.model.facts import Addressing, BgpFilterRule, Inventory, MeshConfiguration, Node, ProbeEndpoint, Routing
 from meshproof.model.facts.shared_rows import distinct_rows
@@ -67,6 +68,25 @@ def unadvertised_services(region: RegionPlan) -> Setting:
         effect=f"lacks {region.service_cidr}",
         remedy="Check `regions[].service_cidr` in the environment file. If correct, add it to `serviceClusterIPs`.",
     )
+
+
+def not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], reached: set[str]) -> str:
+    """Guess where routes are lost. `reached` are the regions that have them, which shows that they are advertised."""
+    regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
+    if len(nodes) == 1:
+        return "only this node is affected: a route filter on it rejects the route, or its agent missed the update"
+    if regions <= reached:
+        return "other nodes of the same cluster have the route: check the sessions and route filters of these nodes"
+    if reached:
+        return (
+            f"{format_list(sorted(regions - reached))} may not receive or accept the route from {blocks[0].region}, "
+            f"which reaches {format_list(sorted(reached))}: check the peering between them and its filters"
+        )
+    if len(owners) == 1:
+        return f"no other cluster has the route: {format_list(blocks[0].owners)} may not advertise the block"
+    if len(regions) == 1:
+        return f"{next(iter(regions))} receives no routes from {blocks[0].region}: check the peering between them"
+    return f"no other cluster has the routes: {blocks[0].region} may not advertise them; check its peerings"
 
 
 def rule_matches(rule: BgpFilterRule, prefix: IPv4Network) -> bool:

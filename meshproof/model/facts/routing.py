@@ -1,10 +1,13 @@
 """Facts about each node's routes: BGP sessions and the RIB, and the FIB, network devices and IP sets."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from meshproof.model.facts.gap import FactFamily, Gap
+from meshproof.model.facts.inventory import Node
 from meshproof.model.facts.shared_rows import Rows
+from meshproof.model.formatting import NodeKey
 
 FROM_CILIUM_MAPS = "cilium"
 """`FibRoute.protocol` of entries that come from Cilium's BPF maps instead of the kernel routing table."""
@@ -79,14 +82,36 @@ class RibRoute:
     device: str | None = None
     gateway: IPv4Address | None = None
 
+    @property
+    def from_kernel(self) -> bool:
+        """Whether BIRD found it in the kernel, where something else had put it."""
+        return self.protocol.startswith("kernel") and not self.from_bgp
+
 
 @dataclass(frozen=True)
 class Routing(FactFamily):
-    """The BGP sessions and RIBs of all nodes."""
+    """The BGP sessions and RIBs of the nodes.
+
+    Attributes:
+        from_node_status: the source is CalicoNodeStatus, which has no AS number, error, AS path or next hop.
+        unsampled: the nodes of large clusters that were not asked for one. They are no gaps.
+    """
 
     sessions: tuple[BgpSession, ...]
     routes: Rows[RibRoute]
     gaps: tuple[Gap, ...] = ()
+    from_node_status: bool = False
+    unsampled: tuple[NodeKey, ...] = ()
+
+    def sampled(self, nodes: Iterable[Node]) -> list[Node]:
+        """Return those of the nodes that should have been read."""
+        unsampled = set(self.unsampled)
+        return [node for node in nodes if (node.region, node.name) not in unsampled]
+
+    @property
+    def sample_note(self) -> str:
+        """Completes a noun phrase for what was examined; "" if no node was left out."""
+        return f" (sampled: {len(self.unsampled)} nodes not read)" if self.unsampled else ""
 
 
 @dataclass(frozen=True)

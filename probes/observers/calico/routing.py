@@ -1,9 +1,10 @@
 """Read BGP sessions and the RIB from BIRD in every calico-node pod."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from typing import TypeAlias
 
 from meshproof.analysis.parsers.bird import BirdParseError, parse_clock, parse_protocols, parse_routes
 from meshproof.analysis.routing.stability import READING_INTERVAL, SessionWatch
@@ -12,7 +13,6 @@ from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
 from meshproof.logs import log, log_unparsed
 from meshproof.model.facts import BgpSession, Gap, RibRoute, Routing
 from meshproof.model.formatting import NodeKey
-from meshproof.model.plan import BgpTopology
 from meshproof.polling import poll
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.runtime.clusters import Clusters
@@ -20,6 +20,7 @@ from meshproof.probes.runtime.cni_api import CONTAINER, AgentPod, calico_agents,
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.tables import LINE_BREAK, Buckets, SharedTable, collect_rows, reducing_command
 
+WHAT = "BGP sessions and routes"
 SEPARATOR = "--- routes ---"
 STATUS_SEPARATOR = "--- status ---"
 
@@ -41,25 +42,25 @@ printf '%s\n' "$routes" | sed -e 1d -e '/^[[:space:]]*$/d' -e 's/\( \[[^ ]*\) [0
 After BIRD's banner, each row has all paths to one prefix, without the time at which the node learned them.
 """
 
+SessionReader: TypeAlias = Callable[[Cluster, AgentPod], list[BgpSession]]
+
 
 def observe_routing(clusters: Clusters, _probe_set: ProbeSet) -> Routing:
     """Run birdcl on every node. A failed exec or unparsable output becomes a gap for that node."""
-    if clusters.fleet.plan.bgp is BgpTopology.NONE:
-        return Routing((), ())
     sessions: list[BgpSession] = []
     routes: list[tuple[NodeKey, Buckets[RibRoute]]] = []
     gaps: list[Gap] = []
     agents: list[AgentPod] = []
-    for region, result in clusters.observe_regions(calico_agents, gaps, "BGP sessions and routes").items():
+    for region, result in clusters.observe_regions(calico_agents, gaps, WHAT).items():
         if not result:
-            gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
+            gaps.append(Gap(region, WHAT, "no calico-node pod is running"))
         agents += result
     shared = {region: SharedTable[RibRoute]() for region in clusters.regions}
     results = clusters.each(agents, lambda agent: agent.region, partial(_read_node, shared))
-    for agent, (node_sessions, buckets) in node_results(results, gaps, "BGP sessions and routes"):
+    for agent, (node_sessions, buckets) in node_results(results, gaps, WHAT):
         sessions += node_sessions
         routes.append(((agent.region, agent.node), buckets))
-    sessions = _count_restarts(clusters, agents, _with_peer_ages(sessions, agents))
+    sessions = watch_sessions(clusters, agents, sessions, _read_sessions)
     return Routing(tuple(sessions), collect_rows(routes, lambda route: route.prefix), tuple(gaps))
 
 
@@ -77,8 +78,11 @@ def _with_peer_ages(sessions: Sequence[BgpSession], agents: Sequence[AgentPod]) 
     return [replace(each, peer_daemon_age=by_address.get(str(each.peer_address))) for each in sessions]
 
 
-def _count_restarts(clusters: Clusters, agents: Sequence[AgentPod], sessions: list[BgpSession]) -> list[BgpSession]:
-    """Read the young sessions until they are stable or flapping. Without any, this sends no request."""
+def watch_sessions(
+    clusters: Clusters, agents: Sequence[AgentPod], sessions: list[BgpSession], read: SessionReader
+) -> list[BgpSession]:
+    """Read the young sessions until they are stable or flapping, and count their restarts. Others cost no request."""
+    sessions = _with_peer_ages(sessions, agents)
     young = [watch for watch in map(SessionWatch, sessions) if watch.undecided]
     watches = {_key(watch.latest): watch for watch in young[:MAX_WATCHED]}
     if not watches:
@@ -87,7 +91,7 @@ def _count_restarts(clusters: Clusters, agents: Sequence[AgentPod], sessions: li
     pending = dict(watches)
 
     def read_pending() -> bool:
-        readings = _read_again(clusters, agents, [watch.latest for watch in pending.values()])
+        readings = _read_again(clusters, agents, [watch.latest for watch in pending.values()], read)
         for key, watch in list(pending.items()):
             if key in readings:
                 watch.add(readings[key])
@@ -101,14 +105,14 @@ def _count_restarts(clusters: Clusters, agents: Sequence[AgentPod], sessions: li
 
 
 def _read_again(
-    clusters: Clusters, agents: Sequence[AgentPod], sessions: Sequence[BgpSession]
+    clusters: Clusters, agents: Sequence[AgentPod], sessions: Sequence[BgpSession], read: SessionReader
 ) -> dict[tuple[str, str, str], BgpSession]:
     """Read the nodes at both ends of the sessions. One that fails, as during a rollout, is left out."""
     nodes = {(each.region, each.node) for each in sessions}
     peers = {str(each.peer_address) for each in sessions}
     ends = [agent for agent in agents if (agent.region, agent.node) in nodes or _address(agent) in peers]
     readings: list[BgpSession] = []
-    for agent, result in clusters.each(ends, lambda agent: agent.region, _read_sessions):
+    for agent, result in clusters.each(ends, lambda agent: agent.region, read):
         if isinstance(result, ProbeError):
             log.info("no longer watching the BGP sessions of %s: %s", agent.node, result)
         else:

@@ -96,6 +96,7 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
     try:
         verdicts = verdicts_of(first_run, "meshproof:verifier")
         assert (verdicts["DB-FORM-001"], verdicts["DB-SURV-001"]) == ("met", "not-tested")
+        assert {verdicts[f"NET-ROUTE-{number:03}"] for number in (5, 6, 8, 16)} == {"met"}
         assert database_containers() == before
         rights = rights_of(clone / "verifier.kubeconfig", admins)
         await_uptime(control, lost="us-west-1")
@@ -125,4 +126,4 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
         assert "demoting self" not in log, "the probes caused a failover"
     assert {verdicts[each] for each in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
     assert "it was edited during the outage" in (report / "compliance.json").read_text()
-    assert verdicts["NET-ROUTE-008"] == "not-tested", "an outage does not raise the tier"
+    assert verdicts["NET-ROUTE-018"] == "not-tested", "an outage does not raise the tier"

@@ -198,6 +198,28 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path, tier):
     assert_run_tests_what_doctor_predicts(meshproof, install(tier, scope={"exclude": ["database.access"]}), tmp_path)
 
 
+def test_policy_protects_the_node_statuses_of_others(verifier, admins):
+    cluster, _ = verifier("probes")
+    path = "/apis/crd.projectcalico.org/v1/caliconodestatuses"
+
+    def status(name, period):
+        spec = {"node": "absent", "classes": ["BGP"], "updatePeriodSeconds": period}
+        return {
+            "apiVersion": "crd.projectcalico.org/v1",
+            "kind": "CalicoNodeStatus",
+            "metadata": {"name": name},
+            "spec": spec,
+        }
+
+    eventually(lambda: "the name" in refusal(cluster.create, path, status("theirs", 0), dryRun="All"))
+    assert "only once" in refusal(cluster.create, path, status("meshproof-periodic", 1), dryRun="All")
+    admins[EAST].create(path, status("theirs", 10))
+    try:
+        assert "the name" in refusal(cluster.delete, f"{path}/theirs")
+    finally:
+        admins[EAST].delete(f"{path}/theirs")
+
+
 def test_a_lab_grants_the_rules_of_an_added_suite(fleet, admins, lab, meshproof):
     try:
         assert meshproof("doctor", str(lab.folder.environment), "--suite", "examples/team-suite").returncode != 4

@@ -101,7 +101,7 @@ NET-POL-016 test_remote_endpoints_are_known: {examined: 12, policies: '* endpoin
 NET-POL-019 test_selectors_name_their_cluster_and_namespace: {examined: 33, policies: '* namespaces objects'}
 NET-POL-022 test_policies_pass_dry_run: {examined: 24, policies: '* admissions objects'}
 NET-ROUTE-001 test_cluster_identifiers_are_unique: {examined: 3, configuration: all}
-NET-ROUTE-002 test_full_mesh_is_disabled: {examined: 3, configuration: all, routing: all}
+NET-ROUTE-002 test_full_mesh_is_disabled: {examined: 3, configuration: all, routing: '* sessions'}
 NET-ROUTE-003 test_clusters_have_reflectors: {examined: 6, configuration: all, inventory: all}
 NET-ROUTE-004 test_clustermesh_apiserver_is_redundant: {examined: 3, components: all, inventory: none}
 NET-ROUTE-004 test_reflectors_are_redundant: {examined: 3, inventory: all}
@@ -112,7 +112,9 @@ NET-ROUTE-006 test_ebgp_sessions_are_established: {examined: 12, configuration: 
 NET-ROUTE-007 test_peer_ips_are_current: {examined: 12, configuration: all, inventory: all}
 NET-ROUTE-007 test_remote_endpoints_are_current: {examined: 6, federation: '* connects settings', inventory: all}
 NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: {examined: 24, addressing: all, configuration: none, forwarding: none, inventory: all, routing: none}
+NET-ROUTE-008 test_nodes_reach_or_have_learned_all_remote_blocks: {}
 NET-ROUTE-008 test_vpc_routes_pod_cidrs_to_nodes: {}
+NET-ROUTE-011 test_nodes_have_learned_remote_service_cidrs: {}
 NET-ROUTE-011 test_nodes_have_routes_to_remote_services: {examined: 6, addressing: none, configuration: all, forwarding: none, inventory: all, routing: none}
 NET-ROUTE-013 test_remote_cidrs_have_disabled_pools: {examined: 12, addressing: all}
 NET-ROUTE-014 test_only_local_pools_masquerade: {examined: 3, addressing: all}

@@ -106,7 +106,7 @@ def test_requirements_above_the_tier_name_it_and_pass_the_gate():
             expected = {f"needs --allow-disruption and the tier {each}" for each in ("probes", "secrets")}
         assert {gate.results.row(each).reason for each in ids} == expected
     tiers = {each: tier for tier, ids in added.items() for each in ids}
-    assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-008", "SEC-TLS-008")] == list(Tier)[1:4]
+    assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-018", "SEC-TLS-008")] == list(Tier)[1:4]
 
 
 @pytest.mark.parametrize("skip", [None, not_applicable("", "by design")])

@@ -83,7 +83,8 @@ def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
     assert {each.verb for each in grants(objects) if each.resource.endswith("policies")} == {"list"}
     others = {(each.verb, each.resource, each.namespace) for each in writes(objects) if each.resource != "pods"}
     created = {("create", each, "meshproof") for each in ("services", "jobs", "podtemplates")}
-    assert others == created | {("delete", "jobs", "meshproof")}
+    statuses = {(verb, "caliconodestatuses", None) for verb in ("create", "delete")}
+    assert others == created | statuses | {("delete", "jobs", "meshproof")}
     assert objects[0]["metadata"]["labels"] == {
         "pod-security.kubernetes.io/enforce": "restricted",
         "meshproof/owned": "false",
@@ -96,7 +97,8 @@ def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_by_default_only_the_files_test_namespaces_are_writable(manifest, sample):
     objects = manifest(sample, probes={"namespace": "netcheck"}, policy={"namespace": "trials"})
-    assert {each.namespace for each in writes(objects)} == {"netcheck", "trials"}
+    others = (each for each in writes(objects) if each.resource != "caliconodestatuses")
+    assert {each.namespace for each in others} == {"netcheck", "trials"}
     assert "meshproof" not in {each["metadata"].get("namespace") for each in objects}
 
 
@@ -111,7 +113,8 @@ def test_policies_of_the_user_cannot_be_created_or_deleted(manifest, sample):
     changed = writes(manifest(sample, *ALL, outages={"shared": ["dns", "cni", "nodes"]}))
     policies = {each for each in changed if each.resource.endswith(("policies", "networksets"))}
     assert {each.namespace for each in policies if each.verb != "update"} == {"meshproof"}
-    assert {each.resource for each in changed - policies if each.namespace is None} == {"nodes"}
+    statuses = {"caliconodestatuses"} if "calico" in sample else set()
+    assert {each.resource for each in changed - policies if each.namespace is None} == {"nodes", *statuses}
 
 
 def test_the_outage_timer_can_only_scale(manifest):
@@ -182,8 +185,8 @@ def test_the_header_states_the_consequences(capsys):
 
 def test_the_admission_policy_comes_before_any_role(manifest):
     kinds = [each["kind"] for each in manifest("minimal")]
-    assert kinds[1:3] == ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"]
-    assert [each["kind"] for each in manifest("minimal", "--no-admission-policy")] == [kinds[0], *kinds[3:]]
+    assert kinds[1:5] == ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"] * 2
+    assert [each["kind"] for each in manifest("minimal", "--no-admission-policy")] == [kinds[0], *kinds[5:]]
 
 
 @pytest.mark.parametrize("key", [{"host_network": True}, {"capture": True}, {"workload_access": "send"}], ids=str)
@@ -335,7 +338,7 @@ def test_every_namespace_with_probe_pods_has_a_quota(manifest):
     objects = manifest("aws-calico", tier="probes", policy={"namespace": "trials"})
     quotas = {each["metadata"]["namespace"]: each["spec"] for each in objects if each["kind"] == "ResourceQuota"}
     (priority,) = (each for each in objects if each["kind"] == "PriorityClass")
-    assert quotas.keys() == {each.namespace for each in writes(objects)}
+    assert quotas.keys() == {each.namespace for each in writes(objects) if each.namespace}
     assert quotas["trials"]["scopeSelector"]["matchExpressions"][0]["values"] == [priority["metadata"]["name"]]
     assert (priority["value"] < 0, priority["preemptionPolicy"]) == (True, "Never")
 

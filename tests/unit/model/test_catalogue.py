@@ -77,7 +77,7 @@ def test_absent_component_is_not_applicable(catalogue, requirement, fleet, reaso
         ("DB-SURV-001", fleet_of(Capability.DATABASE), "needs --allow-disruption", True),
         ("MESH-CP-010", fleet_of(Capability.BGP), "needs --allow-disruption", True),
         ("NET-ADDR-001", fleet_of(), "needs underlay.cloud_facts", True),
-        ("NET-ROUTE-008", fleet_of(Capability.BGP), "needs probes.host_network", False),
+        ("NET-UNDR-006", fleet_of(Capability.BGP), "needs probes.host_network", False),
     ],
 )
 def test_a_missing_section_or_flag_is_not_tested(catalogue, requirement, fleet, reason, opt_in):

@@ -1,0 +1,47 @@
+"""Derive from the pods' probes which addresses of other clusters each node has a working route to."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address
+
+from meshproof.analysis.diagnosis.partition import cross_region_probes
+from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.facts import Inventory, ReachabilityMatrix
+from meshproof.model.facts.findings import node_gap
+from meshproof.model.formatting import NodeKey
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import Finding
+
+
+@dataclass
+class ProbedAddresses:
+    """Remote pod addresses that a node has probed or answered. One that is in both sets has a working route."""
+
+    reached: set[IPv4Address] = field(default_factory=set)
+    failed: set[IPv4Address] = field(default_factory=set)
+
+    def add(self, address: IPv4Address, *, passed: bool) -> None:
+        """Record one probe."""
+        (self.reached if passed else self.failed).add(address)
+
+
+def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedAddresses]:
+    """Return the conclusive results by node. A probe counts for both ends, because the reply needs a route too."""
+    probed: defaultdict[NodeKey, ProbedAddresses] = defaultdict(ProbedAddresses)
+    for source, target, _, passed in cross_region_probes(matrix):
+        probed[source.region, source.node].add(target.address, passed=passed)
+        probed[target.region, target.node].add(source.address, passed=passed)
+    return probed
+
+
+def probe_gaps(
+    plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix, probed: Mapping[NodeKey, ProbedAddresses]
+) -> Iterator[Finding]:
+    """Yield a gap for each node that has no conclusive probe with some other region."""
+    regions = {endpoint.address: endpoint.region for endpoint in matrix.endpoints if not endpoint.on_host}
+    for node in planned_nodes(plan, inventory):
+        results = probed.get((node.region, node.name), ProbedAddresses())
+        covered = {regions[address] for address in results.reached | results.failed}
+        if any(other.name not in covered for other in plan.others(node.region)):
+            yield node_gap(node, "probes with every other cluster", matrix.gaps)

@@ -1,0 +1,47 @@
+"""Name and delete the CalicoNodeStatus objects of runs.
+
+They have no namespace, so no Job can own them, and older releases of Calico remove their labels. Only the name shows
+whose they are.
+"""
+
+import secrets
+from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
+
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import suppress_status
+
+RESOURCE = "caliconodestatuses"
+API_VERSIONS = ("crd.projectcalico.org/v1", "projectcalico.org/v3")
+"""In the order of preference: the first needs no aggregated API server, to which admission policies may not apply."""
+
+NAME_PREFIX = "meshproof-"
+ABANDONED_AFTER = timedelta(minutes=2)
+"""A run keeps one for seconds, so an older one does not belong to a concurrent run."""
+
+
+def new_name() -> str:
+    """Return a name that no other object has."""
+    return NAME_PREFIX + secrets.token_hex(6)
+
+
+def collection(api_version: str) -> str:
+    """Return the API path of the objects."""
+    return f"/apis/{api_version}/{RESOURCE}"
+
+
+def delete_abandoned(cluster: Cluster) -> str | None:
+    """Delete the objects that killed runs have left. Return the API version; None if neither is served.
+
+    Raises:
+        ApiError: a request failed.
+    """
+    for api_version in API_VERSIONS:
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            for each in cluster.items(collection(api_version)):
+                name = each["metadata"]["name"]
+                created = datetime.fromisoformat(each["metadata"]["creationTimestamp"])
+                if name.startswith(NAME_PREFIX) and datetime.now(UTC) - created >= ABANDONED_AFTER:
+                    cluster.delete(f"{collection(api_version)}/{name}")
+            return api_version
+    return None
