@@ -23,6 +23,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NoReturn
 
+from meshproof.lab.tools import bench_broken
 from meshproof.lab.tools.bench_checkout import (
     CURRENT,
     BenchError,
@@ -55,6 +56,16 @@ METRICS = {
     "remote_pods": "pods created",
     "remote_requests": "API requests of the runner",
     "remote_probes": "targets, queries and scanned ports",
+    "default_s": "`meshproof run` with the file from `init` and the verifier's token, on a healthy lab",
+    **{
+        f"{fault}_{unit}": metric
+        for fault, summary in {"withheld": "a node rejects a route", "spread": "BGP spreads unreachable routes"}.items()
+        for unit, metric in {
+            "s": f"the same while {summary}",
+            "growth": "that time divided by the healthy run's",
+            "first_s": "the time until it prints a violation with its place",
+        }.items()
+    },
     "events_repeated_probes": "probes sent in repetitions, under `lab events` with the sample's number as its seed",
     "events_exit": "the exit code of that run",
     **{
@@ -178,6 +189,12 @@ class Bench:
             yield samples, {f"{name}_{unit}": value for unit, value in sample.items()}
         self.verdict_changes |= changed_verdicts(verdicts[0], verdicts[-1])
 
+    def broken(self) -> Measurements:
+        """Time runs at the default tier, with and without dead paths."""
+        for checkout, samples in self._trees():
+            with self._lab(checkout) as (lab, _):
+                yield samples, bench_broken.measure(checkout, lab)
+
     def events(self) -> Measurements:
         """Count the probes that are sent again while the lab changes. Both trees get the same seeds."""
         for checkout, samples in self._trees():
@@ -277,6 +294,7 @@ class Bench:
 BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "suites": partial(Bench.suites, name="suites"),
     "remote": partial(Bench.suites, name="remote"),
+    "broken": Bench.broken,
     "events": Bench.events,
     "scale": Bench.scale,
     "gather": Bench.gather,

@@ -204,6 +204,12 @@ def temporary_lab(kind: LabKind, name: str = LAB_NAME) -> Iterator[str]:
             state.remove(registered)
 
 
+def await_database(control: LabControl) -> None:
+    """Wait until the lab's database, if it has one, is healthy. Raises FaultError."""
+    if control.topology.database:
+        wait_for(lambda: not database_health_error(control), DATABASE_TIMEOUT, "the database to be healthy")
+
+
 class TrialLab:
     """Runs fault trials in sequence on a running lab.
 
@@ -243,11 +249,7 @@ class TrialLab:
         self._confirm_results: dict[str, CommandOutput | None] = {}  # by command, while the last fault was planted
         # An interrupted trial need not clean up in a lab that is about to be removed.
         self._outlives_run = name != LAB_NAME
-        self._await_database()
-
-    def _await_database(self) -> None:
-        if self._topology.database:
-            wait_for(lambda: not database_health_error(self.control), DATABASE_TIMEOUT, "the database to be healthy")
+        await_database(self.control)
 
     @contextmanager
     def as_user(self) -> Iterator[None]:
@@ -375,7 +377,7 @@ class TrialLab:
         try:
             planted.heal()
             self.control.wait_healthy(HEAL_TIMEOUT)
-            self._await_database()
+            await_database(self.control)
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         return run, error

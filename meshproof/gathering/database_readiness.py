@@ -6,16 +6,21 @@ from collections.abc import Callable
 from contextlib import closing
 from datetime import timedelta
 from functools import cache
+from itertools import product
+from typing import NamedTuple
 
 from filelock import FileLock
 
-from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.analysis.diagnosis.partition import NodePaths, Partitions
+from meshproof.analysis.formation.members import database_of
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list
+from meshproof.model.subjects import NodeRef
 from meshproof.polling import poll
 from meshproof.probes.database import factory
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.observers.database_pods import list_members
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.files import write_json
@@ -59,11 +64,21 @@ def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], b
     return poll(database.unhealthy_reason, until=finished, within=REPLICATION_TIMEOUT, wait=POLL_INTERVAL)
 
 
-def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, partitions: Callable[[], Partitions]) -> str:
+def settle(
+    run: Run,
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    partitions: Callable[[], Partitions],
+    dead_paths: Callable[[], NodePaths] = frozenset,
+) -> str:
     """Wait for the fleet's database, if it has one. All processes of a run share one wait and its result.
 
+    The wait ends early if the mesh is partitioned, or if one of the `dead_paths` leads to a node of the
+    database. That function is called after `partitions`, which waits for the reachability matrix.
+
     Returns:
-        The reason if a network partition prevents full replication; otherwise "", even if the database is degraded.
+        Why queries could only time out: the database is degraded, and the mesh is partitioned or the run's clients do
+        not reach a member. Otherwise "", even if the database is degraded.
     """
     if Capability.DATABASE not in clusters.fleet.capabilities:
         return ""
@@ -73,17 +88,49 @@ def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, partitions: Callab
             tunnels = Tunnels(clusters, probe_set)
             with closing(factory.open_database(clusters, probe_set, tunnels)) as database:
                 tunnels.start()
-                write_json(result_file, _wait(database, clusters, partitions))
+                write_json(result_file, _wait(database, clusters, probe_set, partitions, dead_paths))
         return str(json.loads(result_file.read_text(encoding="utf-8")))
 
 
-def _wait(database: DatabaseAdapter, clusters: Clusters, partitions: Callable[[], Partitions]) -> str:
+def _wait(
+    database: DatabaseAdapter,
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    partitions: Callable[[], Partitions],
+    dead_paths: Callable[[], NodePaths],
+) -> str:
     regions = [region.name for region in clusters.fleet.plan.regions]
     components = cache(lambda: partitions().components(regions))
-    missing = wait_for_replication(database, lambda: clusters.cancelled or len(components()) > 1)
-    if not missing or len(components()) == 1:
+    obstacles = cache(lambda: _find_obstacles(clusters, probe_set, dead_paths()))
+    missing = wait_for_replication(database, lambda: clusters.cancelled or len(components()) > 1 or any(obstacles()))
+    if not missing:
         return ""
-    return (
-        f"the mesh is split into {len(components())} partitions ({'; '.join(map(format_list, components()))}), "
-        f"so the database cannot be fully replicated: {missing}"
+    if len(components()) > 1:
+        return (
+            f"the mesh is split into {len(components())} partitions ({'; '.join(map(format_list, components()))}), "
+            f"so the database cannot be fully replicated: {missing}"
+        )
+    if obstacles().from_clients:
+        source, target = min(obstacles().from_clients)
+        return f"pods on {NodeRef(*source)} do not reach the database's node {NodeRef(*target)}, and {missing}"
+    return ""
+
+
+class _Obstacles(NamedTuple):
+    """The dead paths to the database's nodes: from each other, and from the pods through which the run connects."""
+
+    between_members: NodePaths = frozenset()
+    from_clients: NodePaths = frozenset()
+
+
+def _find_obstacles(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePaths) -> _Obstacles:
+    if not dead_paths:
+        return _Obstacles()
+    plan = database_of(clusters.fleet.plan)
+    pods = clusters.observe_regions(lambda cluster: list_members(cluster, plan), [], "database pods")
+    members = {(region, pod.node) for region in pods for pod in pods[region]}
+    clients = {pod.region: pod.node_key for pod in reversed(probe_set.clients())}.values()
+    return _Obstacles(
+        between_members=dead_paths.intersection(product(members, members)),
+        from_clients=dead_paths.intersection(product(clients, members)),
     )

@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TypeVar
 
-from meshproof.analysis.diagnosis.partition import Partitions
+from meshproof.analysis.diagnosis.partition import NodePaths, Partitions, find_dead_paths
 from meshproof.gathering import database_readiness
 from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
@@ -95,6 +95,7 @@ class LiveSource:
         self._clusters: Clusters | None = None
         self._monitor: ChangeMonitor | None = None
         self._measurements: dict[str, MeasurementCache] = {}
+        self._dead_paths: NodePaths | None = None
 
     @cached_property
     def provider(self) -> Provider:
@@ -216,7 +217,11 @@ class LiveSource:
         if not families()[family].needs_database:
             return
         reason = database_readiness.settle(
-            run, self.clusters(run, fleet), self.intact_probe_set(run, fleet), partitions
+            run,
+            self.clusters(run, fleet),
+            self.intact_probe_set(run, fleet),
+            partitions,
+            partial(self._known_dead_paths, run, fleet),
         )
         if reason and family == "database":
             raise RequirementInconclusive(self.probe_denial(run, fleet) or reason)
@@ -235,13 +240,25 @@ class LiveSource:
         """Gather one family with its observer."""
         probe_set = self.intact_probe_set(run, fleet)
         measurements = self._measurements.setdefault(family, MeasurementCache(families()[family].depends_on))
+        clusters = self.clusters(run, fleet).with_measurements(measurements)
+        if families()[family].cross_region or "reachability" in families()[family].after:
+            clusters.dead_paths = self._known_dead_paths(run, fleet)
         try:
-            facts = observe(family, self.clusters(run, fleet).with_measurements(measurements), probe_set)
+            facts = observe(family, clusters, probe_set)
         finally:
             self._flush_changes()  # a check must not find the facts before the changes
         if family == "database":
             self._drop_interrupted_databases(run, fleet)
         return facts
+
+    def _known_dead_paths(self, run: Run, fleet: Fleet) -> NodePaths:
+        """Call it after `reachability` is gathered. A repetition assumes none: a change may have ended them."""
+        if self.clusters(run, fleet).repetition:
+            return frozenset()
+        if self._dead_paths is None:
+            matrix = _gathered(run, "reachability", ReachabilityMatrix)
+            self._dead_paths = find_dead_paths(matrix) if matrix else frozenset()
+        return self._dead_paths
 
     def _drop_interrupted_databases(self, run: Run, fleet: Fleet) -> None:
         """An observer that loses its relay or the primary cannot drop its database. An outage may be using its own."""

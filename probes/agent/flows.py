@@ -202,8 +202,9 @@ class IdleConnections(Daemon):
     def check(self) -> list[IdleResult]:
         """Send a byte on every connection, and on as many new ones as the positive control."""
         states = [[tcp_state(flow.sock) for flow in group] for group in self.groups]
-        controls = [[Flow(flow.target, 1) for flow in group] for group in self.groups]
-        run_flows([flow for group in self.groups + controls for flow in group], self.timeout)
+        awaited = [group if self.may_answer(before) else [] for group, before in zip(self.groups, states)]  # noqa: B905
+        controls = [[Flow(flow.target, 1) for flow in group] for group in awaited]
+        run_flows([flow for group in awaited + controls for flow in group], self.timeout)
         results: list[IdleResult] = []
         for group, before, control in zip(self.groups, states, controls):  # noqa: B905 (3.8 has no strict)
             idle = [min(state["last_data_ms"], state["last_ack_ms"]) / 1000 for state in before if state["acked"]]
@@ -219,6 +220,11 @@ class IdleConnections(Daemon):
             for flow in group + control:
                 flow.sock.close()
         return results
+
+    def may_answer(self, states: list[dict[str, int]]) -> bool:
+        """Return False for a target that has accepted no connection, for longer than the timeout already."""
+        is_recent = time.monotonic() - self.opened < self.timeout
+        return is_recent or any(state["acked"] for state in states)
 
     def state(self) -> IdleState:
         """Return the `age` of the connections in seconds, and the results by target once they were checked.

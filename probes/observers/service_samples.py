@@ -9,6 +9,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from itertools import cycle
 
+from meshproof.analysis.diagnosis.partition import NOT_ATTEMPTED, NodePaths
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -35,21 +36,26 @@ QUERY_FORMS = {"A": ("A", False), "A with EDNS": ("A", True), "AAAA": ("AAAA", T
 
 @dataclass(frozen=True)
 class ServicePath:
-    """What to sample: the agent's kind of `batch`, and for DNS a `name`, in which "*" stands for a random label."""
+    """What to sample: the agent's kind of `batch`, and for DNS a `name`, in which "*" stands for a random label.
+
+    `node_paths` are those that a request may take.
+    """
 
     sample: ServiceSample
     batch: str
     address: IPv4Address
     port: int
     name: str = ""
+    node_paths: NodePaths = frozenset()
 
 
 def sample_services(
     clusters: Clusters, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
 ) -> tuple[tuple[ServiceSample, ...], list[Gap]]:
-    """Sample the paths from one probe pod per node. Errors become gaps of the part "samples"."""
+    """Sample the paths from one probe pod per node. Errors and dead paths become gaps of the part "samples"."""
+    planned = grouped((path.node_paths.isdisjoint(clusters.dead_paths), path) for path in dict.fromkeys(paths))
     batch: Batch[ServicePath, ServiceSample] = clusters.measurements.begin(
-        dict.fromkeys(paths),
+        planned.get(True, ()),
         describe=lambda path: Measurement(path, path.sample.source),
         passed=lambda sample: not sample.failures,
     )
@@ -60,7 +66,7 @@ def sample_services(
         return sample_paths(partial(run_operation, cluster, pod, within=within), by_node[pod.region, pod.node])
 
     samples = list(batch.kept.values())
-    gaps: list[Gap] = []
+    gaps = list(dict.fromkeys(_not_sampled(path.sample) for path in planned.get(False, ())))
     for pod, result in clusters.each([x for x in pods if (x.region, x.node) in by_node], lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, f"samples from node {pod.node}", result, ("samples",), node=pod.node))
@@ -68,6 +74,10 @@ def sample_services(
             samples += result
             batch.record(zip(by_node[pod.node_key], result, strict=True))
     return tuple(samples), gaps
+
+
+def _not_sampled(sample: ServiceSample) -> Gap:
+    return Gap.of_node(*sample.source, f"requests to {sample.target}", NOT_ATTEMPTED, ("samples",))
 
 
 def sample_paths(

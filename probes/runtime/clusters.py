@@ -11,6 +11,7 @@ from copy import copy
 from datetime import UTC, datetime
 from typing import Self, TypeVar
 
+from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
@@ -55,6 +56,8 @@ class Clusters:
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         repetition: how often facts have been gathered again, because the clusters changed.
         measurements: what a repetition need not send again; see `with_measurements`.
+        dead_paths: the result of `find_dead_paths`, for an observer that starts after the reachability matrix. It need
+            not wait for a reply on these paths, because the run fails by them already.
     """
 
     port_scan_width = "sample"
@@ -62,6 +65,7 @@ class Clusters:
     known_to_respond = False
     repetition = 0
     measurements = MeasurementCache()
+    dead_paths: NodePaths = frozenset()
 
     def __init__(
         self, fleet: Fleet, run_id: str, networks: Callable[[], CloudNetworks] = lambda: CloudNetworks(())

@@ -1,6 +1,6 @@
-"""Detect network partitions between regions from the reachability matrix.
+"""Detect network partitions between regions, and dead paths between nodes, from the reachability matrix.
 
-Operations that need cross-region connectivity use this to fail fast instead of timing out.
+Operations that need that connectivity use this to fail fast instead of timing out.
 """
 
 from collections.abc import Iterable, Iterator
@@ -9,6 +9,14 @@ from itertools import chain
 
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import ProbeEndpoint, ProbeOutcome, ProbeProtocol, ProbeScope, ReachabilityMatrix
+from meshproof.model.formatting import NodeKey
+
+NodePaths = frozenset[tuple[NodeKey, NodeKey]]
+"""The (source, target) nodes of paths between pods."""
+
+NOT_ATTEMPTED = "not attempted: probe pods on the same path do not reach each other"
+
+_LOST = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED)
 
 
 @dataclass(frozen=True)
@@ -45,6 +53,24 @@ def find_partitions(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Parti
     """
     pairs = _unreachable_pairs(matrix)
     return Partitions(pairs & _unreachable_pairs(matrix, on_host=True) if nodes else pairs)
+
+
+def find_dead_paths(matrix: ReachabilityMatrix) -> NodePaths:
+    """Return the paths on which every probe of every protocol was lost."""
+    healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
+    nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
+    scopes = (ProbeScope.BETWEEN_CLUSTERS, ProbeScope.INSIDE_CLUSTER)
+    selections = [matrix.select(scope, protocol) for scope in scopes for protocol in ProbeProtocol]
+    if not any(probes.lost for probes in selections):
+        return frozenset()
+    lost, others = set(), set()
+    for probes in selections:
+        for source, target, outcome in zip(probes.source, probes.target, probes.outcome, strict=True):
+            if outcome in _LOST and {source, target} <= healthy:
+                lost.add((nodes[source], nodes[target]))
+            else:
+                others.add((nodes[source], nodes[target]))
+    return frozenset(lost - others)
 
 
 def _unreachable_pairs(matrix: ReachabilityMatrix, *, on_host: bool = False) -> frozenset[frozenset[str]]:

@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 from itertools import product
 from typing import Any
 
+from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
 from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward, remote_zone
 from meshproof.analysis.dns.zones import headless_name, namespace_of, zone_namespace, zone_of
@@ -42,6 +43,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.gap import Repetition
 from meshproof.model.fleet import Capability, VantageKind
+from meshproof.model.formatting import NodeKey
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.probes.messages import DnsAnswer, Query
@@ -157,7 +159,7 @@ def _rules(scope: RbacScope) -> list[RbacRule]:
     return [*corefile_rules(scope), logs, *service_rules(scope), *database_exec_rules(scope)]
 
 
-@observer("dns", network=NetworkUse.QUIET, rbac=_rules)
+@observer("dns", after=["reachability"], network=NetworkUse.QUIET, rbac=_rules)
 def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = clusters.fleet.plan
@@ -437,10 +439,14 @@ def _query_from_pods(
     limit = plan.budgets.dns_answer.total_seconds()
 
     def run(cluster: Cluster, pod: ProbePod) -> list[DnsResponse]:
+        def is_on_dead_path(response: DnsResponse) -> bool:
+            return not _query_paths(by_region, pod.node_key, response.region).isdisjoint(clusters.dead_paths)
+
         return query_with_retry(
             lambda queries: send_queries(cluster, pod, queries),
             lambda: list(build_queries(plan, pod.region, by_region, databases=databases)),
             limit,
+            is_on_dead_path,
         )
 
     responses: list[DnsResponse] = []
@@ -469,6 +475,7 @@ def query_with_retry(
     send: Callable[[Sequence[DnsQuery]], list[DnsResponse]],
     make_queries: Callable[[], Sequence[DnsQuery]],
     limit: float,
+    is_on_dead_path: Callable[[DnsResponse], bool] = lambda _response: False,
 ) -> list[DnsResponse]:
     """Send queries, and repeat those that time out, respond late or return SERVFAIL.
 
@@ -479,6 +486,7 @@ def query_with_retry(
         send: sends a batch of queries.
         make_queries: builds the queries in a fixed order, with new nonexistent names to avoid negative caching.
         limit: the latency budget in seconds.
+        is_on_dead_path: whether a query may have taken a dead path, so that it is not repeated.
     """
 
     def is_late(response: DnsResponse) -> bool:
@@ -488,7 +496,8 @@ def query_with_retry(
         return response.outcome is ProbeOutcome.DROPPED or response.code == SERVER_FAILURE or is_late(response)
 
     first = send(make_queries())
-    responses, pending = list(first), [index for index, each in enumerate(first) if has_failed(each)]
+    responses = list(first)
+    pending = [index for index, each in enumerate(first) if has_failed(each) and not is_on_dead_path(each)]
     undisturbed = 0
     for _ in range(MAX_REPETITIONS):
         if not pending:
@@ -561,19 +570,34 @@ def service_paths(
         # With NodeLocal DNSCache, every node has a forwarder of its own.
         for source, (zone, name) in product(sources, (local | remote if objects.cache else local).items()):
             sample = ServiceSample(source, SampleKind.RESOLVER, f"the resolver {client.resolver}", zone)
-            yield ServicePath(sample, "dns-udp", client.resolver, DNS_PORT, name)
+            yield ServicePath(sample, "dns-udp", client.resolver, DNS_PORT, name, _query_paths(by_region, source, zone))
         for number, (server, address) in enumerate(servers if sources else ()):
             pair = dict.fromkeys(sources[(2 * number + step) % len(sources)] for step in range(2))
             for source, (zone, name) in product(pair, (local if objects.cache else local | remote).items()):
                 sample = ServiceSample(source, SampleKind.SERVER, f"DNS pod {server.pod} on {server.node}", zone)
-                yield ServicePath(sample, "dns-udp", address, objects.dns.port, name)
+                node_paths = _query_paths(by_region, source, zone, [(region, server.node)])
+                yield ServicePath(sample, "dns-udp", address, objects.dns.port, name, node_paths)
         forwarders = [source for source in sources if any(server.node == source[1] for server, _ in servers)]
         for zone in remote:
             if rule := remote_forward(plan, facts, region, zone, "absent"):
                 batch = "dns-tcp" if rule.forward.force_tcp else "dns-udp"
                 for source, (address, port) in product(forwarders, rule.forward.targets):
                     sample = ServiceSample(source, SampleKind.UPSTREAM, f"the upstream {address}:{port}", zone)
-                    yield ServicePath(sample, batch, address, port, rule.hops[-1].name)
+                    node_paths = frozenset(product([source], _server_nodes(by_region, zone)))
+                    yield ServicePath(sample, batch, address, port, rule.hops[-1].name, node_paths)
+
+
+def _query_paths(
+    by_region: Mapping[str, DnsObjects], source: NodeKey, zone: str, servers: Sequence[NodeKey] = ()
+) -> NodePaths:
+    """Return the paths that a query may take: to `servers` or any local one, and on to those of the region `zone`."""
+    local = servers or _server_nodes(by_region, source[0])
+    remote = _server_nodes(by_region, zone) if zone != source[0] else []
+    return frozenset((*product([source], local), *product(local, remote)))
+
+
+def _server_nodes(by_region: Mapping[str, DnsObjects], region: str) -> list[NodeKey]:
+    return [(region, server.node) for server in by_region[region].active_servers] if region in by_region else []
 
 
 def _database_queries(

@@ -2,6 +2,7 @@
 
 Each source runs three phases: controls, flows, controls. A failed allowed flow or control is retried once with twice
 the timeout, so that load is not mistaken for a denial. An undeclared flow that passed is never retried.
+On a dead path, a flow is sent once and is not waited for, and a control fails without being sent.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import TypeAlias
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, Participant, ProbeMode, ProbeOutcome
+from meshproof.model.facts import FlowTrial, Gap, IcmpMessage, Participant, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.polling import poll
 from meshproof.probes.messages import BatchSpec, Response, Target
 from meshproof.probes.runtime import ops
@@ -128,8 +129,9 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
     retries = [
         index
         for index, (flow, observed) in enumerate(zip(flows, results, strict=True))
-        if (flow.must_pass or observed.result is not FlowResult.PASSED)
-        and _needs_retry(flow, observed.trial, first.listener_errors)
+        if flow.must_pass or observed.result is not FlowResult.PASSED
+        if _needs_retry(flow, observed.trial, first.listener_errors)
+        if not any(is_on_dead_path(clusters, endpoints, each) for each in (flow, *flow.controls))
     ]
     if not retries:
         return first
@@ -142,6 +144,17 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
     gaps = dict.fromkeys((*(gap for gap in first.gaps if gap.subject in failed), *second.gaps))
     unhealthy = (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy
     return TrialBatch(tuple(trials), unhealthy, tuple(gaps), second.listener_errors)
+
+
+def is_on_dead_path(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> bool:
+    """Return whether the probe pods on the nodes of a flow do not reach each other.
+
+    That says nothing about the host network, or about a real pod as the source: a firewall may admit only the database.
+    """
+    source, target = endpoints[flow.source].participant, endpoints[flow.target].participant
+    if source.kind not in (PeerKind.ROLE, PeerKind.NO_ROLE) or target.kind is PeerKind.NODE or flow.via:
+        return False
+    return ((source.region, source.node), (target.region, target.node)) in clusters.dead_paths
 
 
 def _gap_subject(source: FlowEndpoint) -> str:
@@ -173,8 +186,9 @@ def await_flows(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta
 ) -> None:
     """Wait until every flow that can be probed passes. A timeout is not an error: later probes record the state."""
+    awaited = [flow for flow in flows if not is_on_dead_path(clusters, endpoints, flow)]
     poll(
-        lambda: quick_probe(clusters, endpoints, flows, timeout=TIMEOUT_S).trials,
+        lambda: quick_probe(clusters, endpoints, awaited, timeout=TIMEOUT_S).trials,
         until=lambda trials: all(trial.outcome in (*PASSED, ProbeOutcome.INCONCLUSIVE) for trial in trials),
         within=within,
     )
@@ -192,7 +206,8 @@ def _try_once(
     for flow in flows:
         plan_of(flow.source).flows.append(flow)
         for control in flow.controls:
-            plan_of(control.source).controls.setdefault(control)
+            if not is_on_dead_path(clusters, endpoints, control):
+                plan_of(control.source).controls.setdefault(control)
 
     def run(cluster: Cluster, index: int) -> AgentRun:
         pod = endpoints[index].pod

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from meshproof.analysis.diagnosis.partition import NOT_ATTEMPTED
 from meshproof.analysis.policy.probe_policies import undeclared_port
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
@@ -16,7 +17,14 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import FlowTrial, Gap, ProbeMode, ProbeOutcome
 from meshproof.model.plan import DATABASE
 from meshproof.polling import poll
-from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
+from meshproof.probes.observers.policy.flows import (
+    FlowEndpoint,
+    FlowSpec,
+    TrialBatch,
+    is_on_dead_path,
+    probe_flows,
+    quick_probe,
+)
 from meshproof.probes.observers.policy.matrix import FlowMatrix, Peer
 from meshproof.probes.runtime import deploy, ops
 from meshproof.probes.runtime.agent_client import ROUND_MARK, run_agent, run_without_control
@@ -95,6 +103,8 @@ def _probe_relabelled(clusters: Clusters, matrix: FlowMatrix, case: _Case) -> tu
     """Probe a pod without its labels, and after they have returned. Raises ProbeError."""
     if not case.denied or not case.allowed:
         raise ProbeError("no source to probe from: a pod without a role and a database pod are needed")
+    if any(is_on_dead_path(clusters, matrix.endpoints, flow) for flow in (*case.denied, *case.allowed)):
+        raise ProbeError(NOT_ATTEMPTED)
     pod, budgets = case.target.endpoint.pod, clusters.fleet.plan.budgets
     assert pod is not None
     cluster, labels = clusters.cluster(pod.region), matrix.policy.labels(DATABASE, pod.region)

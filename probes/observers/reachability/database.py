@@ -85,7 +85,9 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     exchanges = confirm_delays(plan.budgets, exchanges, partial(_time_handshakes, clusters, prober, members))
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
     sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
-    samples, gaps = sample_services(clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober))
+    samples, gaps = sample_services(
+        clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober, members)
+    )
     limits = tuple((pod.region, pod.name, limit) for pod in members for limit in pod.traffic_limits)
     return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples, traffic_limits=limits)
 
@@ -161,7 +163,7 @@ def _time_handshakes(
     return rtts
 
 
-def _service_paths(clusters: Clusters, prober: PairProber) -> Iterator[ServicePath]:
+def _service_paths(clusters: Clusters, prober: PairProber, members: Sequence[MemberPod]) -> Iterator[ServicePath]:
     """Yield the path from every node to the ClusterIP of its region's Service for SQL clients, if it has one."""
     plan, database = clusters.fleet.plan, database_of(clusters.fleet.plan)
     for region, services in clusters.observe_regions(
@@ -174,7 +176,8 @@ def _service_paths(clusters: Clusters, prober: PairProber) -> Iterator[ServicePa
             if (address := cluster_ipv4(spec)) and spec.get("internalTrafficPolicy") != "Local":
                 for node in (node for node in prober.nodes() if node[0] == region):
                     sample = ServiceSample(node, SampleKind.DATABASE, f"Service {database.public_service_in(region)}")
-                    yield ServicePath(sample, "connect", address, database.sql_port)
+                    to_backends = frozenset((node, (region, pod.node)) for pod in members if pod.region == region)
+                    yield ServicePath(sample, "connect", address, database.sql_port, node_paths=to_backends)
 
 
 def _exchange_and_dial(

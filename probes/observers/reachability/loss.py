@@ -85,6 +85,12 @@ def _is_lossless(sample: LossSample) -> bool:
     return sample.delivered == sample.flows and not (_losses(sample) or sample.lost_datagrams)
 
 
+def _nothing_sent(pair: NodePair) -> LossSample:
+    return LossSample(
+        pair, flows=0, delivered=0, delayed=0, stuck=(), segments=0, lost_segments=0, datagrams=0, lost_datagrams=0
+    )
+
+
 def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: int, datagrams: int) -> list[LossSample]:
     def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
         sinks = [prober.target(pair, "sink") for pair in pairs]
@@ -98,8 +104,9 @@ def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: i
             ops.probe(batches=batches),
         ]
 
-    batch = prober.measurements.begin(planned, partial(prober.describe, (flows, segments, datagrams)), _is_lossless)
-    samples = []
+    live = [pair for pair in planned if not prober.is_dead(pair)]
+    batch = prober.measurements.begin(live, partial(prober.describe, (flows, segments, datagrams)), _is_lossless)
+    samples = [_nothing_sent(pair) for pair in planned if prober.is_dead(pair)]
     for pairs, results in prober.run("loss", batch.pending, operations, timedelta(seconds=30)):
         if prober.failed("loss", pairs[0], results):
             continue

@@ -58,6 +58,10 @@ class PairProber:
         """Return a node's probe pod. Raises KeyError."""
         return self._pods[node, on_host]
 
+    def is_dead(self, pair: NodePair) -> bool:
+        """Return whether the reachability matrix has lost all probes between the same two pods."""
+        return not pair.on_host and (pair.source, pair.target) in self._clusters.dead_paths
+
     def describe(self, what: Hashable, pair: NodePair) -> Measurement:
         """Return the measurement of something between the probe pods of a pair."""
         source, target = (self.pod(node, on_host=pair.on_host) for node in (pair.source, pair.target))

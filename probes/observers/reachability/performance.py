@@ -203,12 +203,14 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
         ]
         return [ops.probe(batches=batches)]
 
-    return [
+    live = [pair for pair in planned if not prober.is_dead(pair)]
+    samples = [
         RttSample(pair, first_try_rtts(batch))
-        for pairs, results in prober.run("latency", planned, operations, AGENT_TIMEOUT)
+        for pairs, results in prober.run("latency", live, operations, AGENT_TIMEOUT)
         if not prober.failed("latency", pairs[0], results)
         for pair, batch in zip(pairs, ops.probe.result(results[0])["batches"], strict=True)
     ]
+    return samples + [RttSample(pair, ()) for pair in planned if prober.is_dead(pair)]
 
 
 @dataclass

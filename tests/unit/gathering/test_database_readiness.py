@@ -118,3 +118,23 @@ def test_no_error_unless_partition_blocks_replication(wait, missing, partitions)
 
 def test_no_wait_without_credentials(wait):
     assert wait(["no primary"], WEST_ISOLATED, frozenset()) == ("", 0)
+
+
+@pytest.mark.parametrize(
+    ("path", "ends_wait", "is_queried"),
+    [
+        ("member member", True, True),
+        ("client member", True, False),
+        ("other member", False, True),
+        ("member other", False, True),
+    ],
+)
+def test_dead_path_to_a_degraded_database(monkeypatch, path, ends_wait, is_queried):
+    aborted = []
+    monkeypatch.setattr(database_readiness, "wait_for_replication", lambda _, abort: aborted.append(abort()) or "down")
+    members = {region: [SimpleNamespace(node="member")] for region in (EAST, WEST)}
+    mesh = SimpleNamespace(fleet=SimpleNamespace(plan=PLAN), cancelled=False, observe_regions=lambda *_: members)
+    probe_set = SimpleNamespace(clients=lambda: [SimpleNamespace(region=EAST, node_key=(EAST, "client"))])
+    dead_paths = frozenset({tuple(zip((EAST, WEST), path.split(), strict=True))})
+    reason = database_readiness._wait(None, mesh, probe_set, Partitions, lambda: dead_paths)
+    assert (aborted, reason == "") == ([ends_wait], is_queried)

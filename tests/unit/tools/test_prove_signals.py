@@ -37,7 +37,9 @@ topology = TOPOLOGIES["aws-calico"]("test")
 launcher.launch, launcher.await_stage = launch, lambda *_, **__: None
 prove.CATALOGUES, prove.supported_faults = {"aws-calico": lambda: faults}, lambda _lab: faults
 prove.LabAccess = lambda _lab: SimpleNamespace(topology=topology)
-prove.LabControl = lambda name: SimpleNamespace(folder=state.find_lab(name).folder, wait_healthy=lambda _timeout: None)
+prove.LabControl = lambda name: SimpleNamespace(
+    topology=topology, folder=state.find_lab(name).folder, wait_healthy=lambda _timeout: None
+)
 # In place of pytest: leave a temporary file and a child, report both processes, and wait.
 prove.PYTEST = ("bash", "-c", "mktemp; sleep infinity & echo $$ $! > /proc/$PPID/fd/1; wait")
 if "--lab" in sys.argv:

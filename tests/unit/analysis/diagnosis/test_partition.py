@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
-from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
+from meshproof.analysis.diagnosis.partition import Partitions, find_dead_paths, find_partitions
 from meshproof.model.facts import ProbeOutcome, ProbeProtocol
 from tests.unit.analysis.world import World, healthy_world
 
@@ -108,3 +109,22 @@ def test_ignores_inconclusive_probes():
 def test_four_regions_split_in_two():
     partitions = Partitions(frozenset(frozenset((left, right)) for left in "ac" for right in "bd"))
     assert partitions.components("abcd") == (("a", "c"), ("b", "d"))
+
+
+def test_a_path_is_dead_only_if_all_its_probes_are_lost():
+    endpoints = WORLD.reachability.endpoints
+    path = tuple(next((x.region, x.node) for x in endpoints if x.region == region) for region in (EAST, WEST))
+
+    def is_on_path(source, target):
+        return ((source.region, source.node), (target.region, target.node)) == path
+
+    dead = fail_probes(WORLD, is_on_path)
+    assert find_dead_paths(WORLD.reachability) == set()
+    assert find_dead_paths(dead.reachability) == {path}
+    for outcome in (ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.INCONCLUSIVE):
+        one_protocol = dead.edit(
+            "reachability", "probes", partial(replace, outcome=outcome), lambda x: x.protocol is ProbeProtocol.TCP
+        )
+        assert find_dead_paths(one_protocol.reachability) == set()
+    broken_agents = dead.edit("reachability", "agents", partial(replace, loopback_ok=False), lambda _agent: True)
+    assert find_dead_paths(broken_agents.reachability) == set()

@@ -4,6 +4,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from ipaddress import IPv4Address
 from itertools import count
+from unittest.mock import Mock
 
 import dns.message
 import dns.rcode
@@ -15,6 +16,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import service_samples
 from meshproof.probes.observers.dns.resolution import list_dns, service_paths
 from meshproof.probes.observers.service_samples import ServicePath, sample_paths
+from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.suites.dns.test_config import test_upstreams_respond
 from meshproof.suites.dns.test_resolution import (
     test_local_and_external_names_resolve,
@@ -155,3 +157,21 @@ def test_sample_names_the_form_of_query_that_fails(pod, refuses, form):
 def test_lost_syns_on_every_node_need_no_other_control():
     samples = [replace(each, delayed=48) for each in samples_of(SampleKind.DATABASE, "sql", DEAD, DEAD)]
     assert [each.subject for each in check_samples(LAB.plan, samples)[0]] == [f"{HERE}: sql"]
+
+
+def test_only_samples_that_may_take_a_dead_path_are_left_out():
+    by_region = {region.name: list_dns(FakeDnsCluster(LAB, region), LAB.plan) for region in LAB.regions}
+    by_region = {
+        name: replace(each, servers=tuple(x for x in perfect_dns(LAB).servers if x.region == name))
+        for name, each in by_region.items()
+    }
+    here, there = ((name, by_region[name].servers[0].node) for name in (HERE, THERE))
+    clusters = Mock(measurements=MeasurementCache(), dead_paths={(here, there)}, each=lambda *_: [])
+    paths = list(service_paths(LAB.plan, by_region, NODES))
+    left_out = [path.sample for path in paths if (here, there) in path.node_paths]
+    assert {(each.source[0], each.kind, each.zone) for each in left_out} == {
+        (HERE, SERVER, THERE),
+        (HERE, UPSTREAM, THERE),
+    }
+    _, gaps = service_samples.sample_services(clusters, (), paths)
+    assert {(gap.region, gap.node) for gap in gaps} == {each.source for each in left_out}

@@ -1,6 +1,7 @@
 """Tests for the retry rules of flow probes."""
 
 from dataclasses import replace
+from datetime import timedelta
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
@@ -9,13 +10,14 @@ import pytest
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import FlowTrial, Gap, Participant, PeerKind, ProbeMode, ProbeOutcome
 from meshproof.probes.observers.policy import enforcement, flows
-from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows
+from meshproof.probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, await_flows, probe_flows
 from meshproof.probes.runtime.measurements import MeasurementCache
 from tests.unit.probes.runtime.test_measurements import change_in
 
 ENDPOINTS = [
     FlowEndpoint(Participant("east", PeerKind.NO_ROLE, f"pod-{n}", IPv4Address(f"10.1.0.{n}"))) for n in (1, 2)
 ]
+HEALTHY = Mock(dead_paths=frozenset())
 FORBIDDEN = FlowSpec(0, 1, "tcp", 5432)
 DENIED = FlowTrial(0, 1, "TCP", 5432, ProbeOutcome.DROPPED, ProbeMode.DIRECT, received=False, control=True)
 
@@ -27,7 +29,7 @@ def final_trial(monkeypatch):
     def probe(flow, *tries):
         results = iter(tries)
         monkeypatch.setattr(flows, "_try_once", lambda *_, **__: TrialBatch((next(results),)))
-        return probe_flows(None, ENDPOINTS, [flow]).trials[0]
+        return probe_flows(HEALTHY, ENDPOINTS, [flow]).trials[0]
 
     return probe
 
@@ -56,7 +58,7 @@ def test_retry_keeps_the_gap_of_unsent_flows(monkeypatch):
     gap, unsent = Gap("east", "flows from pod-1", "exec failed"), replace(DENIED, outcome=ProbeOutcome.INCONCLUSIVE)
     attempts = iter([TrialBatch((unsent, replace(DENIED, control=False)), gaps=(gap,)), TrialBatch((DENIED,))])
     monkeypatch.setattr(flows, "_try_once", lambda *_, **__: next(attempts))
-    assert probe_flows(None, ENDPOINTS, [FORBIDDEN, replace(FORBIDDEN, port=22)]).gaps == (gap,)
+    assert probe_flows(HEALTHY, ENDPOINTS, [FORBIDDEN, replace(FORBIDDEN, port=22)]).gaps == (gap,)
 
 
 @pytest.mark.parametrize(
@@ -86,4 +88,37 @@ def test_repetition_keeps_a_conclusive_trial_with_its_new_indexes(monkeypatch, r
 def test_retry_reports_a_listener_that_is_still_unread(monkeypatch):
     unread = TrialBatch((replace(DENIED, received=None),), listener_errors={1: "gone"})
     monkeypatch.setattr(flows, "_try_once", lambda *_, **__: unread)
-    assert probe_flows(None, ENDPOINTS, [FORBIDDEN]).listener_errors == {1: "gone"}
+    assert probe_flows(HEALTHY, ENDPOINTS, [FORBIDDEN]).listener_errors == {1: "gone"}
+
+
+def on_nodes(source_kind=PeerKind.ROLE, target_kind=PeerKind.MEMBER):
+    ends = (("east", source_kind, "a"), ("west", target_kind, "b"))
+    return [FlowEndpoint(Participant(region, kind, "pod", IPv4Address("10.0.0.1"), node=x)) for region, kind, x in ends]
+
+
+CUT = Mock(dead_paths={(("east", "a"), ("west", "b"))})
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "flow", "attempts"),
+    [
+        (on_nodes(), FlowSpec(0, 1, "tcp", 80, must_pass=True), 1),
+        (on_nodes(target_kind=PeerKind.ROLE), FlowSpec(1, 0, "tcp", 80, must_pass=True), 2),
+        (on_nodes(source_kind=PeerKind.MEMBER), FlowSpec(0, 1, "tcp", 80, must_pass=True), 2),
+        (on_nodes(target_kind=PeerKind.NODE), FlowSpec(0, 1, "tcp", 80, must_pass=True), 2),
+    ],
+    ids=["dead path", "its other direction", "from a real pod", "to the host network"],
+)
+def test_only_a_flow_on_a_dead_path_is_sent_once(monkeypatch, endpoints, flow, attempts):
+    try_once = Mock(return_value=TrialBatch((FlowTrial(flow.source, flow.target, "TCP", 80, ProbeOutcome.DROPPED),)))
+    monkeypatch.setattr(flows, "_try_once", try_once)
+    assert probe_flows(CUT, endpoints, [flow]).trials[0].outcome is ProbeOutcome.DROPPED
+    assert try_once.call_count == attempts
+
+
+def test_a_flow_on_a_dead_path_is_not_awaited(monkeypatch):
+    try_once = Mock(return_value=TrialBatch(()))
+    monkeypatch.setattr(flows, "_try_once", try_once)
+    back = FlowSpec(1, 0, "tcp", 80)
+    await_flows(CUT, on_nodes(target_kind=PeerKind.ROLE), [FlowSpec(0, 1, "tcp", 80), back], within=timedelta(hours=1))
+    assert try_once.call_args.args[2] == [back]
