@@ -26,7 +26,9 @@ FiveTuple = Tuple[int, str, int, str, int]
 BpfProgram = Sequence[Sequence[int]]
 """Classic BPF: code, jt, jf and k of each instruction."""
 
-ColumnName = Literal["outcome", "detail", "sends", "syn_lost", "answer", "ttl", "offender", "icmp", "peer"]
+ColumnName = Literal[
+    "outcome", "detail", "sends", "syn_lost", "answer", "ttl", "offender", "icmp", "peer", "other_sender"
+]
 
 
 # Envelope

@@ -108,6 +108,7 @@ class Requirement:
     confirm: tuple[str, ...] = ()
     affects_service: bool = True
     per_path: bool = False
+    end_to_end: bool = False
     symptom_of: tuple[str, ...] = ()
     causes: tuple[str, ...] = ()
     explains: tuple[str, ...] = ()
@@ -440,7 +441,9 @@ _ENTRY: _Parsers = {
     "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
     **dict.fromkeys(("title", "remedy", "risk"), _text),
-    **dict.fromkeys(("two_regions", "affects_service", "per_path", "refuses_outage"), partial(_typed, bool)),
+    **dict.fromkeys(
+        ("two_regions", "affects_service", "per_path", "end_to_end", "refuses_outage"), partial(_typed, bool)
+    ),
     **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on", "controls"), _names),
 }
 _REQUIRED = ("title", "severity", "layer", "method", "remedy")

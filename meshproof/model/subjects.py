@@ -12,6 +12,7 @@ the places; an f-string keeps only the text:
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from ipaddress import IPv4Network
 from typing import Self
 
 
@@ -53,10 +54,18 @@ class Traffic:
 
 
 @dataclass(frozen=True)
+class Destination:
+    """The addresses to which a fault is limited, such as the prefix of a route."""
+
+    prefix: IPv4Network
+
+
+@dataclass(frozen=True)
 class Location:
     """The places of a subject, in the order of its text. Only a path has `targets`: the places at its far end.
 
-    `is_link` means that the places are the two ends of a path without a direction. No `traffic` means any.
+    `is_link` means that the places are the two ends of a path without a direction. No `traffic` means any, as do no
+    `destinations`.
     """
 
     places: tuple[Place, ...] = ()
@@ -64,6 +73,7 @@ class Location:
     outage: InOutage | None = None
     is_link: bool = field(default=False, compare=False)
     traffic: tuple[Traffic, ...] = ()
+    destinations: tuple[Destination, ...] = field(default=(), compare=False)
 
     @property
     def has_both_ends(self) -> bool:
@@ -77,17 +87,19 @@ class Subject(str):
     location: Location
 
     def __new__(cls, text: str, *about: object) -> Self:
-        """Collect the places of `about`; values other than places, outages, traffic and subjects have none."""
+        """Collect the places of `about`; values other than subjects and the parts of a location have none."""
         subject = str.__new__(cls, text)
         places: list[Place] = []
         targets: list[Place] = []
         traffic: list[Traffic] = []
+        destinations: list[Destination] = []
         outage, is_link = None, False
         for each in about:
             location = Location((each,)) if isinstance(each, Place) else locate(each)
             places += location.places
             targets += location.targets
             traffic += [each] if isinstance(each, Traffic) else location.traffic
+            destinations += [each] if isinstance(each, Destination) else location.destinations
             is_link |= location.is_link
             outage = each if isinstance(each, InOutage) else outage or location.outage
         subject.location = Location(
@@ -96,6 +108,7 @@ class Subject(str):
             outage=outage,
             is_link=is_link,
             traffic=tuple(dict.fromkeys(traffic)),
+            destinations=tuple(destinations),
         )
         return subject
 

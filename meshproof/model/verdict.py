@@ -87,6 +87,7 @@ class Setting:
         effect: completes a sentence about the field: "is false, so ...".
         remedy: the correction, in full sentences.
         resources: the names under which `kubectl get` may find the kind, in the order to try.
+        is_root: False if another violation can be the reason for its effect, as a stale network set is for a rule's.
     """
 
     region: str = field(compare=False)
@@ -97,6 +98,7 @@ class Setting:
     remedy: str = field(compare=False)
     resources: tuple[str, ...] = field(compare=False)
     namespace: str = field(default="", compare=False)
+    is_root: bool = field(default=True, compare=False)
 
     def __str__(self) -> str:
         return f"{self.kind} {self.name} in {self.region}: {self.path} {self.effect}"
@@ -110,9 +112,10 @@ class Finding:
         subject: the affected object or path, made of the references in `meshproof.model.subjects`. Waivers match its
             text. Plain text is for what has no place, such as "the database".
         cause: the likely cause, if the facts indicate one.
-        layer: the layer of the fault, if it differs from that of the requirement.
+        layer: the layer of the fault, if the facts show one that its requirement does not imply.
         reason: that of the gap, if this finding is one.
-        setting: the known cause. It replaces `cause` and the remedy, and no other violation explains the finding.
+        setting: the known cause. It replaces `cause` and `remedy`. If it is a root, nothing else explains the finding.
+        remedy: replaces that of the verdict, if the facts leave only some of its branches.
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
         symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
@@ -135,11 +138,18 @@ class Finding:
     advisory: bool | None = None
     controls: tuple[str, ...] | None = None
     refutes: tuple[str, ...] | None = None
+    remedy: str = ""
     decision: Decision | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         if self.setting:
             object.__setattr__(self, "cause", str(self.setting))
+
+    def remedy_or(self, default: str) -> str:
+        """Return the remedy of its setting or its own, and otherwise the default."""
+        if self.setting:
+            return self.setting.remedy
+        return self.remedy or default
 
     @property
     def status(self) -> Status:

@@ -15,8 +15,10 @@ from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
+from meshproof.analysis.trace import places_of
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors
+from meshproof.model.catalogue import Requirement
 from meshproof.model.facts import (
     Addressing,
     Components,
@@ -36,7 +38,8 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
-from meshproof.model.subjects import Location
+from meshproof.model.layer import Layer
+from meshproof.model.subjects import Location, NodeRef, PodRef
 from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
@@ -63,6 +66,13 @@ from meshproof.storage.manifest import Manifest, Provenance
 from meshproof.storage.run_folder import Run, count_retries
 
 F = TypeVar("F")
+
+_TO_CHECK = {
+    Layer.FIB: "the routes (`ip route show table all`) and routing rules (`ip rule`)",
+    Layer.POLICY: "the packet filters (`nft list ruleset`, `iptables-save`)",
+    None: "the routes, packet filters and queues (`ip route get`, `nft list ruleset`, `tc -s qdisc`)",
+}
+"""By the layer that traces show."""
 
 
 @dataclass(frozen=True)
@@ -329,11 +339,27 @@ def _setting(findings: Sequence[LocatedFinding]) -> Setting | None:
     return findings[0].finding.setting if findings else None
 
 
-def _remedy(check: CheckResult | None, findings: Sequence[LocatedFinding] = ()) -> str:
+def _remedy(check: CheckResult | None, findings: Sequence[LocatedFinding] = (), traced: str = "") -> str:
+    """Return the most specific remedy: that of the first finding, of the traces or of the verdict."""
     if check is None:
         return ""
-    setting = _setting(findings or check.violations)
-    return setting.remedy if setting else check.remedy
+    findings = findings or check.violations
+    default = traced or check.remedy
+    return findings[0].finding.remedy_or(default) if findings else default
+
+
+def _traced_remedy(cause: RootCause, requirement: Requirement) -> str:
+    """Return what to check at the one place that loses all traced flows; "" if the findings say more than that."""
+    if not requirement.end_to_end or any(each.finding.layer for each in cause.findings):
+        return ""
+    places = {place for each in cause.losses for place in places_of(each.flow, each.loss)}
+    if len(places) != 1:
+        return ""
+    place = places.pop()
+    if place is None:
+        return "Check the security groups, network ACLs, route tables and links between the reported nodes."
+    where = f"in the pod {PodRef(place.region, place.pod)}" if place.pod else f"on {NodeRef(place.region, place.node)}"
+    return f"Check {_TO_CHECK.get(cause.layer, _TO_CHECK[None])} {where}."
 
 
 def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
@@ -345,14 +371,14 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
     return {
-        "layer": cause.layer.value,
+        "layer": cause.layer,
         "requirement": cause.requirement,
-        "text": text or observed,
+        "text": text,
         "setting": _setting(cause.findings),
         "title": row.requirement.title,
         "observed": observed,
         "where": list(dict.fromkeys(each.subject for each in findings if each.subject)),
         "confirm": report.confirm(row, cause.findings),
-        "remedy": _remedy(check, cause.findings),
+        "remedy": _remedy(check, cause.findings, _traced_remedy(cause, row.requirement)),
         "explains": list(cause.explains),
     }

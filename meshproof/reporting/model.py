@@ -201,9 +201,9 @@ class AnswerEntry(_Model):
 class RootCauseEntry(_Model):
     """A violation that follows from no other."""
 
-    layer: Layer
+    layer: Layer | None = Field(description="Null if nothing shows the layer, as when only a probe has failed.")
     requirement: str
-    text: str = Field(description="The cause: known if there is a `setting`, and otherwise likely.")
+    text: str = Field(description="The cause: known if there is a `setting`, and otherwise likely. It can be empty.")
     title: str
     observed: str
     where: tuple[str, ...]

@@ -39,7 +39,9 @@ class _Field(NamedTuple):
 def format_summary(
     compliance: Compliance, report: str, rerun: str, width: int, markup: Callable[..., str]
 ) -> list[str]:
-    """Return the lines that end a run: the answers, then the result. That and all that follows fit in `SCREEN_ROWS`.
+    """Return the lines that end a run: the answers, then the result.
+
+    The result and all that follows fit in `SCREEN_ROWS`. Several causes would not, so they precede the result.
 
     Args:
         compliance: the results.
@@ -73,7 +75,8 @@ def format_summary(
         if free < 0 and fields[index].priority:
             above += map("".join, rendered[index])
             rendered[index] = []
-    above += _other_causes(compliance, width, markup)
+    for field in _several_causes(compliance):
+        above += (markup(label, **{field.colour: True}) + text for label, text in _render(field, width))
     title = [markup(line, bold=True, **{_COLOURS[result]: True}) for line in headline]
     answers = list(format_answers(compliance.answers, width, markup)) if compliance.has_results else []
     lead = ["", *answers, *[""] * bool(above)] if answers else []
@@ -135,9 +138,11 @@ def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
     if not (cause := compliance.root_cause):
         return
     colour = "yellow" if compliance.passed else "red"
-    yield from _cause_fields(compliance, compliance.cause_label, cause)
-    independent = [f"{each.observed} ({each.requirement})" for each in compliance.other_causes]
-    yield _Field("Other causes", independent, 2, 1, colour)
+    if compliance.other_causes:
+        text = f"{len(compliance.causes)}, listed above; start with {cause.requirement}"
+        yield _Field("Causes", [text], 1, 0, colour)
+    else:
+        yield from _cause_fields(compliance, compliance.cause_label, cause)
     others = [f"{each.reason} ({_labelled_id(each)})" for each in compliance.unexplained(Outcome.VIOLATED)]
     yield _Field("Also violated", others, 2, 1, colour)
     contradictions = [f"{each.subject}: {each.control}, but {each.data}" for each in compliance.contradictions]
@@ -151,9 +156,10 @@ def _labelled_id(row: RequirementEntry) -> str:
 def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row, effects = compliance.requirement(cause.requirement), compliance.consequences(cause)
     yield _Field(label, [cause.observed], 3, 0, "yellow" if compliance.passed else "red")
-    yield _Field("  violates", [f"{row.id}, layer {cause.layer.label}; {row.gate}"], 2)
+    layer = f", layer {cause.layer.label}" if cause.layer else ""
+    yield _Field("  violates", [f"{row.id}{layer}; {row.gate}"], 2)
     yield _Field("  risk", [row.risk], None, 1)
-    if cause.text != cause.observed and (cause.setting or effects or not row.risk):  # a guess presumes a failure
+    if cause.setting or effects or not row.risk:  # a guess presumes a failure
         yield _Field(f"  {cause.text_label}", [cause.text], None, 1)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
@@ -167,11 +173,14 @@ def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> 
         yield _Field("  explains", [f"{format_counts(each.verdict for each in effects)}, in {where}"])
 
 
-def _other_causes(compliance: Compliance, width: int, markup: Callable[..., str]) -> Iterator[str]:
-    """Yield the details of the causes after the first, for which the last screen has no room."""
-    for heading, cause in list(compliance.causes.items())[1:SHOWN_ITEMS]:
-        for field in _cause_fields(compliance, heading, cause):
-            yield from (markup(label, **{field.colour: True}) + text for label, text in _render(field, width))
+def _several_causes(compliance: Compliance) -> Iterator[_Field]:
+    """Yield the causes in order, if there is more than one."""
+    if not compliance.other_causes:
+        return
+    causes = list(compliance.causes.items())
+    for heading, cause in causes[:SHOWN_ITEMS]:
+        yield from _cause_fields(compliance, heading, cause)
+    yield _Field("Other causes", [f"{each.observed} ({each.requirement})" for _, each in causes[SHOWN_ITEMS:]], 2)
 
 
 def _traces(compliance: Compliance) -> Iterator[_Field]:
@@ -255,7 +264,8 @@ def format_verdict(
     lines += _findings(verdict.findings)
     setting = verdict.findings[0].setting if verdict.findings else None
     lines += _labelled("cause" if setting else "likely", verdict.cause)
-    lines += _labelled("remedy", setting.remedy if setting else verdict.remedy)
+    remedy = verdict.remedy or ""
+    lines += _labelled("remedy", verdict.findings[0].remedy_or(remedy) if verdict.findings else remedy)
     lines += _labelled("evidence", ", ".join(evidence))
     lines += _labelled("repeat", repeat)
     return escape_controls("\n".join(lines))

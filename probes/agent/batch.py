@@ -32,7 +32,8 @@ class Batch:
         self.outcome: list[str | None] = [None] * size
         self.rtt: list[int | None] = [None] * size
         self.columns: dict[str, list[Any]] = {
-            name: [None] * size for name in ("peer", "ttl", "sends", "syn_lost", "answer", "offender", "icmp", "detail")
+            name: [None] * size
+            for name in ("peer", "ttl", "sends", "syn_lost", "answer", "offender", "icmp", "detail", "other_sender")
         }
         self.launched = 0
         self.pending = size

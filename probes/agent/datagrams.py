@@ -132,6 +132,7 @@ class DatagramBatch(Batch):
             stranger = self.other_sender(index)
             if stranger and index not in self.any_sender:
                 self.remarks[index] = "the answer came from %s; none from the target" % stranger
+                self.columns["other_sender"][index] = stranger
                 continue
             if outcome != OPEN:
                 self.remarks[index] = columns["detail"]

@@ -45,8 +45,8 @@ def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
     - DNS over UDP only: `forms`, [[record type, whether to use EDNS], ...], which the queries take in turn.
 
     Columns: `outcome`, `detail`, `sends`, `answer`, `ttl` (of an echo reply), `offender` (sender of an ICMP error),
-    `icmp` (its type and code), `peer` (the source address at the listener, which reveals SNAT) and, for "connect",
-    `syn_lost` (only a retransmitted SYN was answered).
+    `icmp` (its type and code), `peer` (the source address at the listener, which reveals SNAT), `other_sender` (of
+    a reply that was discarded) and, for "connect", `syn_lost` (only a retransmitted SYN was answered).
     """
     batches = [make_batch(spec) for spec in operation["batches"]]
     started = time.monotonic()

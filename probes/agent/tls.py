@@ -51,7 +51,7 @@ def handshake(target: HandshakeTarget, timeout: float, alert_timeout: float, dea
 
     Returns:
         The TCP `outcome` and, where they apply: `secured`, `protocol`, `certificate` and `chain` (base64 DER, leaf
-        first), `alert`, `response` (base64), `closed` (by the peer) and `detail` (any other error).
+        first), `alert`, `response` (base64), `closed` (by the peer), `stalled` and `detail` (any other error).
     """
     import base64
     import ssl
@@ -72,6 +72,9 @@ def handshake(target: HandshakeTarget, timeout: float, alert_timeout: float, dea
             response = receive_within(sock, timeout)
         result["closed"] = response == b""
         result["response"] = base64.b64encode(response or b"").decode("ascii")
+    except socket.timeout as error:
+        result["stalled"] = True
+        result["detail"] = str(error)
     except ssl.SSLError as error:
         message = "%s: %s" % (error.reason, error) if error.reason else str(error)
         result["alert" if "ALERT" in (error.reason or str(error)) else "detail"] = message

@@ -285,6 +285,7 @@ requirements:
         configuration.
       cilium: The path must allow ICMP, TCP 4240 and the tunnel port.
     layer: policy  # end-to-end probes, like NET-POD; session for an undeclared peer
+    end_to_end: true
     symptom_of: [pod-traffic-loss, route-loss]
 
   MESH-CP-017:

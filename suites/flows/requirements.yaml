@@ -26,6 +26,7 @@ requirements:
       Check the entry in `flows`. If it is correct, repair the layer that the finding names. `meshproof probe` repeats
       one flow.
     layer: service
+    end_to_end: true
     per_path: true
     symptom_of:
       [pod-traffic-loss, slow-pod-traffic, dns-failure, declared-flows-denied, database-listener-down, NET-POL-005, NET-POL-012]

@@ -71,7 +71,7 @@ requirements:
       Check `regions[].name` in the environment file. If the file is correct, start the nodes with
       `--locality=region=REGION,...`, using the same tiers in the same order on all nodes.
     layer: sql
-    symptom_of: [database-degraded]
+    symptom_of: [DB-FORM-001]
     causes: [failover-failure]
     depends_on: [DB-FORM-001]
 
@@ -197,6 +197,7 @@ requirements:
         The status could not be read, a connection is not reported, or Patroni does not have exactly one primary.
     remedy: Check routes, network policy and certificates between the two regions, in the direction of the finding.
     layer: sql
+    end_to_end: true
     symptom_of: [database-degraded]
     causes: [database-outage]
     explains: [sql-errors, DB-FORM-013, DB-FORM-014]
@@ -223,6 +224,7 @@ requirements:
       row is missing, check that all regions reach the same database cluster (DB-FORM-002), and that no proxy, cache or
       asynchronous replica serves the reads.
     layer: sql
+    end_to_end: true
     symptom_of: [sql-errors]
     causes: [database-outage]
     depends_on: [DB-FORM-001]
@@ -275,7 +277,7 @@ requirements:
       Give every node a `region` locality tier, check `num_replicas` and `constraints` in the zone configurations, and
       wait for rebalancing. With Patroni, enable `synchronous_mode` and `synchronous_mode_strict`.
     layer: sql
-    symptom_of: [database-degraded, DB-FORM-003]
+    symptom_of: [DB-FORM-001, DB-FORM-003]
     causes: [failover-failure]
     depends_on: [DB-FORM-001]
 
@@ -333,6 +335,7 @@ requirements:
       Check `database.public_service` and `database.access` in the environment file. If the file is correct, inspect the
       Service's EndpointSlices and the log of a backend pod.
     layer: sql
+    end_to_end: true
     symptom_of: [database-degraded]
     causes: [database-outage]
     explains: [sql-errors]

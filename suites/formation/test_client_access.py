@@ -1,6 +1,7 @@
 """Check SQL access from every region."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
@@ -11,6 +12,7 @@ from meshproof.model.facts import (
     Database,
     Gateway,
 )
+from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_durations, format_groups
 from meshproof.model.verdict import Findings
 
@@ -34,9 +36,11 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
         subject, expected = ObjectRef(gateway.region, gateway.endpoint), "an SQL connection"
         if refusal := explain_rejection(gateway.detail, gateway.code):
             gaps.append(Finding(subject, expected, refusal))
+        elif gateway.code:
+            remedy = "Read the log of a database pod in this region."
+            violations.append(Finding(subject, expected, gateway.detail or "no response", _NO_SESSION, remedy=remedy))
         else:
-            cause = _NO_SESSION if gateway.code else _NO_ANSWER
-            violations.append(Finding(subject, expected, gateway.detail or "no response", cause))
+            violations.append(_unanswered(plan, Finding(subject, expected, gateway.detail or "no response"), gateway))
     return conclude(
         expected=f"{'/'.join(sorted(public))}:{database_of(plan).sql_port} accepts SQL connections in every region",
         examined=len(gateways),
@@ -49,6 +53,19 @@ def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
             for gateway in gateways
             if gateway.node and gateway.node_region not in ("", gateway.region)
         ],
+    )
+
+
+def _unanswered(plan: Plan, finding: Finding, gateway: Gateway) -> Finding:
+    """kube-proxy takes one `clusterCIDR` per IP family, and masquerades the clients of Services outside it."""
+    cidrs = plan.region(gateway.region).pod_cidrs
+    if len(cidrs) == 1:
+        return replace(finding, cause=_NO_ANSWER)
+    return replace(
+        finding,
+        cause=f"{_NO_ANSWER}: kube-proxy masquerades pods outside its `clusterCIDR`, which policy then denies",
+        remedy=f"If the Service has a Ready endpoint, make kube-proxy's `clusterCIDR` cover {format_list(cidrs)}, or "
+        "choose a `detectLocalMode` that does not depend on it.",
     )
 
 

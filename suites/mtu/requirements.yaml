@@ -91,12 +91,13 @@ requirements:
         `budgets.throughput_mbps`. The timeout is twice the time that this takes, and at least 8 s. The receiver
         compares every byte with what was sent.
       met: Every transfer completes, with no interval between acknowledgements longer than `budgets.stall`.
-      violated: A transfer stalls for longer, does not complete in time, or arrives with a changed byte.
+      violated: A transfer stalls for longer, does not complete in time, does not close, or arrives with a changed byte.
       inconclusive: A transfer was not attempted or failed to start, or its receiver did not report.
     remedy: >-
-      For a stall, check NET-MTU-001 and NET-MTU-002 for a PMTU black hole. Otherwise, check the path for packet loss
-      and bandwidth limits. For changed bytes, check its middleboxes, and the offloads of both nodes (`ethtool -k`).
+      Check NET-MTU-001 and NET-MTU-002 for a PMTU black hole. If they are met, check the path for policers and for
+      filters that count bytes.
     layer: mtu
+    end_to_end: true
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [database-outage]
@@ -216,6 +217,7 @@ requirements:
         A region was not tested, the small rows failed too, or the runner's own connection to the pods is too slow.
     remedy: Check NET-MTU-001 to NET-MTU-003 for the path between the reported regions.
     layer: mtu
+    end_to_end: true
     symptom_of: [pod-traffic-loss]
     depends_on: [DB-FORM-001]
 

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, requirement
+from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, Subject, requirement
 from meshproof.analysis.cni_state import unread_interfaces
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.reachability.integrity import corruption_finding, describe_compared
@@ -34,10 +34,10 @@ from meshproof.model.formatting import (
     pluralize,
     qualify_name,
 )
-from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan
 from meshproof.model.sampling import coverage_note
+from meshproof.model.subjects import Place
 from meshproof.model.verdict import Finding, Verdict, conclude
 from meshproof.suites import skips
 
@@ -476,10 +476,22 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
         f"{format_megabytes(transfer.sent)} of {format_megabytes(transfer.requested)} in {transfer.seconds:.1f} s"
     )
     retransmits = f", {pluralize(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
-    subject = PathRef(RegionRef(transfer.source.region), RegionRef(transfer.target.region))
+    # One transfer stands for two regions, but is evidence only about its own nodes.
+    subject = PathRef(*(Subject(end.region, Place(end.region, end.node)) for end in (transfer.source, transfer.target)))
+    has_stalled = transfer.longest_stall > budget
     if transfer.changed:
-        yield corruption_finding(subject, changed=transfer.changed, compared=transfer.sent, layer=Layer.ENCAPSULATION)
-    elif transfer.longest_stall > budget:
+        yield corruption_finding(subject, changed=transfer.changed, compared=transfer.sent)
+    elif has_stalled and transfer.sent >= transfer.requested and transfer.changed is None:
+        # The receiver reports its count when it gets the FIN.
+        yield Finding(
+            subject,
+            "the connection to close",
+            f"all {format_megabytes(transfer.requested)} arrived, but the connection did not close "
+            f"within {transfer.longest_stall:.1f} s",
+            "a packet filter or a middlebox drops segments with the flag FIN",
+            remedy="Look for rules that match TCP flags or the conntrack state, on both nodes and between them.",
+        )
+    elif has_stalled:
         yield Finding(
             subject,
             f"no stall over {budget:g} s",
@@ -487,13 +499,12 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
             "full-size segments are lost repeatedly: a PMTU black hole or a traffic policer",
         )
     elif transfer.sent < transfer.requested:
-        # Slow but steady progress is not an MTU problem, so the finding names another layer.
         yield Finding(
             subject,
             f"{format_megabytes(transfer.requested)} to arrive",
             f"{progress}{retransmits}",
             "throughput is too low",
-            Layer.ENCAPSULATION,
+            remedy="Check the path for packet loss and bandwidth limits (`tc -s qdisc`).",
         )
 
 
@@ -631,7 +642,6 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
                     f"an intact row of {format_megabytes(read.size)}",
                     read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
                     "full-size packets are dropped (PMTU black hole), or throughput is too low",
-                    Layer.MTU,
                     controls=None if read.seen is None else (),  # only a timeout can be due to a slow server
                 )
             )

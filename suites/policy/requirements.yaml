@@ -20,6 +20,7 @@ requirements:
         A region pair has no result, no traffic at all passes between two nodes, or a default deny isolates a test pod.
     remedy: Find the network policy or host firewall rule that applies to pods without a role, and narrow it.
     layer: policy
+    end_to_end: true
     symptom_of: [pod-traffic-loss]
     # If unrelated pods cannot connect either, the database's policy is not the cause.
     explains: [declared-flows-denied, NET-POL-017]
@@ -113,9 +114,9 @@ requirements:
     remedy: >-
       Allow the reported ports in every cluster, for ingress and egress, between the database pods of all regions,
       including the local one, and to the database's dependencies. The policy engine must be able to identify remote
-      pods (NET-POL-016). If policy allows a refused flow, look for a connection limit in the pod's annotations, or for
-      a packet filter on its node.
+      pods (NET-POL-016).
     layer: policy
+    end_to_end: true
     symptom_of: [cross-region-flows-denied]
     causes: [database-outage]
     per_path: true
@@ -163,6 +164,7 @@ requirements:
       Allow egress on UDP and TCP 53 to the kube-dns pods in kube-system, since policy is evaluated after DNAT. With
       NodeLocal DNSCache, also allow the Service's cluster IP and 169.254.20.10.
     layer: policy
+    end_to_end: true
     symptom_of: [declared-flows-denied]
     causes: [dns-failure, NET-POD-008]
 
@@ -187,8 +189,7 @@ requirements:
         enabled scan, NodePort test or spoofing test could not be completed.
     remedy: >-
       If the flow is intended, declare it in `policy.allow`. Otherwise, select the database pods with an Ingress policy
-      and narrow its rules to the roles' labels and ports. If a spoofed packet arrived, enable source address validation
-      in the CNI.
+      and narrow its rules to the roles' labels and ports.
     layer: policy
     affects_service: false
     symptom_of: [undeclared-ingress-allowed]
@@ -215,6 +216,7 @@ requirements:
       also have its namespace and ServiceAccount, if the file names them. If the file is correct, allow ingress from
       the role in every cluster that has database pods.
     layer: policy
+    end_to_end: true
     symptom_of: [cross-region-flows-denied]
     causes: [sql-errors, DB-FORM-018, DB-SURV-014]
 
@@ -332,6 +334,7 @@ requirements:
         was not probed.
     remedy: Check both nodes for host firewall rules, and for stale rules or BPF maps of the CNI agent.
     layer: policy
+    end_to_end: true
     symptom_of: [pod-traffic-loss, route-loss]
 
   NET-POL-019:

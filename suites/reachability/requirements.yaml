@@ -24,11 +24,12 @@ requirements:
         Nodes could not be listed, a node has no probe pod, an agent or its positive control failed, or a pair was not
         probed.
     remedy: >-
-      If other protocols work, allow the reported one between the pod CIDRs in network policies and firewalls. If the
-      nodes cannot reach each other either, check VPC peering, route tables and security groups. Otherwise check the CNI
-      agent, routes and tunnel device on the reported nodes. If firewalls allow only the database between natively
-      routed regions, set `underlay.probe_traffic` to false.
+      Check the routes to the reported pods (`ip route get`), the tunnel device and the packet filters on the nodes at
+      both ends, and then the firewalls between them.
+    cni_remedy:
+      native: If firewalls allow only the database between the regions, set `underlay.probe_traffic` to false.
     layer: policy
+    end_to_end: true
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [pod-traffic-loss]
@@ -82,6 +83,7 @@ requirements:
       Check the CNI agent and routes on the reported nodes, the security group rules within the cluster, and network
       policies that select the probe pods.
     layer: policy
+    end_to_end: true
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [pod-traffic-loss]
@@ -111,6 +113,7 @@ requirements:
       check `cni.services_routed` and `regions[].dns_address` in the environment file. If the file is correct, check the
       routes to the service CIDRs, kube-proxy or its replacement, and the endpoints of kube-dns.
     layer: service
+    end_to_end: true
     symptom_of: [pod-traffic-loss]
     # The DNS of a remote cluster is one of its Services.
     explains: [remote-dns-unreachable, MESH-CP-018]
@@ -153,6 +156,7 @@ requirements:
       inconclusive: The control pod is unreachable, or polling failed.
     remedy: Check the CNI agent on the pod's node, and the propagation of new routes or endpoints to the other clusters.
     layer: fib  # existing pods are reachable, so the new one was not programmed
+    end_to_end: true
     symptom_of: [slow-convergence, pod-traffic-loss]
     causes: [slow-convergence]
 
@@ -175,6 +179,7 @@ requirements:
       Check the node for a stale interface, route or CNI endpoint with that IP, and the CNI logs for a failed pod
       teardown.
     layer: fib
+    end_to_end: true
     symptom_of: [slow-convergence, pod-traffic-loss]
     causes: [slow-convergence]
 
@@ -193,6 +198,7 @@ requirements:
       inconclusive: The pod or node RTT of a pair could not be measured.
     remedy: Check for a wrong next hop (NET-ROUTE-008), queuing on the tunnel device and CPU saturation on the nodes.
     layer: encapsulation  # measured relative to the underlay
+    end_to_end: true
     per_path: true
     symptom_of: [slow-pod-traffic, wrong-path]
 
@@ -213,6 +219,7 @@ requirements:
     remedy: >-
       Check the pod MTU for fragmentation, the NIC's tunnel offloads, and bandwidth limits on pods or the tunnel device.
     layer: encapsulation  # measured relative to the underlay
+    end_to_end: true
     per_path: true
     symptom_of: [slow-pod-traffic, wrong-path]
 
@@ -247,6 +254,7 @@ requirements:
       port selects the same path only without a UDP tunnel. For a range of source ports, allow all of
       `net.ipv4.ip_local_port_range` in the stateless filters of both directions.
     layer: encapsulation  # underlay if the nodes lose packets too
+    end_to_end: true
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [pod-traffic-loss]
@@ -269,6 +277,7 @@ requirements:
       inconclusive: A pair has no TCP connectivity, or an agent failed.
     remedy: Check `budgets.rtt` in the environment file, then the reported node or link for a detour or a standing queue.
     layer: encapsulation  # underlay if the nodes are slow too
+    end_to_end: true
     per_path: true
     symptom_of: [slow-pod-traffic]
     causes: [slow-pod-traffic]
@@ -287,6 +296,7 @@ requirements:
       inconclusive: A pair has no TCP connectivity, or an agent failed.
     remedy: Check the reported node or link for competing traffic and oversized queues (`tc -s qdisc`).
     layer: encapsulation  # underlay if the delay between the nodes varies too
+    end_to_end: true
     per_path: true
     symptom_of: [slow-pod-traffic]
     explains: [NET-POD-019]
@@ -314,6 +324,7 @@ requirements:
       Check the reported node or link for traffic shaping (`tc qdisc`), its link speed and its bandwidth allowance. For
       changed bytes or options, check its middleboxes, filters (`nft list ruleset`) and offloads (`ethtool -k`).
     layer: encapsulation  # underlay if the nodes are slow too; mtu if no full-size segment arrives
+    end_to_end: true
     per_path: true
     symptom_of: [slow-pod-traffic, pod-traffic-loss]
     causes: [slow-pod-traffic, NET-MTU-003, NET-MTU-010]
@@ -335,6 +346,7 @@ requirements:
       Raise the idle timeout of conntrack, the NAT gateway or the firewall at the reported place, or lower the keepalive
       interval of the database and its clients below it.
     layer: encapsulation  # underlay for connections between nodes
+    end_to_end: true
     per_path: true
     symptom_of: [pod-traffic-loss]
 
@@ -389,6 +401,7 @@ requirements:
       pod (`nft list ruleset`, `tc filter show`, `ip link`). Remove a reported annotation from the pod template, unless
       its limit suffices for the recovery of a node.
     layer: policy  # mtu if only full-size segments are lost
+    end_to_end: true
     per_path: true
     symptom_of: [declared-flows-denied, pod-traffic-loss, slow-pod-traffic, NET-MTU-001, NET-MTU-002]
     causes: [declared-flows-denied, database-outage]

@@ -89,6 +89,9 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
 
 SOAK_TOLERANCE_S = 1.0
 
+_CONNECTIONS = "NET-POD-002"
+"""Only what can stop a connection from opening explains that. A fault of large packets or of the payload cannot."""
+
 _SLOW_ONCE = ["stalled", "answered", "answered"]
 
 FULL_TABLE_USE = 0.95
@@ -416,7 +419,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     warnings += _learned_mtus(database_ports.exchanges)
     warnings += _small_responses(database_ports.exchanges)
     if all(each.advisory for each in violations):  # a fault on the path to a pod also shows through the Service
-        violations += failing
+        violations += (replace(each, symptom_of=_CONNECTIONS) for each in failing)
     violations += _limited_pods(database_ports)
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
     return conclude(
@@ -515,12 +518,13 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
     )
     for place in localize(blocked):
         observed = f"no connection to port {port} of {pods(place.pairs)}, which other nodes of the region reach"
-        yield Finding(place.name, "a connection", observed, "a filter or route for this port or pod", Layer.POLICY)
+        cause = "a filter or route for this port or pod"
+        yield Finding(place.name, "a connection", observed, cause, symptom_of=_CONNECTIONS)
     lost = count_cells((each.pair, attempt.lost, attempt.sent) for each in exchanges for attempt in each.attempts)
     for place in localize(lost, plan.budgets.loss):
         observed = f"{place.failures} of {place.trials} segments to port {port} of {pods(place.pairs)} lost"
         cause = "a policer or filter for this port or pod"
-        yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause, Layer.POLICY)
+        yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause)
 
 
 def _learned_mtu(exchange: PayloadExchange) -> int:
@@ -570,7 +574,7 @@ def _failed_dials(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[F
     for place in localize(count_cells((each.pair, _needs_small_hello(each), 1) for each in dialled)):
         observed = f"TLS to port {port} fails with a ClientHello of 1.5 kB, as Go sends it, and works with a small one"
         cause = "a firewall or proxy that inspects TLS, and expects the ClientHello in one segment"
-        yield Finding(place.name, "a TLS handshake", observed, cause, Layer.POLICY)
+        yield Finding(place.name, "a TLS handshake", observed, cause)
     # The control for a timeout is a prompt handshake of the same client, which is therefore not short of CPU.
     times = ((each.pair.source, _dial_seconds(each)) for each in exchanges)
     prompt = {node for node, seconds in times if seconds is not None and seconds < DIAL_TIMEOUT_S / 2}
@@ -578,7 +582,7 @@ def _failed_dials(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[F
     for place in localize(late):
         observed = f"TCP and TLS to port {port} took over {DIAL_TIMEOUT_S:g} s, four times in a row"
         cause = "a proxy or filter that delays new connections, or an overloaded server"
-        yield Finding(place.name, "a connection within CockroachDB's dial timeout", observed, cause, Layer.POLICY)
+        yield Finding(place.name, "a connection within CockroachDB's dial timeout", observed, cause)
 
 
 def _unfinished_dials(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
@@ -622,7 +626,7 @@ def _delays(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple[lis
             cause = "a queue or detour on the path to this port or pod"
             declared = any(_exceeds_declared_limit(budgets, each.rtt_us, limits[each]) for each in confirmed)
             expected = "the RTT of other ports and pods"
-            violations.append(Finding(place.name, expected, observed, cause, Layer.POLICY, advisory=not declared))
+            violations.append(Finding(place.name, expected, observed, cause, advisory=not declared))
     return violations, gaps
 
 

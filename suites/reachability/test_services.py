@@ -29,6 +29,8 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
     expected = "pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP"
     conclusive = [probe for probe in paths.services if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     probed = {(probe.source.region, probe.target_region) for probe in paths.services}
+    failing = [probe for probe in conclusive if probe.outcome is not ProbeOutcome.OPEN]
+    untranslated = [probe for probe in failing if probe.other_sender]
     failed = {
         (
             describe_endpoint(probe.source),
@@ -37,8 +39,8 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
                 f"{OUTCOME_TEXT[probe.outcome]} over {probe.protocol.value.upper()}",
             ),
         ): probe.detail
-        for probe in conclusive
-        if probe.outcome is not ProbeOutcome.OPEN
+        for probe in failing
+        if not probe.other_sender
     }
     return conclude(
         expected=expected,
@@ -47,6 +49,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         measured=format_groups((probe.address, f"{probe.protocol.value} {probe.outcome.value}") for probe in conclusive)
         + describe_propagation(paths.propagation, "nodes"),
         violations=stale_followers(plan, paths.propagation)
+        + list(map(_untranslated_reply, untranslated))
         + [
             Finding(
                 PathRef(format_list(sorted(sources)), "kube-dns of " + RegionRef(target)),
@@ -88,6 +91,19 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
                 if (a.name, b.name) not in probed
             ),
         ],
+    )
+
+
+def _untranslated_reply(probe: ServiceProbe) -> Finding:
+    return Finding(
+        PathRef(
+            describe_endpoint(probe.source), "kube-dns of " + RegionRef(probe.target_region) + f" ({probe.address}:53)"
+        ),
+        "a DNS response",
+        f"the reply came from {probe.other_sender}, so the client discards it",
+        "the reply bypasses the node that translated the ClusterIP, because the backend is on another node",
+        remedy=f"Forward to the DNS of {probe.target_region} through a load balancer or a NodePort. Or run its DNS "
+        "pods on one node, and advertise the service CIDR only from that node.",
     )
 
 

@@ -328,7 +328,7 @@ requirements:
         Calico: reads Felix's `externalNodesList` (`FELIX_EXTERNALNODESCIDRLIST` takes precedence) and every node's IP
         set `cali40all-hosts-net` or `cali40all-vxlan-net`; not applicable without encapsulation. Cilium: reads every
         agent's node list. With Calico's eBPF data plane, the remote hosts in the dump of its BPF routes replace the
-        IP set.
+        IP set. A FelixConfiguration `node.NAME` replaces the list on that node.
       met: >-
         Every entry lies in a `regions[].node_cidr`. Each remote node subnet is fully allowed (Calico) or contains a
         listed node (Cilium). Calico may instead list a /32 for every node of a region without `max_node_count`.

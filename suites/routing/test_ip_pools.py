@@ -4,10 +4,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network, collapse_addresses
+from itertools import chain
 
-from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, requirement
+from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.expected import effective_mode, planned_nodes
-from meshproof.analysis.routing.settings import pool_without_tunnel
+from meshproof.analysis.routing.settings import calico_setting, pool_without_tunnel
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -256,10 +257,13 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
         observed_regions.add(identity.region)
         accepted = identity.accepted_tunnel_sources
         violations += _source_deviations(ClusterRef(identity.region), accepted, plan, inventory, identity.region)
+    overridden = dict(_node_setting_deviations(plan, inventory, configuration))
+    violations += chain(*overridden.values())
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
     tables = _tunnel_source_sets(plan, inventory, forwarding, {*names, CALICO_BPF_HOSTS})
     observed_nodes = [node for node, sets in tables.items() if sets and node[0] in planned]
-    violations += _packet_filter_deviations(plan, inventory, observed_nodes, tables)
+    unexplained = [node for node in observed_nodes if node not in overridden]
+    violations += _packet_filter_deviations(plan, inventory, unexplained, tables)
     return conclude(
         expected=requirement,
         examined=len(observed_regions) + len(observed_nodes),
@@ -308,6 +312,28 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
     return node_tables(forwarding.filter_sets, merge, can_deviate)
 
 
+def _node_setting_deviations(
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration
+) -> Iterator[tuple[NodeKey, list[Finding]]]:
+    """Yield each node whose own FelixConfiguration has wrong tunnel sources, with its findings."""
+    nodes = {(node.region, node.name) for node in planned_nodes(plan, inventory)}
+    for identity in configuration.identities:
+        for node, accepted in identity.node_tunnel_sources:
+            if (identity.region, node) not in nodes:
+                continue
+            setting = calico_setting(
+                identity.region,
+                "FelixConfiguration",
+                f"node.{node}",
+                path="spec.externalNodesList",
+                effect="replaces the list of FelixConfiguration default on that node",
+                remedy=f"Remove `externalNodesList` from the FelixConfiguration node.{node}, or set it to the remote "
+                "node subnets.",
+            )
+            if found := _source_deviations(NodeRef(identity.region, node), accepted, plan, inventory, identity.region):
+                yield (identity.region, node), [replace(each, setting=setting) for each in found]
+
+
 def _packet_filter_deviations(
     plan: Plan, inventory: Inventory, observed_nodes: Iterable[NodeKey], tables: _SourceSets
 ) -> Iterator[Finding]:
@@ -319,7 +345,8 @@ def _packet_filter_deviations(
                 by_deviation[finding.expected, finding.observed, finding.cause] += nodes
     for (expected, observed, cause), affected in by_deviation.items():
         subject = "the packet filter of " + format_list(sorted(map(qualify_name, affected)))
-        yield Finding(subject, expected, observed, cause)
+        remedy = "Read the log of calico-node there, and look for other settings of Felix that apply to these nodes."
+        yield Finding(subject, expected, observed, cause, remedy=remedy)
 
 
 def _pool_deviations(

@@ -51,6 +51,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.subjects import Destination
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 from meshproof.suites import skips
 
@@ -62,7 +63,6 @@ FELIX_PROTOCOL = "80"
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
-_FLOWS = ("NET-FLOW-001", "NET-FLOW-002")
 """The only requirements that can send to the pod of another team."""
 
 _VPC_ALLOCATES_PODS = skips.not_applicable_if(
@@ -598,14 +598,20 @@ class _Fib:
         for nodes in self._groups(self._routes):
             for each in borrowed[nodes[0][0]]:
                 route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
-                if each.vacated and (route is None or route.prefix != each.cidr):
-                    yield from product(nodes, [(each, _Problem("no /32 route for the borrowed address"))])
-                elif route is not None and route.prefix != each.cidr:
-                    hops = [hop for hop in self.next_hops(nodes[0], route) if hop and hop not in each.endpoints]
-                    if hops:
-                        names = format_list(map(self.describe_host, hops))
-                        problem = _Problem(f"no /32 route for the borrowed address, so the next hop is {names}")
-                        yield from product(nodes, [(each, problem)])
+                if text := self._unrouted_address(nodes[0], each, route):
+                    setting = self.settings.withholding(nodes, each.cidr, each.region)
+                    yield from product(nodes, [(each, _Problem(text, setting=setting))])
+
+    def _unrouted_address(self, node: NodeKey, address: RemoteBlock, route: FibRoute | None) -> str:
+        """Describe how a node's best route to a borrowed address is wrong; "" if it is not."""
+        if route and route.prefix == address.cidr:
+            return ""
+        if address.vacated:
+            return "no /32 route for the borrowed address"
+        hops = self.next_hops(node, route) if route else ()
+        if wrong := [self.describe_host(hop) for hop in hops if hop and hop not in address.endpoints]:
+            return f"no /32 route for the borrowed address, so the next hop is {format_list(wrong)}"
+        return ""
 
     def stale_routes(self) -> Iterator[_Deviation]:
         """Yield the unicast routes to unallocated parts of remote pod CIDRs, with placeholder blocks."""
@@ -665,23 +671,18 @@ class _Fib:
             for (_, problem), blocks in groups.items():
                 alike = equivalent_nodes(nodes, self._routes, self._rib)
                 layers = {locate(group[0], block) for group in alike for block in blocks}
+                path = PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks))
                 findings.append(
                     Finding(
-                        PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks)),
+                        Subject(path, path, *(Destination(block.cidr) for block in blocks)),
                         expected,
                         problem.text,
                         explain(nodes, blocks, problem),
                         layers.pop() if len(layers) == 1 else None,
                         setting=problem.setting,
-                        effects=_FLOWS if all(each.cidr in self._other_pods for each in blocks) else None,
                     )
                 )
         return findings
-
-    @cached_property
-    def _other_pods(self) -> set[IPv4Network]:
-        """The /32 of each pod of another team."""
-        return {IPv4Network(address) for each in self.inventory.other_pods for address in each.addresses}
 
     def describe_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
         """Describe blocks of one cluster as "all N blocks of REGION", or individually with their owners."""

@@ -43,7 +43,8 @@ requirements:
         A chain leads to another CA, `ui.crt` lacks serverAuth, the handshake fails without a certificate, or the plain
         request is served.
       inconclusive: >-
-        A TCP connection failed, a plain request got no response, a region was not probed, or a CA file is unreadable.
+        A TCP connection failed, a handshake timed out, a plain request got no response, a region was not probed, or a
+        CA file is unreadable.
     remedy: Enable TLS on the console port, with the node certificate or a `ui.crt` from the CA declared for it.
     layer: tls
     symptom_of: [database-listener-down]

@@ -2,10 +2,13 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from enum import Enum
+from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.routing.expected import is_reflector, planned_nodes
+from meshproof.analysis.scope import is_probe
 from meshproof.model.facts import Inventory
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
@@ -29,6 +32,14 @@ class End:
         return self.region == other.region and not self.nodes.isdisjoint(other.nodes)
 
 
+class Pods(Enum):
+    """The pods whose traffic a check measures."""
+
+    DATABASE = "the database's pods"
+    TEST = "probe pods and test pods, also those that start later"
+    OTHER = "other teams' pods"
+
+
 @dataclass(frozen=True)
 class Extent:
     """What a finding concerns. An empty attribute is unknown, and overlaps anything.
@@ -36,11 +47,13 @@ class Extent:
     Attributes:
         ends: one for nodes or a region, and two for a path.
         is_link: the path has no direction.
+        unaffected: the pods whose traffic is known not to take the path.
     """
 
     ends: tuple[End, ...] = ()
     traffic: tuple[Traffic, ...] = ()
     is_link: bool = False
+    unaffected: frozenset[Pods] = frozenset()
 
     @property
     def regions(self) -> set[str]:
@@ -67,10 +80,16 @@ class Extent:
 
         Probes are sampled, so two paths between the same regions also overlap if only one node is the same.
         """
-        if not (self.is_remote_path and other.is_remote_path):
-            return not (self.ends and other.ends) or any(a.overlaps(b) for a, b in product(self.ends, other.ends))
+        if not (self.ends and other.ends):
+            return True
         pairs = [(a, b) for a, b in product(self.ends, other.ends) if a.region == b.region]
-        return len(pairs) == 2 and (all(a.overlaps(b) for a, b in pairs) or any(a.shares_node(b) for a, b in pairs))
+        if not (self.is_remote_path and other.is_remote_path):
+            return any(a.overlaps(b) for a, b in pairs)
+        if self.regions != other.regions:
+            return False
+        if any(a.shares_node(b) for a, b in pairs):
+            return True
+        return all(a.overlaps(b) for a, b in pairs)
 
 
 def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
@@ -80,7 +99,12 @@ def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
     """
 
     def shape(extent: Extent) -> tuple[object, ...]:
-        return *((end.region, bool(end.nodes)) for end in extent.ends), extent.traffic, extent.is_link
+        return (
+            *((end.region, bool(end.nodes)) for end in extent.ends),
+            extent.traffic,
+            extent.is_link,
+            extent.unaffected,
+        )
 
     def join(*ends: End) -> End:
         return End(ends[0].region, frozenset().union(*(end.nodes for end in ends)))
@@ -97,11 +121,17 @@ class Topology:
         leaves: the nodes that are not route reflectors.
         hosts: the node of each pod, by (region, name).
         traffic: what the checks of a layer send.
+        database_nodes: the nodes of the pods in the database's namespaces.
+        own_addresses: those of the pods that the checks use.
+        other_addresses: those of other teams' pods.
     """
 
     leaves: frozenset[Place] = frozenset()
     hosts: Mapping[tuple[str, str], str] = field(default_factory=dict)
     traffic: Mapping[Layer, tuple[Traffic, ...]] = field(default_factory=dict)
+    database_nodes: frozenset[Place] = frozenset()
+    own_addresses: frozenset[IPv4Address] = frozenset()
+    other_addresses: frozenset[IPv4Address] = frozenset()
 
     @classmethod
     def of(cls, plan: Plan, inventory: Inventory) -> "Topology":
@@ -117,6 +147,9 @@ class Topology:
                 # The database's own queries can be denied. A loss of all UDP would also violate a DNS requirement.
                 Layer.SQL: (*(Traffic("TCP", port) for port in sql_ports), Traffic("UDP", DNS_PORT, only_port=True)),
             },
+            database_nodes=frozenset(_database_nodes(plan, inventory)),
+            own_addresses=frozenset(pod.ip for pod in inventory.pods if pod.ip),
+            other_addresses=frozenset(address for each in inventory.other_pods for address in each.addresses),
         )
 
     def extents(self, location: Location, *, data_path: bool) -> Iterator[Extent]:
@@ -134,7 +167,23 @@ class Topology:
             far = [End(end.region) for end in far]
         paths: list[tuple[End, ...]] = list(product(near, far))
         for ends in paths or [(end,) for end in (*near, *far)] or [()]:
-            yield Extent(ends, location.traffic, is_link=location.is_link)
+            unaffected = frozenset(self._unaffected(ends, [each.prefix for each in location.destinations]))
+            yield Extent(ends, location.traffic, is_link=location.is_link, unaffected=unaffected)
+
+    def _unaffected(self, ends: tuple[End, ...], prefixes: list[IPv4Network]) -> Iterator[Pods]:
+        if len(ends) == 2 and not any(map(self._may_host_database, ends)):
+            yield Pods.DATABASE
+        if not prefixes or not self.own_addresses:
+            return
+        if not any(address in prefix for prefix, address in product(prefixes, self.own_addresses)):
+            yield Pods.DATABASE  # neither it nor one of the run's clients has such an address
+        if all(map(self.other_addresses.issuperset, prefixes)):
+            yield Pods.TEST
+
+    def _may_host_database(self, end: End) -> bool:
+        if not (end.nodes and self.database_nodes):
+            return True
+        return any(Place(end.region, node) in self.database_nodes for node in end.nodes)
 
     def _ends(self, places: Iterable[Place]) -> list[End]:
         nodes = grouped((each.region, each.node or self.hosts.get((each.region, each.pod), "")) for each in places)
@@ -142,3 +191,12 @@ class Topology:
 
     def _are_leaves(self, end: End) -> bool:
         return all(Place(end.region, node) in self.leaves for node in end.nodes)
+
+
+def _database_nodes(plan: Plan, inventory: Inventory) -> Iterator[Place]:
+    if plan.database is None:
+        return
+    namespaces = {(region.name, plan.database.namespace(region.name)) for region in plan.regions}
+    for pod in inventory.pods:
+        if (pod.region, pod.namespace) in namespaces and pod.node and not is_probe(pod.labels):
+            yield Place(pod.region, pod.node)

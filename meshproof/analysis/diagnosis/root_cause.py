@@ -12,16 +12,18 @@ therefore divided into several violations if they can have different causes.
 
 A root cause is a violation that follows from nothing. The one that explains most others comes first. Ties go to one
 that affects service, then to the lowest layer, then to one that names a setting.
+
+A measurement from end to end has a place in that order, but its failure shows no layer: see `Violation.shown_layer`.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, product
 
-from meshproof.analysis.diagnosis.overlap import Extent, Topology, merge_extents
+from meshproof.analysis.diagnosis.overlap import Extent, Pods, Topology, merge_extents
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
-from meshproof.analysis.trace import LossKind
 from meshproof.model.catalogue import Level, Requirement
+from meshproof.model.fleet import Capability
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import Location, Traffic
@@ -46,7 +48,7 @@ class Violation:
         layer: the layer assigned by the check; None means that of the requirement.
         extents: what its findings concern.
         sends: the traffic of its check, which a cause in the network must affect; empty if unknown.
-        setting: that of all its findings, as are `effects` and `symptom_of`.
+        setting: that of all its findings if it is a root, as are `effects` and `symptom_of`.
         losses: where its paths lose packets, if all of them were traced.
     """
 
@@ -70,20 +72,39 @@ class Violation:
         """The index of its layer, lowest first."""
         return _LAYER_INDEX[self.layer or self.requirement.layer]
 
+    @property
+    def shown_layer(self) -> Layer | None:
+        """The layer for which there is evidence: from its findings, its requirement or all its traces."""
+        if self.layer:
+            return self.layer
+        if not self.requirement.end_to_end:
+            return self.requirement.layer
+        traced = {each.loss.layer for each in self.losses}
+        return traced.pop() if len(traced) == 1 else None
+
+    @property
+    def objects(self) -> set[tuple[str, str]]:
+        """The kind and name of each object that a setting of its findings names."""
+        settings = (each.finding.setting for each in self.findings)
+        return {(each.kind, each.name) for each in settings if each}
+
 
 @dataclass(frozen=True)
 class RootCause:
     """A violation that follows from no other.
 
     Attributes:
+        layer: None if nothing shows one.
         explains: the ids of the violations that follow from it, directly or transitively, in input order.
         findings: those of the requirement's findings that have this cause.
+        losses: as in `Violation`.
     """
 
-    layer: Layer
+    layer: Layer | None
     requirement: str
     explains: tuple[str, ...] = field(default=())
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
+    losses: frozenset[TracedLoss] = field(default=frozenset(), compare=False)
 
 
 def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
@@ -100,24 +121,15 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     roots: list[RootCause] = []
     covered: set[Violation] = set()
     for item in sorted(unexplained, key=rank):
-        is_advice = (
-            item.requirement.level is Level.SHOULD and not effects[item] and not item.requirement.affects_service
-        )
-        if item in covered or (roots and is_advice):
+        if item in covered:
+            continue
+        is_advice = item.requirement.level is Level.SHOULD and not item.requirement.affects_service
+        if roots and is_advice and not effects[item]:
             continue
         covered |= effects[item] | _views_of_fault(item, unexplained)
         explained = _ids([other for other in violated if other in effects[item]])
-        roots.append(
-            RootCause(
-                _traced_layer(item) or tuple(Layer)[item.layer_index], item.requirement.id, explained, item.findings
-            )
-        )
+        roots.append(RootCause(item.shown_layer, item.requirement.id, explained, item.findings, item.losses))
     return tuple(roots)
-
-
-def _traced_layer(item: Violation) -> Layer | None:
-    """A failed probe has the layer of its requirement, unless traces show a wrong route."""
-    return Layer.FIB if {each.loss.kind for each in item.losses} == {LossKind.MISROUTED} else None
 
 
 def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:
@@ -150,13 +162,14 @@ def _parts(
 ) -> Iterator[Violation]:
     """Yield a violation for each extent of a finding."""
     finding = located.finding
+    root = finding.setting if finding.setting and finding.setting.is_root else None
     for extent in topology.extents(located.location, data_path=requirement.per_path):
         yield Violation(
             requirement,
             finding.layer,
             extents=frozenset({extent}),
             sends=topology.traffic.get(requirement.layer, ()),
-            setting=finding.setting,
+            setting=root,
             effects=finding.effects,
             symptom_of=finding.symptom_of,
             losses=frozenset(loss for loss in losses if requirement.id in loss.requirements and loss.is_on(extent)),
@@ -167,9 +180,12 @@ def _parts(
 def _join(parts: Sequence[Violation]) -> Violation:
     findings = tuple(dict.fromkeys(each for part in parts for each in part.findings))
     losses = [part.losses for part in parts]
+    layered = [each.finding for each in findings]
+    if parts[0].requirement.end_to_end:  # a finding without a layer says nothing against that of another
+        layered = [each for each in layered if each.layer]
     return replace(
         parts[0],
-        layer=lowest_layer([each.finding for each in findings]),
+        layer=lowest_layer(layered),
         extents=merge_extents(each for part in parts for each in part.extents),
         losses=frozenset().union(*losses) if all(losses) else frozenset(),
         findings=findings,
@@ -178,7 +194,9 @@ def _join(parts: Sequence[Violation]) -> Violation:
 
 def _by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> Collection[list[Violation]]:
     """Separate the failed paths that the causes of the others do not touch."""
-    causes = _causes(_join(parts), candidates) if parts[0].requirement.per_path and not parts[0].setting else []
+    if parts[0].setting or not parts[0].requirement.per_path:
+        return [parts]
+    causes = _causes(_join(parts), candidates)
     return grouped((any(_overlaps(cause, part) for cause in causes), part) for part in parts).values()
 
 
@@ -218,27 +236,42 @@ def _views_of_fault(first: Violation, unexplained: Sequence[Violation]) -> set[V
 
 
 def _may_be_same_fault(one: Violation, other: Violation) -> bool:
-    a, b = one.requirement, other.requirement
-    if one.setting != other.setting and (a is b or (one.setting and other.setting)):
+    if _have_different_settings(one, other):
         return False
-    if one.layer_index != other.layer_index or not (_overlaps(one, other) and _overlaps(other, one)):
+    if one.layer_index != other.layer_index:
         return False
-    is_linked = a.id in b.higher_layer_effects or b.id in a.higher_layer_effects
-    shares_failure_mode = not {*a.causes, *a.symptom_of}.isdisjoint({*b.causes, *b.symptom_of})
-    return is_linked or shares_failure_mode or (a.area, a.affects_service) == (b.area, b.affects_service)
+    if not (_overlaps(one, other) and _overlaps(other, one)):
+        return False
+    return _are_related(one.requirement, other.requirement)
+
+
+def _have_different_settings(one: Violation, other: Violation) -> bool:
+    if one.requirement is other.requirement:
+        return one.setting != other.setting
+    if one.setting and other.setting:
+        return one.setting != other.setting
+    if one.objects and other.objects:
+        return not other.objects <= one.objects
+    return False
+
+
+def _are_related(a: Requirement, b: Requirement) -> bool:
+    if a.id in b.higher_layer_effects or b.id in a.higher_layer_effects:
+        return True
+    if not {*a.causes, *a.symptom_of}.isdisjoint({*b.causes, *b.symptom_of}):  # they share a failure mode
+        return True
+    return (a.area, a.affects_service) == (b.area, b.affects_service)
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:
     if effect not in violated:
-        return [other for other in violated if _prevents_verdict(other, effect) and not _is_symptom(other, violated)]
+        causes = [other for other in violated if _prevents_verdict(other, effect)]
+        return [each for each in causes if not _is_symptom(each, violated)]
     if effect.setting:  # the first violation with a setting represents it
         first = next(other for other in violated if other.setting == effect.setting)
         return [] if first == effect else [first]
-    return [
-        other
-        for other in violated
-        if _explains(other, effect) and (_directly_linked(other, effect) or not _is_symptom(other, violated))
-    ]
+    causes = [other for other in violated if _explains(other, effect)]
+    return [each for each in causes if _directly_linked(each, effect) or not _is_symptom(each, violated)]
 
 
 def _is_symptom(effect: Violation, violated: Sequence[Violation]) -> bool:
@@ -250,18 +283,24 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 
 def _explains(cause: Violation, effect: Violation) -> bool:
-    if effect.setting or cause.requirement is effect.requirement or not _may_affect(cause, effect):
+    if effect.setting or cause.requirement is effect.requirement:
+        return False
+    if not _may_affect(cause, effect):
         return False
     if effect.symptom_of:
-        # A fault between two regions does not explain something within one of them.
-        is_link = len(cause.regions) == 2 and all(each.is_remote_path for each in cause.extents)
-        is_elsewhere = is_link and len(effect.regions) == 1 and not cause.setting
-        return effect.symptom_of in _broken_by(cause.requirement) and not is_elsewhere
+        return effect.symptom_of in _broken_by(cause.requirement) and not _is_elsewhere(cause, effect)
     if _directly_linked(effect, cause):
         return False
-    return _directly_linked(cause, effect) or (
-        cause.layer_index < effect.layer_index and effect.requirement.id in cause.requirement.higher_layer_effects
-    )
+    if _directly_linked(cause, effect):
+        return True
+    return cause.layer_index < effect.layer_index and effect.requirement.id in cause.requirement.higher_layer_effects
+
+
+def _is_elsewhere(cause: Violation, effect: Violation) -> bool:
+    """A fault between two regions does not explain something within one of them."""
+    if cause.setting or len(effect.regions) != 1:
+        return False
+    return len(cause.regions) == 2 and all(each.is_remote_path for each in cause.extents)
 
 
 def _prevents_verdict(cause: Violation, undecided: Violation) -> bool:
@@ -281,10 +320,22 @@ def _may_affect(cause: Violation, effect: Violation) -> bool:
 
 def _overlaps(cause: Violation, effect: Violation) -> bool:
     """Return whether the path and the traffic of a finding of `effect` pass through one of `cause`."""
-    return _may_share_hop(cause, effect) and any(
+    if not _may_share_hop(cause, effect):
+        return False
+    pods = _measured_pods(effect.requirement)
+    faults = [each for each in cause.extents if pods not in each.unaffected]
+    return any(
         _is_on_path(cause, fault, effect, found) and _affects_traffic(cause, fault, found.traffic or effect.sends)
-        for fault, found in product(cause.extents, effect.extents)
+        for fault, found in product(faults, effect.extents)
     )
+
+
+def _measured_pods(requirement: Requirement) -> Pods:
+    if Capability.FLOWS in requirement.needs:
+        return Pods.OTHER
+    if requirement.layer in (Layer.TLS, Layer.SQL):
+        return Pods.DATABASE
+    return Pods.TEST
 
 
 def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Extent) -> bool:
@@ -296,8 +347,10 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
         return fault.shares_path(found)
     if effect.layer_index == session and fault.is_remote_path and found.is_remote_path:
         return fault.regions == found.regions
-    # A DNS query or a transaction also passes nodes that its finding does not name.
-    return not (fault.ends and found.ends and fault.regions.isdisjoint(found.regions))
+    if not (fault.ends and found.ends):
+        return True
+    # A DNS query or a transaction also passes nodes that its finding does not name. `Extent.unaffected` limits that.
+    return not fault.regions.isdisjoint(found.regions)
 
 
 def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:

@@ -349,6 +349,7 @@ class DirectionDecision:
         layer_7: allowed at L4, with requests still subject to L7 rules.
         unresolved: a rule or policy that may change the decision but cannot be evaluated offline, such as toFQDNs.
         isolated_by: for a default denial, the paths of the policies that select the endpoint.
+        passed_by: if Calico's profile allows the flow, the last Pass rule that led there.
     """
 
     allowed: bool
@@ -356,6 +357,7 @@ class DirectionDecision:
     layer_7: bool = False
     unresolved: str = ""
     isolated_by: tuple[str, ...] = field(default=(), compare=False)
+    passed_by: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True)

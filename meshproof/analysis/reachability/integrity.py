@@ -75,7 +75,7 @@ def corrupting_places(comparisons: Sequence[PayloadComparison]) -> Iterator[Find
         )
 
 
-def corruption_finding(subject: str, *, changed: int, compared: int, layer: Layer) -> Finding:
+def corruption_finding(subject: str, *, changed: int, compared: int, layer: Layer | None = None) -> Finding:
     """Describe changed bytes. One is enough: neither load nor loss changes what TCP delivers."""
     return Finding(
         subject,
@@ -83,6 +83,8 @@ def corruption_finding(subject: str, *, changed: int, compared: int, layer: Laye
         f"{changed:,} of {compared:,} bytes arrived changed, which would end a TLS connection",
         "a middlebox, a faulty NIC or an offload changes the payload where the TCP checksum does not detect it",
         layer,
+        remedy="Check the middleboxes on this path, and the filters (`nft list ruleset`) and offloads (`ethtool -k`) "
+        "of the nodes at its ends.",
     )
 
 

@@ -100,6 +100,14 @@ class Tally:
     inconclusive: Sequence[Probe]
 
 
+@dataclass(frozen=True)
+class _Hint:
+    """The fields of a `Finding` that follow from comparing probes."""
+
+    cause: str | None = None
+    remedy: str = ""
+
+
 def _only_ping_fails(tallies: Sequence[Tally]) -> set[Pair]:
     pings = (probe for tally in tallies if tally.protocol is ProbeProtocol.ICMP for probe in tally.failed)
     pairs = {(probe.source, probe.target) for probe in pings}
@@ -168,13 +176,15 @@ class MatrixView:
             pairs = [pair for pair in product(sorted(sources), targets) if pair in failures]
             names = format_list(protocol.value.upper() for protocol in protocols)
             traffic = (Traffic(protocol.name) for protocol in protocols)
+            hint = self._hint(pairs, tallies)
             findings.append(
                 Finding(
                     PathRef(self.describe(sorted(sources)), self.describe(targets))
                     + Subject(f" ({names})" if len(protocols) < len(tallies) else "", *traffic),
                     f"a response over {names}",
                     _summarize_failures([probe for pair in pairs for probe in failures[pair]]),
-                    self._likely_cause(pairs, tallies),
+                    hint.cause,
+                    remedy=hint.remedy,
                 )
             )
         return findings + _overflow(len(groups), "groups of pod pairs")
@@ -305,15 +315,6 @@ class MatrixView:
             if not healthy and not self._on_host[index] and (index in failing or index not in senders)
         ]
 
-    def _underlay_hint(self, pairs: set[tuple[NodeKey, NodeKey]]) -> str | None:
-        """Return the likely cause of failed pod connectivity according to the node-to-node probes."""
-        known = [self._underlay[pair] for pair in pairs if pair in self._underlay]
-        if known and not any(known):
-            return "node-to-node probes also fail: the underlay is broken or a node is down"
-        if known and all(known):
-            return "node-to-node probes succeed: check pod routes, encapsulation and packet filters"
-        return None
-
     @cached_property
     def _underlay(self) -> dict[tuple[NodeKey, NodeKey], bool]:
         """Whether any host network probe succeeded, for each node pair with a conclusive probe."""
@@ -327,22 +328,49 @@ class MatrixView:
                     reached.setdefault(pair, False)
         return reached
 
-    def _likely_cause(self, pairs: Sequence[Pair], tallies: Sequence[Tally]) -> str | None:
+    def _hint(self, pairs: Sequence[Pair], tallies: Sequence[Tally]) -> _Hint:
+        """Return what the probes that work say about those that fail."""
         if working := [tally.protocol for tally in tallies if tally.probes.open_pairs.issuperset(pairs)]:
             names = format_list(other.value.upper() for other in working)
-            return f"the same pods connect over {names}, which indicates a packet filter"
-        if any(tally.probes.open_pairs.issuperset((target, source) for source, target in pairs) for tally in tallies):
-            return "the reverse direction works, which indicates a stateful packet filter"
-        hint = self._underlay_hint(
-            {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
-        )
-        ends = [{self._key(end, node=True) for end in side} for side in zip(*pairs, strict=True)]
-        if hint is None:
-            for nodes, label in zip(ends, ("from", "to"), strict=True):
-                if len(nodes) == 1 and len(pairs) > 1:
-                    suspect = qualify_name(next(iter(nodes)))
-                    return f"these probes all run {label} {suspect}: check its routes, tunnel device and packet filters"
-        return hint
+            return _Hint(
+                f"the same pods connect over {names}, which indicates a packet filter",
+                "Allow the reported protocol between the pod CIDRs in network policies and firewalls.",
+            )
+        reverse = [(target, source) for source, target in pairs]
+        if any(tally.probes.open_pairs.issuperset(reverse) for tally in tallies):
+            return _Hint(
+                "the reverse direction works, which indicates a stateful packet filter",
+                "Allow new connections in the reported direction in network policies and firewalls.",
+            )
+        nodes = {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
+        hosts_connect = {self._underlay[pair] for pair in nodes if pair in self._underlay}
+        if hosts_connect == {False}:
+            return _Hint(
+                "node-to-node probes also fail: the underlay is broken or a node is down",
+                "Check that the nodes run, and then the peering, route tables and security groups of their VPCs.",
+            )
+        if region := self._region_without_traffic(pairs):
+            return _Hint(
+                f"no probe pod of {region} has any connectivity. They are new, so the CNI may have stopped setting up "
+                "new pods, while older ones still work",
+                f"Read the logs of the CNI's agents in {region}, and with Calico those of Typha, for a lost connection "
+                "to the API server. If they have none, look for a policy or a firewall that applies to all its pods.",
+            )
+        if hosts_connect == {True}:
+            return _Hint("node-to-node probes succeed, so only pod traffic is lost")
+        return _Hint()
+
+    def _region_without_traffic(self, pairs: Sequence[Pair]) -> str:
+        """Return a region with several pods, none of which reaches another pod, if the pairs have an end in it."""
+        regions = {self.regions[end] for pair in pairs for end in pair}
+        return min(regions & self._regions_without_traffic, default="")
+
+    @cached_property
+    def _regions_without_traffic(self) -> set[str]:
+        local = self._matrix.select(ProbeScope.INSIDE_CLUSTER, ProbeProtocol.TCP)
+        remote = self._matrix.select(ProbeScope.BETWEEN_CLUSTERS, ProbeProtocol.TCP)
+        probed = {self.regions[source] for source, _ in local.pairs}
+        return probed - {self.regions[end] for pair in (*local.open_pairs, *remote.open_pairs) for end in pair}
 
     def _key(self, index: int, *, node: bool = False) -> NodeKey:
         endpoint = self._matrix.endpoints[index]

@@ -82,9 +82,9 @@ def in_underlay(place: Place, cells: Cells, limit: float) -> bool:
     return sum(failures for failures, _ in hosts) > limit * sum(trials for _, trials in hosts)
 
 
-def path_layer(underlay: bool) -> Layer:
-    """Return the layer of a fault that does or does not affect traffic between the nodes themselves."""
-    return Layer.UNDERLAY if underlay else Layer.ENCAPSULATION
+def path_layer(underlay: bool) -> Layer | None:
+    """Return the underlay if a fault also affects the nodes' own traffic. Otherwise any layer can have it."""
+    return Layer.UNDERLAY if underlay else None
 
 
 def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> dict[NodePair, float]:

@@ -18,6 +18,7 @@ class MeshIdentity:
         accepted_tunnel_sources: external CIDRs from which tunnel packets are accepted (`externalNodesList`).
         advertised_external_cidrs: Calico's `serviceLoadBalancerIPs` and `serviceExternalIPs`.
         program_cluster_routes: that field of Calico's BGPConfiguration; "" if it is unset.
+        node_tunnel_sources: (node, CIDRs) where the FelixConfiguration `node.NAME` replaces `accepted_tunnel_sources`.
     """
 
     region: str
@@ -29,6 +30,7 @@ class MeshIdentity:
     accepted_tunnel_sources: tuple[IPv4Network, ...] = ()
     advertised_external_cidrs: tuple[IPv4Network, ...] = ()
     program_cluster_routes: str = ""
+    node_tunnel_sources: tuple[tuple[str, tuple[IPv4Network, ...]], ...] = ()
 
 
 @dataclass(frozen=True)

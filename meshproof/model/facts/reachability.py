@@ -300,7 +300,12 @@ def scope_of(source: ProbeEndpoint, target: ProbeEndpoint) -> ProbeScope | None:
 
 @dataclass(frozen=True)
 class ServiceProbe:
-    """A DNS query from a pod to a kube-dns ClusterIP; `answered_by` is the responding region, "" if unknown."""
+    """A DNS query from a pod to a kube-dns ClusterIP.
+
+    Attributes:
+        answered_by: the responding region; "" if unknown.
+        other_sender: the address or "port N" from which a reply came instead of the ClusterIP's, if any.
+    """
 
     source: ProbeEndpoint
     target_region: str
@@ -309,6 +314,7 @@ class ServiceProbe:
     outcome: ProbeOutcome
     answered_by: str = ""
     detail: str = ""
+    other_sender: str = ""
 
 
 @dataclass(frozen=True)

@@ -120,7 +120,8 @@ class PresentedChain:
         region: the pod's region.
         name: the hostname that the client verified. If it belongs to another region's pod, verification must fail.
         chain: the presented certificates, leaf first.
-        verified: whether the chain is valid for `name` under the planned CA; None if the TCP connection failed.
+        verified: whether the chain is valid for `name` under the planned CA; None if the TCP connection failed, or
+            the handshake timed out.
         version: such as "TLSv1.3".
         detail: the verification or connection error.
     """

@@ -1,5 +1,7 @@
 """Read Calico's cross-cluster configuration: BGPConfiguration, BGPPeers, node annotations and Felix settings."""
 
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.kube.cluster import Cluster, KubeObject
@@ -33,12 +35,12 @@ def read_configuration(cluster: Cluster) -> MeshConfiguration:
 def _observe(cluster: Cluster) -> MeshConfiguration:
     group = calico_group(cluster)
     nodes = cluster.items("/api/v1/nodes")
-    identity = read_identity(
-        cluster.region,
-        _default_spec(calico_objects(cluster, group, "bgpconfigurations")),
-        _default_spec(calico_objects(cluster, group, "felixconfigurations")),
-        felix_environment(calico_node_pods(cluster)),
-    )
+    felix = calico_objects(cluster, group, "felixconfigurations")
+    environment = felix_environment(calico_node_pods(cluster))
+    bgp = _default_spec(calico_objects(cluster, group, "bgpconfigurations"))
+    identity = read_identity(cluster.region, bgp, _default_spec(felix), environment)
+    if not environment.get(TUNNEL_SOURCES_VARIABLE):  # it takes precedence over every object
+        identity = replace(identity, node_tunnel_sources=tuple(read_node_tunnel_sources(felix)))
     overrides = (override for node in nodes if (override := read_override(cluster.region, node)))
     peerings = tuple(
         read_peering(cluster.region, item)
@@ -98,6 +100,14 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
         advertised_external_cidrs=_advertised(bgp, "serviceLoadBalancerIPs", "serviceExternalIPs"),
         program_cluster_routes=bgp.get("programClusterRoutes") or "",
     )
+
+
+def read_node_tunnel_sources(items: Iterable[KubeObject]) -> Iterator[tuple[str, tuple[IPv4Network, ...]]]:
+    """Yield (node, `externalNodesList`) for each FelixConfiguration `node.NAME` that sets this field."""
+    for item in items:
+        name, sources = item["metadata"]["name"], (item.get("spec") or {}).get("externalNodesList")
+        if name.startswith("node.") and sources:
+            yield name.removeprefix("node."), _parse_cidrs(sources)
 
 
 def _advertised(bgp: KubeObject, *fields: str) -> tuple[IPv4Network, ...]:

@@ -9,7 +9,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
 from meshproof.model.plan import Plan
-from meshproof.probes.messages import BatchResult, BatchSpec, ProbeResult
+from meshproof.probes.messages import BatchResult, BatchSpec, ColumnName, ProbeResult
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.new_services import follow_cluster_ip, follow_in_regions, service_rules
@@ -95,7 +95,8 @@ def read_services(
     plan: Plan, endpoints: Mapping[str, IPv4Address], pod: ProbePod, batch: BatchResult
 ) -> list[ServiceProbe]:
     """Convert a batch of DNS results, one per planned region."""
-    rows = zip(plan.regions, *(column(batch, name) for name in ("outcome", "answer", "detail")), strict=True)
+    names: tuple[ColumnName, ...] = ("outcome", "answer", "detail", "other_sender")
+    rows = zip(plan.regions, *(column(batch, name) for name in names), strict=True)
     return [
         ServiceProbe(
             source=pod.endpoint,
@@ -105,8 +106,9 @@ def read_services(
             outcome=ProbeOutcome(outcome),
             answered_by=responding_region(plan, endpoints, response or ""),
             detail=detail or response or "",
+            other_sender=other_sender or "",
         )
-        for region, outcome, response, detail in rows
+        for region, outcome, response, detail, other_sender in rows
     ]
 
 

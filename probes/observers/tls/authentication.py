@@ -360,6 +360,8 @@ def parse_handshake(
         verified, detail = True, ""
     elif "verify_error" in result:
         verified, detail = False, result["verify_error"]
+    elif result.get("stalled"):  # a path that loses large packets does this too
+        verified, detail = None, "the TLS handshake timed out"
     else:
         verified, detail = (
             False,

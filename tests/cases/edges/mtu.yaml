@@ -33,6 +33,8 @@ NET-MTU-003 on calico:
 - inconclusive: mtu.transfers[0] {seconds=0, sent=0}
 - inconclusive: mtu.transfers[0] {detail=reset}
 - violated: mtu.transfers[0] {changed=1}
+- violated: mtu.transfers[0] {longest_stall=2.1, sent=1000}
+- violated: mtu.transfers[0] {longest_stall=2.1, changed=0}
 NET-MTU-004 on tunnels:
 - violated: encapsulation.captures.packets {protocol=4}
 - violated: encapsulation.captures.packets {protocol=47}

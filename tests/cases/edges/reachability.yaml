@@ -25,6 +25,7 @@ NET-POD-006 on calico:
 NET-POD-008 on calico:
 - inconclusive: paths.services[0] {outcome=inconclusive, detail=no socket}
 - violated: paths.services[0] {answered_by=us-west-1}
+- violated: paths.services[0] {outcome=dropped, other_sender=192.168.64.9}
 - met: paths.propagation added {region=us-east-1, node=a, service=s, seconds=2}
 - violated: paths.propagation added {region=us-east-1, node=a, service=s, failure=timeout}
 - violated: paths.propagation added {region=us-east-1, node=a, service=s, failure=timeout}; paths.propagation copied {node=b, seconds=9}; paths.propagation[0] copied {region=us-east-2}

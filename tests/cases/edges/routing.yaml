@@ -115,6 +115,8 @@ NET-ROUTE-015 on calico:
 - met: configuration.identities[0] {accepted_tunnel_sources=[10.1.1.10, 10.1.1.11, 10.1.1.12, 10.2.1.0/24]}
 - violated: configuration.identities[0] {accepted_tunnel_sources=[10.1.1.10, 10.1.1.11, 10.2.1.0/24]}
 - violated: configuration.identities[0] {accepted_tunnel_sources=[10.1.1.10, 10.1.1.11, 10.1.1.12, 10.2.1.0/24]}; plan.regions[1] {max_node_count=4}
+- violated: configuration.identities[0] {node_tunnel_sources=[[us-east-1-node-1, [10.1.1.0/24]]]}
+- met: configuration.identities[0] {node_tunnel_sources=[[us-east-1-node-1, [10.1.1.0/24, 10.2.1.0/24]], [deleted, [10.1.1.0/24]]]}
 - inconclusive: forwarding.filter_sets[0] {name=other}
 - met: inventory.nodes[0] {external_ip=198.18.0.1}; forwarding.filter_sets[0] {name=cali_v4_routes, members=[10.1.1.0/24, 10.2.1.0/24, 198.18.0.1]}
 NET-ROUTE-015 on cilium:

@@ -14,7 +14,7 @@ from meshproof.model.facts.encapsulation import EncapsulationFacts, EncryptionCa
 from meshproof.model.facts.findings import node_gap
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import BgpTopology, Encapsulation, Encryption
-from meshproof.probes.observers.calico.configuration import read_identity
+from meshproof.probes.observers.calico.configuration import read_identity, read_node_tunnel_sources
 from meshproof.probes.observers.calico.forwarding import read_sets
 from meshproof.probes.observers.cilium.addressing import read_addressing
 from meshproof.probes.observers.cilium.api import config_map, list_agents
@@ -303,3 +303,10 @@ def test_gaps_match_whole_node_names():
 def test_felix_variable_none_clears_the_list():
     identity = read_identity("east", {}, {"externalNodesList": ["10.0.0.0/8"]}, {"FELIX_EXTERNALNODESCIDRLIST": "none"})
     assert identity.accepted_tunnel_sources == ()
+
+
+def test_only_the_felix_configuration_of_a_node_overrides_its_tunnel_sources():
+    sources = {"externalNodesList": ["10.0.0.0/8"]}
+    specs = {"default": sources, "node.a.internal": sources, "node.b": {"logSeverityScreen": "Debug"}}
+    found = read_node_tunnel_sources({"metadata": {"name": name}, "spec": spec} for name, spec in specs.items())
+    assert [(node, str(*cidrs)) for node, cidrs in found] == [("a.internal", "10.0.0.0/8")]

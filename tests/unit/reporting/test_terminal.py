@@ -14,16 +14,27 @@ def plain(text, **_):
 
 
 @pytest.mark.parametrize("width", [80, 120])
-def test_the_answer_takes_at_most_20_rows(tmp_path, width):
+@pytest.mark.parametrize(("more", "cause"), [(0, ["Root cause *", "  explains *"]), (9, ["Causes *, listed above; *"])])
+def test_the_answer_takes_at_most_20_rows(tmp_path, width, more, cause):
     violated = {each.id: f"{each.id} " + "long words " * 100 for each in load_catalogue().requirements}
     compliance = finished_run(tmp_path, violated).compliance
+    compliance = compliance.model_copy(update={"other_causes": compliance.other_causes[:more]})
     lines = format_summary(
         compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", width, lambda text, **_: text
     )
     answer = lines[len(lines) - lines[::-1].index("") :]
     assert sum(-(-len(line) // width) for line in answer) <= 20
-    pytest.LineMatcher(answer).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  explains *", "Report *"])
+    pytest.LineMatcher(answer).fnmatch_lines(["FAILED: 0 of *", *cause, "Report *"])
     assert any(line.startswith("Also violated") for line in lines)
+
+
+def test_each_cause_appears_once_in_order(tmp_path):
+    violated = {"NET-POD-002": "lost probes", "SEC-TLS-012": "expired", "NET-DNS-001": "no zone"}
+    compliance = finished_run(tmp_path, violated).compliance
+    lines = format_summary(compliance, "report", "", 120, plain)
+    shown = [line[:14].strip() for line in lines if line.startswith(("Root cause", "Other causes", "Also violated"))]
+    assert shown == ["Root cause", "Root cause 2", "Root cause 3"]
+    assert "  violates    NET-POD-002; fails the gate because it was measured" in lines
 
 
 @pytest.mark.parametrize(

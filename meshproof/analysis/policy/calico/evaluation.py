@@ -140,8 +140,8 @@ class CalicoEngine:
     def _evaluate_tiers(
         self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
     ) -> DirectionDecision | None:
-        """Return the first Allow or Deny decision, or None if the flow passes all tiers without a tie."""
-        tie = ""
+        """Return the first Allow or Deny decision, or a pod's profile after a Pass. Otherwise return None."""
+        tie = passed_by = ""
         for tier, policies in view.applicable_policies(member, direction, stage):
             first = next(_first_matches(view, policies, flow, direction), None)
             if first is None:
@@ -156,8 +156,9 @@ class CalicoEngine:
             if rule.action is not CalicoAction.PASS:
                 allowed = rule.action is CalicoAction.ALLOW
                 return DirectionDecision(allowed, rule.name, layer_7=allowed and rule.layer_7, unresolved=tie)
-        if tie and isinstance(pod := view.resources[member], Endpoint):
-            return DirectionDecision(True, f"profile/kns.{pod.namespace}", unresolved=tie)
+            passed_by = rule.name
+        if passed_by and isinstance(pod := view.resources[member], Endpoint):
+            return DirectionDecision(True, f"profile/kns.{pod.namespace}", unresolved=tie, passed_by=passed_by)
         return None
 
     def _host_endpoint(self, endpoint: Endpoint) -> HostEndpoint | None:

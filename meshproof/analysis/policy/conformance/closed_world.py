@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
 
+from meshproof.analysis.policy.conformance.deciders import allowing_rule
 from meshproof.analysis.policy.conformance.flows import observed_flows
 from meshproof.analysis.policy.conformance.observed import FlowResult, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
@@ -156,6 +157,7 @@ def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe 
         _EXPECTED,
         f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
         cause,
+        setting=allowing_rule(snapshot, pod.cluster, excess.rule),
     )
 
 

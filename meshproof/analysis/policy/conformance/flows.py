@@ -18,6 +18,7 @@ from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMod
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, grouped, pluralize
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef, Subject, Traffic
@@ -34,6 +35,10 @@ NEEDS_REAL_PODS = not_tested(
 _PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
 _NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
+_ENFORCE = (
+    "The policy objects are correct. Read the log of the CNI's agent on the database pod's node, and look for other "
+    "rules on that node that accept or masquerade the traffic first."
+)
 _SPOOFING = "the node does not validate source addresses, so any pod with NET_RAW can impersonate another"
 
 
@@ -226,18 +231,18 @@ def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) ->
     observed = f"passed from {example.source.name} to {example.target.name} ({example.target.ip})"
     prediction = predictor.explain(example)
     # A waiver for what a rule allows between two peers must not also cover a failure of enforcement.
-    return Finding(
+    finding = Finding(
         flow_subject(example) + (" (denied by the policy objects)" if predictor.disagrees(example) else ""),
         f"{format_flows(group)} to be denied",
         "; ".join(filter(None, (f"{format_flows(group)} {observed}", prediction))),
-        _cause(example, predictor),
     )
-
-
-def _cause(flow: ObservedFlow, predictor: PolicyPredictor) -> str | None:
-    if flow.trial.mode is ProbeMode.SPOOFED:
-        return _SPOOFING
-    return None if predictor.decide(flow) is None else _NOT_ENFORCED if predictor.disagrees(flow) else _TOO_PERMISSIVE
+    if example.trial.mode is ProbeMode.SPOOFED:
+        return replace(finding, cause=_SPOOFING, remedy="Enable source address validation in the CNI.")
+    if predictor.decide(example) is None:
+        return finding
+    if predictor.disagrees(example):
+        return replace(finding, cause=_NOT_ENFORCED, remedy=_ENFORCE)
+    return replace(finding, cause=_TOO_PERMISSIVE, setting=predictor.allowing_setting(example))
 
 
 def inconclusive_finding(group: list[ObservedFlow]) -> Finding:
@@ -323,21 +328,32 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
         Traffic(x.trial.protocol, x.trial.port, only_port=(x.source, x.target, x.trial.protocol) in working)
         for x in group
     )
-    return Finding(
+    finding = Finding(
         flow_subject(first) + Subject("", *traffic),
         f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
-        _blocked_cause(first, predictor),
     )
+    return _with_blocking_cause(finding, first, predictor)
 
 
 def _is_refused(flow: ObservedFlow) -> bool:
     return flow.trial.outcome is ProbeOutcome.REFUSED
 
 
-def _blocked_cause(flow: ObservedFlow, predictor: PolicyPredictor) -> str | None:
+def _with_blocking_cause(finding: Finding, flow: ObservedFlow, predictor: PolicyPredictor) -> Finding:
     if predictor.denies(flow):
-        return "the policy objects deny the flow"
+        return replace(finding, layer=Layer.POLICY, setting=predictor.denying_setting(flow))
     if _is_refused(flow):
-        return "a packet filter or a limit on the pod's connections rejects it"
-    return _PATH_BROKEN if predictor.disagrees(flow) else None
+        return replace(
+            finding,
+            cause="a packet filter or a limit on the pod's connections rejects it",
+            remedy="Look for a connection limit in the target pod's annotations, and for a packet filter on its node.",
+        )
+    if predictor.disagrees(flow):
+        return replace(
+            finding,
+            cause=_PATH_BROKEN,
+            remedy="The policy objects are correct. Check the packet filters and SNAT rules of both nodes, and that "
+            "the policy engine can identify the source (NET-POL-016).",
+        )
+    return finding

@@ -17,6 +17,7 @@ from typing import Any
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.evaluation import SPECIAL_PORTS
 from meshproof.analysis.policy.cluster_dns import dns_pods
+from meshproof.analysis.policy.conformance import deciders
 from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
     ObservedFlow,
@@ -49,6 +50,7 @@ from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import FlowTrial, Participant, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
+from meshproof.model.verdict import Setting
 
 _KINDS = {
     PeerKind.NODE: EndpointKind.NODE,
@@ -101,6 +103,7 @@ class PolicyPredictor:
         self._participants = participants
         self._substitutes = substitutes or {}
         self._probes_listed = probes_listed
+        self._reduced: dict[tuple[str, tuple[str, ...]], Evaluator] = {}
         self._admitting: dict[tuple[str, str, str, str, int], str] = {}
         self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
 
@@ -210,7 +213,8 @@ class PolicyPredictor:
     def _port_boundaries(self) -> Sequence[int]:
         return [first for first, _ in self.port_classes]
 
-    def _decide(self, flow: ObservedFlow) -> Decision | None:
+    def _decide(self, flow: ObservedFlow, evaluator: Evaluator | None = None) -> Decision | None:
+        evaluator = evaluator or self._evaluator
         source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
         family, icmp_type = flow.target.family, Flow.icmp_type
         if family == 6 and not (source.ipv6_address and self._endpoint(flow.target).ipv6_address):
@@ -218,7 +222,7 @@ class PolicyPredictor:
         if family == 6 and protocol is Protocol.ICMP:
             protocol, icmp_type = Protocol.ICMPV6, _ICMPV6_ECHO
         decisions = [
-            self._evaluator.decide(Flow(source, target, protocol, port, icmp_type=icmp_type, family=family))
+            evaluator.decide(Flow(source, target, protocol, port, icmp_type=icmp_type, family=family))
             for target, port in self._backends(flow.target, flow.trial.port)
         ]
         agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
@@ -243,6 +247,46 @@ class PolicyPredictor:
         """Return whether the flow is predicted to be denied."""
         decision = self.decide(flow)
         return decision is not None and not decision.allowed
+
+    def denying_setting(self, flow: ObservedFlow) -> Setting | None:
+        """Return the rule or the tier that denies a flow, if another rule would allow the flow without it.
+
+        Otherwise, what is wrong is that no rule allows it, and not the default deny that ends it.
+        """
+        decision = self.decide(flow)
+        if decision is None or decision.allowed:
+            return None
+        is_ingress = decision.egress.allowed
+        region, denial = (flow.target.region, decision.ingress) if is_ingress else (flow.source.region, decision.egress)
+        policy = deciders.policy_of(self._snapshot, region, denial.decider)
+        if policy is None and not denial.decider.startswith("tier/"):
+            return None
+        other = self._decide(flow, self._without(region, (policy.path,) if policy else denial.isolated_by))
+        if other is None:
+            return None
+        instead = other.ingress if is_ingress else other.egress
+        if not (instead.allowed and deciders.policy_of(self._snapshot, region, instead.decider)):
+            return None
+        if policy:
+            return deciders.denying_rule(policy, denial.decider, instead.decider)
+        return deciders.denying_tier(region, denial, instead.decider)
+
+    def _without(self, region: str, paths: tuple[str, ...]) -> Evaluator:
+        if (region, paths) not in self._reduced:
+            kept = (each for each in self._snapshot.policies if each.cluster != region or each.path not in paths)
+            self._reduced[region, paths] = Evaluator(replace(self._snapshot, policies=tuple(kept)))
+        return self._reduced[region, paths]
+
+    def allowing_setting(self, flow: ObservedFlow) -> Setting | None:
+        """Return the rule that allows a flow at the database's end. Between database pods, either end can be wrong."""
+        decision = self.decide(flow)
+        if decision is None or not decision.allowed or flow.between(DATABASE, DATABASE):
+            return None
+        is_ingress = role_of(flow.target) == DATABASE
+        region, end = (flow.target.region, decision.ingress) if is_ingress else (flow.source.region, decision.egress)
+        if end.passed_by:
+            return deciders.passing_rule(self._snapshot, region, end.passed_by)
+        return deciders.allowing_rule(self._snapshot, region, end.decider)
 
     def allows_all_ports(self, source: int, target: int, direction: Direction) -> bool:
         """Return whether the policies of one direction are certain to allow every TCP port between two participants."""
@@ -431,7 +475,12 @@ def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]
 
 def _explain_decider(end: DirectionDecision, region: str) -> str:
     if end.isolated_by and not end.allowed:
-        return f"no rule of {region} allows it, and the pod is isolated by {format_list(end.isolated_by)}"
+        scope = region
+        if end.decider.startswith("tier/") and (tier := end.decider.split("/")[1]) != "default":
+            scope = f"the tier {tier} in {region}"
+        return f"no rule of {scope} allows it, and the pod is isolated by {format_list(end.isolated_by)}"
+    if end.passed_by:
+        return f"rule {end.passed_by} of {region} passes it on, and no later tier selects it"
     template = _DEFAULT_REASONS.get(end.decider)
     if template is not None:
         return template.format(region=region) if region else "outside the clusters"

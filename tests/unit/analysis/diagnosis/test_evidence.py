@@ -1,6 +1,7 @@
 """A violation explains only what is on its paths, and what no control and no trace contradicts."""
 
 from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
 import pytest
@@ -14,7 +15,18 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Inventory, ProbeOutcome
 from meshproof.model.facts.trace import Trace
 from meshproof.model.layer import Layer
-from meshproof.model.subjects import LinkRef, NodeRef, PathRef, Place, PodRef, RegionRef, Subject, Traffic, locate
+from meshproof.model.subjects import (
+    Destination,
+    LinkRef,
+    NodeRef,
+    PathRef,
+    Place,
+    PodRef,
+    RegionRef,
+    Subject,
+    Traffic,
+    locate,
+)
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.storage.selection import SelectedCheck
@@ -36,7 +48,7 @@ SQL, ONLY_SQL, ONLY_HTTP = (
 )
 
 
-def causes(violations, *, others=Outcome.MET, traces=()):
+def causes(violations, *, others=Outcome.MET, traces=(), topology=TOPOLOGY):
     """Return the sorted ids of the causes of a run with these (id, subject)."""
     checks = []
     for entry in load_catalogue().requirements:
@@ -45,7 +57,7 @@ def causes(violations, *, others=Outcome.MET, traces=()):
         checks.append(CheckResult(entry.id, entry.id, "call", outcome, "", 0, violations=found))
     selected = [SelectedCheck(each.nodeid, each.requirement, needs_environment=True) for each in checks]
     results = aggregate_results(
-        load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False, traces=traces, topology=TOPOLOGY
+        load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False, traces=traces, topology=topology
     )
     return sorted(each.requirement for each in (results.root_cause, *results.other_causes))
 
@@ -152,11 +164,43 @@ def test_losses_at_different_hops_are_different_causes(first, requirement, secon
     assert len(causes(violations, traces=traces[:1])) == 1
 
 
-@pytest.mark.parametrize(("kind", "layer"), [(LossKind.MISROUTED, Layer.FIB), (LossKind.DROPPED, Layer.POLICY)])
-def test_a_traced_misroute_decides_the_layer(kind, layer):
-    loss = TracedLoss(FLOW, Loss(kind, (Hop.SOURCE_NODE,), reply=False), (PODS,))
-    (cause,) = find_root_causes([Violation(load_catalogue().get(PODS), losses=frozenset({loss}))])
+@pytest.mark.parametrize(
+    ("traced", "layer"),
+    [([], None), ([None], None), ([Layer.FIB], Layer.FIB), ([Layer.POLICY], Layer.POLICY), ([Layer.FIB, None], None)],
+)
+def test_a_failed_probe_has_only_the_layer_that_all_its_traces_show(traced, layer):
+    losses = (TracedLoss(FLOW, Loss(LossKind.DROPPED, (Hop.SOURCE_NODE,), False, each), (PODS,)) for each in traced)
+    (cause,) = find_root_causes([Violation(load_catalogue().get(PODS), losses=frozenset(losses))])
     assert cause.layer is layer
+
+
+def test_a_delay_does_not_explain_the_placement_of_voters():
+    assert causes([("NET-POD-022", LinkRef(A2, B)), ("DB-FORM-014", A)]) == ["DB-FORM-014", "NET-POD-022"]
+    assert causes([("NET-POD-022", LinkRef(A2, B)), ("DB-FORM-010", A), ("DB-FORM-014", A)]) == ["NET-POD-022"]
+
+
+IN_USE = replace(
+    TOPOLOGY,
+    database_nodes=frozenset({Place("a", "a2"), Place("b", "b2")}),
+    own_addresses=frozenset({IPv4Address("10.0.0.1")}),
+    other_addresses=frozenset({IPv4Address("10.0.1.1")}),
+)
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "prefix", "explained"),
+    [
+        pytest.param(A2, B1, "10.0.0.0/26", {PODS, "DB-FORM-018", "NET-FLOW-001"}, id="a client of the database"),
+        pytest.param(A1, B1, "10.0.0.0/26", {PODS, "NET-FLOW-001"}, id="no database pod at either end"),
+        pytest.param(A2, B1, "10.0.1.0/26", {PODS, "NET-FLOW-001"}, id="a block for later pods"),
+        pytest.param(A2, B1, "10.0.1.1/32", {"NET-FLOW-001"}, id="another team's pod"),
+    ],
+)
+def test_a_missing_route_explains_only_traffic_that_can_take_it(source, target, prefix, explained):
+    route = "NET-ROUTE-008", path(source, target, Destination(IPv4Network(prefix)))
+    effects = {PODS: path(source, target), "DB-FORM-018": A, "NET-FLOW-001": path(source, target)}
+    found = {name for name, subject in effects.items() if len(causes([route, (name, subject)], topology=IN_USE)) == 1}
+    assert found == explained
 
 
 def test_merged_extents_are_few_and_overlap_the_same():

@@ -32,7 +32,7 @@ def find_root_cause(violations) -> RootCause | None:
     return next(iter(find_root_causes(violations)), None)
 
 
-def diagnose(*requirements: str) -> tuple[Layer, str] | None:
+def diagnose(*requirements: str) -> tuple[Layer | None, str] | None:
     cause = find_root_cause(violated(*requirements))
     return (cause.layer, cause.requirement) if cause else None
 
@@ -58,7 +58,7 @@ def test_causes_are_in_lower_layers():
 
 def test_hygiene_is_independent_of_other_layers():
     assert find_causes(violation("DB-FORM-020"), violated("NET-ADDR-005", "DB-FORM-020")) == ()
-    assert diagnose("DB-FORM-020", "NET-POD-002") == (Layer.POLICY, "NET-POD-002")
+    assert diagnose("DB-FORM-020", "NET-POD-002") == (None, "NET-POD-002")
 
 
 def test_control_layer_explains_session_loss():
@@ -207,7 +207,8 @@ def test_direct_effects_are_acyclic():
     ],
 )
 def test_policy_error_precedes_its_symptoms(effects, cause):
-    assert diagnose(*sorted(effects)) == (Layer.POLICY, cause)
+    layer = None if load_catalogue().get(cause).end_to_end else Layer.POLICY
+    assert diagnose(*sorted(effects)) == (layer, cause)
 
 
 def test_source_nat_has_its_own_layer():
@@ -252,7 +253,7 @@ def test_packet_loss_does_not_explain_config_error():
     found = violated("NET-POD-002", "NET-DNS-001", "NET-DNS-006")
     assert find_causes(violation("NET-DNS-001"), found) == ()
     assert "NET-POD-002" in find_causes(violation("NET-DNS-006"), found)
-    assert diagnose("NET-POD-002", "NET-DNS-001", "NET-DNS-006", "DB-FORM-001") == (Layer.POLICY, "NET-POD-002")
+    assert diagnose("NET-POD-002", "NET-DNS-001", "NET-DNS-006", "DB-FORM-001") == (None, "NET-POD-002")
 
 
 def test_underlay_fault_explains_unreadable_config():

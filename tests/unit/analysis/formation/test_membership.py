@@ -320,7 +320,7 @@ def test_large_row_loss_needs_small_row_control(plan, database, first, seen, con
     broken = change(broken, "cross_region_reads", lambda read: replace(read, seen=control), from_first)
     verdict = test_large_rows_cross_between_regions(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 1)
-    assert verdict.layer is (Layer.MTU if outcome is VIOLATED else None)
+    assert verdict.layer is None, "a large row also fails on a slow path"
 
 
 @pytest.mark.parametrize(

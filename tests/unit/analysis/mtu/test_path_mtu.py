@@ -20,6 +20,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.plan import Encapsulation, Encryption, UnderlayPlan
+from meshproof.model.subjects import locate
 from meshproof.model.verdict import Outcome
 from meshproof.suites.mtu.test_path_mtu import (
     test_bulk_transfers_do_not_stall,
@@ -291,12 +292,20 @@ def test_complete_transfers_are_met():
     assert test_bulk_transfers_do_not_stall(TWO_REGIONS, mtu_facts()).outcome is Outcome.MET
 
 
+def test_a_transfer_that_only_fails_to_close_lost_no_data():
+    (finding,) = test_bulk_transfers_do_not_stall(
+        TWO_REGIONS, with_transfer(longest_stall=4.5, changed=None)
+    ).violations
+    assert "arrived, but the connection did not close" in finding.observed
+    assert all(place.node for place in (*locate(finding.subject).places, *locate(finding.subject).targets))
+
+
 def test_stall_is_violation():
     verdict = test_bulk_transfers_do_not_stall(
-        TWO_REGIONS, with_transfer(sent=1_400_000, longest_stall=4.5, seconds=4.7, retransmits=7)
+        TWO_REGIONS, with_transfer(sent=400_000, longest_stall=4.5, seconds=4.7, retransmits=7)
     )
     assert verdict.outcome is Outcome.VIOLATED
-    assert "stalled for 4.5 s: 1.4 MB" in verdict.findings[0].observed
+    assert "stalled for 4.5 s: 0.4 MB" in verdict.findings[0].observed
     assert "7 segments retransmitted" in verdict.findings[0].observed
 
 

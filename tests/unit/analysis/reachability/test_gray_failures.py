@@ -255,7 +255,7 @@ def test_conntrack_limits(entries, timeout, outcome):
         ("stalled answered stalled stalled", INCONCLUSIVE, None),
         ("stalled stalled", INCONCLUSIVE, None),
         ("refused", INCONCLUSIVE, None),
-        ("unreachable", VIOLATED, Layer.POLICY),
+        ("unreachable", VIOLATED, None),
     ],
 )
 def test_slow_database_is_not_a_path_fault(outcomes, outcome, layer):

@@ -81,19 +81,19 @@ def test_limits_relative_to_peers():
 
 
 @pytest.mark.parametrize(
-    ("pods", "hosts", "stalled", "layer"),
+    ("pods", "hosts", "stalled", "outcome", "layer"),
     [
-        (1.25e6, 1e6, False, None),
-        (1e6, 1.25e6, False, Layer.ENCAPSULATION),
-        (1e6, 1e6, False, Layer.UNDERLAY),
-        (1e6, 1e6, True, Layer.MTU),
+        (1.25e6, 1e6, False, "met", None),
+        (1e6, 1.25e6, False, "violated", None),
+        (1e6, 1e6, False, "violated", Layer.UNDERLAY),
+        (1e6, 1e6, True, "violated", Layer.MTU),
     ],
 )
-def test_layer_of_a_slow_transfer(pods, hosts, stalled, layer):
+def test_layer_of_a_slow_transfer(pods, hosts, stalled, outcome, layer):
     rates = {THERE: pods, HOSTS: hosts, BACK: 2e6}
     transfers = tuple(facts.ThroughputSample(pair, rate, rate, rate, 2, stalled) for pair, rate in rates.items())
     verdict = performance.test_throughput_of_every_node(PLAN, facts.PathPerformance((), transfers=transfers))
-    assert (result(verdict), verdict.layer) == ("violated" if layer else "met", layer)
+    assert (result(verdict), verdict.layer) == (outcome, layer)
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_database_ports(pair, change, expected):
     assert result(gray.test_database_ports_carry_full_size_segments(PLAN, facts.DatabasePorts(exchanges))) == expected
 
 
-@pytest.mark.parametrize(("between_hosts", "layer"), [(0, Layer.ENCAPSULATION), (1, Layer.UNDERLAY)])
+@pytest.mark.parametrize(("between_hosts", "layer"), [(0, None), (1, Layer.UNDERLAY)])
 def test_layer_of_a_changed_payload(between_hosts, layer):
     payloads = facts.PayloadComparison(THERE, 100, 1), facts.PayloadComparison(HOSTS, 100, between_hosts)
     assert performance.test_throughput_of_every_node(PLAN, facts.PathPerformance((), payloads=payloads)).layer is layer

@@ -45,9 +45,11 @@ def test_diagnoses_fault_layer(profile: str) -> None:
     layers = {fault.name: fault.layer for fault in CATALOGUES[profile]()}
     recorded = {name: violations for name, violations in VIOLATIONS[profile].items() if name in layers}
     mismatches = {
-        name: f"{layers[name].value}, not {diagnosed.value if diagnosed else 'nothing'}"
+        name: f"{layers[name].value}, not {diagnosed.value}"
         for name, violations in recorded.items()
-        if (diagnosed := diagnose(violations)) is not layers[name]
+        if (diagnosed := diagnose(violations)) and diagnosed is not layers[name]
     }
     assert len(recorded) > 50
+    # The file has neither traces nor most layers of findings, so a fault that only probes show has no layer here.
+    assert sum(diagnose(violations) is None for violations in recorded.values()) < len(recorded) / 3
     assert len(mismatches) <= (1 - MIN_ACCURACY) * len(recorded), mismatches

@@ -204,6 +204,11 @@ def test_refused_connection_is_undetermined():
     assert parse_handshake("west", HandshakeProbe(MEMBER, DatabasePort.SQL, "x"), result, []).verified is None
 
 
+def test_a_handshake_that_times_out_does_not_show_that_tls_is_off():
+    result = {"outcome": "open", "stalled": True, "detail": "timed out", "chain": []}
+    assert parse_handshake("west", HandshakeProbe(MEMBER, DatabasePort.CONSOLE, "x"), result, []).verified is None
+
+
 def test_server_without_tls_fails_verification():
     result = {"outcome": "open", "declined": "N", "chain": []}
     handshake = parse_handshake("west", HandshakeProbe(MEMBER, DatabasePort.SQL, "x"), result, [])

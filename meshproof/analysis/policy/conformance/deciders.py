@@ -1,0 +1,84 @@
+"""Name the API object that decides a flow, from the path of a rule or a tier ("gnp/name/ingress/0")."""
+
+from meshproof.analysis.policy.model import DirectionDecision, Policy, PolicySnapshot
+from meshproof.analysis.policy.read import CALICO_GROUPS, POLICY_KINDS
+from meshproof.model.formatting import format_list
+from meshproof.model.verdict import Setting
+
+
+def policy_of(snapshot: PolicySnapshot, cluster: str, rule: str) -> Policy | None:
+    """Return the policy that has a rule; None for the name of a default, such as "default-deny"."""
+    policies = (each for each in snapshot.policies if each.cluster == cluster)
+    return next((each for each in policies if rule.startswith(f"{each.path}/")), None)
+
+
+def denying_rule(policy: Policy, rule: str, overridden: str) -> Setting:
+    """Return the setting for a rule that denies a declared flow, which the rule `overridden` would allow."""
+    return _rule_setting(
+        policy,
+        rule,
+        effect=f"denies the flow, which {overridden} would allow",
+        remedy=f"Narrow or remove that rule of {policy.name}.",
+        is_root=True,
+    )
+
+
+def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Setting:
+    """Return the setting for a Calico tier at whose end a declared flow is denied, before the rule `overridden`."""
+    _, name, _ = denial.decider.split("/")
+    policies = format_list(denial.isolated_by)
+    return Setting(
+        cluster,
+        "Tier",
+        name,
+        path="spec.defaultAction",
+        effect=f"is Deny, and no rule of {policies} matches the flow, so it never reaches {overridden}",
+        remedy=f"End {policies} with a rule with `action: Pass`, or set `defaultAction: Pass` in the Tier {name}.",
+        resources=tuple(sorted(f"tier.{group}" for group in CALICO_GROUPS)),
+    )
+
+
+def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
+    """Return the setting for a rule that allows an undeclared flow; None if a default allows it."""
+    if not (policy := policy_of(snapshot, cluster, rule)):
+        return None
+    return _rule_setting(
+        policy,
+        rule,
+        effect="allows more than `policy.allow` declares",
+        remedy="If the flow is intended, declare it in `policy.allow`. "
+        f"Otherwise narrow or remove that rule of {policy.name}.",
+        is_root=False,
+    )
+
+
+def passing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
+    """Return the setting for a Pass in Calico's default tier. In an earlier tier, a Pass is usual."""
+    policy = policy_of(snapshot, cluster, rule)
+    if policy is None or policy.specs[0].get("tier", "default") != "default":
+        return None
+    return _rule_setting(
+        policy,
+        rule,
+        effect="is a Pass in the default tier, so the flow skips the tier's other policies and is allowed",
+        remedy=f"Remove that rule of {policy.name}, or move the policy to an earlier tier.",
+        is_root=False,
+    )
+
+
+def _rule_setting(policy: Policy, rule: str, *, effect: str, remedy: str, is_root: bool) -> Setting:
+    types = [api_type for api_type, kind in POLICY_KINDS.items() if kind is policy.kind]
+    *specs, section, index = rule.removeprefix(f"{policy.path}/").split("/")
+    # The number of a Cilium policy's entry in `specs` also counts its `spec`, if it has one.
+    spec = "specs[*]" if specs else "spec"
+    return Setting(
+        policy.cluster,
+        kind=types[0][1],
+        name=policy.name,
+        path=f"{spec}.{section}[{index}]",
+        effect=effect,
+        remedy=remedy,
+        resources=tuple(sorted(f"{kind.lower()}.{group}" for group, kind in types)),
+        namespace=policy.namespace,
+        is_root=is_root,
+    )
