@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator
+from functools import cache
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import module_from_spec
@@ -65,7 +66,12 @@ def import_suite_module(path: Path) -> ModuleType:
 
 def may_name(path: Path, requirement: str) -> bool:
     """Return whether a file of a suite may have a check of this requirement or area. An added one may compute ids."""
-    return not is_built_in(path.parent) or requirement in path.read_text(encoding="utf-8")
+    return not is_built_in(path.parent) or requirement in _read_built_in(path)
+
+
+@cache
+def _read_built_in(path: Path) -> str:
+    return path.read_text(encoding="utf-8")
 
 
 def suite_modules(pattern: str, requirement: str = "") -> Iterator[ModuleType]:

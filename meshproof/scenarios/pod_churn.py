@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 from typing import TypeAlias, TypeVar
 
+from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.routing.convergence import (
     ConvergenceHistory,
     ExpectedChange,
@@ -70,7 +71,10 @@ class PodChurn:
 
     Attributes:
         run: the run label of the temporary pods. It is distinct so that they can be deleted separately.
+        dead_paths: as in `Clusters`.
     """
+
+    dead_paths: NodePaths = frozenset()
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
         self._clusters = clusters
@@ -121,6 +125,11 @@ class PodChurn:
         """Return one probe pod per other region. Other checks verify that a region's nodes agree."""
         pods = {pod.region: pod for pod in self.probe_pods(on_host=False, outside=outside)}
         return tuple(pods.values())
+
+    def has_dead_path(self, observers: Sequence[ProbePod], *regions: str) -> bool:
+        """Return whether an observer's node does not reach some node of these regions, so that waiting is futile."""
+        sources = {observer.node_key for observer in observers}
+        return any(source in sources and target[0] in regions for source, target in self.dead_paths)
 
     def start(self, region: str, node: str, address: IPv4Address | None = None, **spec: object) -> ProbePod:
         """Create a probe pod and wait until it is ready.
@@ -315,7 +324,7 @@ class PodChurn:
         """Run the positive control: return whether the condition holds at every observer before any change.
 
         A failure is recorded as a gap in `region`, with `what` as its subject. For an object that was just created,
-        pass the convergence budget as `within`; the default is CONTROL_TIMEOUT.
+        pass the convergence budget as `within`; the default is CONTROL_TIMEOUT, or one attempt over a dead path.
         """
 
         def first_failure() -> str:
@@ -325,7 +334,10 @@ class PodChurn:
                     return f"control failed at {observer.identity} before any change: {detail}"
             return ""
 
-        failure = poll(first_failure, until=lambda failure: not failure, within=within or CONTROL_TIMEOUT)
+        if within is None and self.has_dead_path(observers, region):
+            failure = first_failure()
+        else:
+            failure = poll(first_failure, until=lambda failure: not failure, within=within or CONTROL_TIMEOUT)
         if failure:
             self.record_gap(region, what, failure)
         return not failure

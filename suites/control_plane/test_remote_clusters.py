@@ -400,7 +400,9 @@ def delete_backend(
     has_backend, fails = service.has_backend(pod), service.loses_connections(pod)
     if not churn.check_baseline(pod.region, observers, has_backend, what=subject, within=budget):
         return
-    failed_before = poll(lambda: churn.holds_anywhere(observers, fails), until=lambda fail: not fail, within=budget)
+    regions = (pod.region, *(observer.region for observer in observers))
+    wait = timedelta(0) if churn.has_dead_path(observers, *regions) else budget
+    failed_before = poll(lambda: churn.holds_anywhere(observers, fails), until=lambda fail: not fail, within=wait)
     churn.stop(pod)
     deleted_at = time.monotonic()
     cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"

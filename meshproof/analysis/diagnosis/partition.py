@@ -55,6 +55,7 @@ def find_partitions(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Parti
     return Partitions(pairs & _unreachable_pairs(matrix, on_host=True) if nodes else pairs)
 
 
+@cached_on_facts
 def find_dead_paths(matrix: ReachabilityMatrix) -> NodePaths:
     """Return the paths on which every probe of every protocol was lost."""
     healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}

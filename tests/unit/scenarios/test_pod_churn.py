@@ -174,6 +174,12 @@ def test_control_waits_for_recovery(churn):
     assert churn.history.gaps == ()
 
 
+@pytest.mark.parametrize(("source", "recovers"), [("west-1", False), ("west-2", True)])
+def test_control_does_not_wait_on_a_dead_path(churn, source, recovers):
+    churn.dead_paths = frozenset({(("west", source), ("east", "east-1"))})
+    assert churn.check_baseline("east", PODS[2:3], scripted(False, True), what="the control pod") is recovers
+
+
 def test_failed_control_records_gap(churn, monkeypatch):
     monkeypatch.setattr(module, "CONTROL_TIMEOUT", SHORT_BUDGET)
     assert not churn.check_baseline("east", PODS[2:3], scripted(False), what="the control pod")
