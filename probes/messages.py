@@ -81,6 +81,7 @@ class BatchSpec(_BatchSpec, total=False):
     max_failures: int
     source: str | None
     source_port: int
+    connected: bool
     ttl: int
     spacing: float
     any_sender: Sequence[int]
@@ -211,6 +212,15 @@ class WaitMarksRequest(DaemonRequest):
     prefix: str
     count: int
     timeout: float
+
+
+class HalfOpenRequest(TypedDict):
+    port: int
+    delay: float
+
+
+class HalfOpenResult(TypedDict):
+    clients: list[tuple[str, int]]
 
 
 class _CaptureRequest(DaemonSpec):

@@ -1,7 +1,7 @@
 """Find the hop at which a traced flow is lost, and the header fields that change on its way. Pure.
 
 A round trip passes eight capture points, four in each direction, and a hop lies between two of them. That a packet was
-not captured counts only at a point that is known to be observable.
+not captured counts only at a point that is known to be observable. `ttl` places the loss of a trace without capture.
 """
 
 from collections import Counter
@@ -10,8 +10,18 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import pairwise
 
+from meshproof.analysis.ttl import find_segment
 from meshproof.model.facts import ProbeOutcome, forwards
-from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedPacket, TracedRoute
+from meshproof.model.facts.trace import (
+    CapturePoint,
+    Trace,
+    TraceAttempt,
+    TracedFlow,
+    TracedPacket,
+    TracedRoute,
+    TtlProbe,
+    TtlProbes,
+)
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import Place
 
@@ -84,7 +94,10 @@ class PointResult:
 
 @dataclass(frozen=True)
 class TraceResult:
-    """The analysis of a trace. `loss` is the most frequent one, which ended `lost` of the attempts."""
+    """The analysis of a trace. `loss` is the most frequent one, which ended `lost` of the attempts.
+
+    Without capture, it has no `points` and no `changes`, and `error` is the probe whose ICMP error places the loss.
+    """
 
     flow: TracedFlow
     hops: tuple[Hop, ...]
@@ -92,11 +105,14 @@ class TraceResult:
     loss: Loss | None
     lost: int
     changes: tuple[FieldChange, ...]
+    error: TtlProbe | None = None
 
 
 def analyse_trace(trace: Trace) -> TraceResult:
     """Return where the flow is lost and changed."""
     path = _Path(trace)
+    if trace.ttl:
+        return _analyse_without_capture(trace, trace.ttl, path)
     captured = [path.captured(attempt) for attempt in trace.attempts]
     losses = Counter(path.locate(each) for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN)
     loss, lost = next((each for each in losses.most_common(1) if each[1] >= MIN_FAILURES), (None, 0))
@@ -107,6 +123,27 @@ def analyse_trace(trace: Trace) -> TraceResult:
         for number in path.points
     )
     return TraceResult(trace.flow, path.hops(0, FIRST_REPLY), tuple(points), loss, lost, tuple(changes.values()))
+
+
+def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> TraceResult:
+    result = TraceResult(trace.flow, path.hops(0, FIRST_REPLY), (), None, 0, ())
+    failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
+    if len(failed) < MIN_FAILURES:
+        return result
+    segment, reply = find_segment(trace, probes)
+    start = FIRST_REPLY if reply else 0
+    hops = path.hops(start + segment.first, len(ROUND_TRIP) if reply is None else start + segment.last)
+    kind = LossKind.REJECTED if segment.error or set(failed) != {ProbeOutcome.DROPPED} else LossKind.DROPPED
+    if kind is LossKind.DROPPED:
+        hops = _without_probe_pods(hops, probes)
+    loss = Loss(LossKind.MISROUTED if segment.misrouted else kind, hops, reply, segment.layer, segment.transit_node)
+    return replace(result, loss=loss, lost=len(failed), error=segment.error)
+
+
+def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, ...]:
+    """A probe pod has no filter and no route of its own that could drop a packet."""
+    is_probe_pod = {Hop.SOURCE_POD: probes.from_probe_pod, Hop.TARGET_POD: probes.arrived is not None}
+    return tuple(hop for hop in hops if not is_probe_pod.get(hop))
 
 
 def place_of(flow: TracedFlow, hop: Hop) -> Place | None:

@@ -267,16 +267,18 @@ class OutageEntry(_Model):
 
 
 class TraceEntry(_Model):
-    """A failed flow that was sent again after the checks, while the nodes of both ends captured it."""
+    """A failed flow that was sent again: while the nodes of both ends captured it, or else with each low TTL."""
 
     flow: TracedFlow
     title: str
     summary: str = Field(description="Where it was lost, in one sentence.")
     loss: Loss | None = Field(description="Null if it no longer failed, or too rarely.")
     changes: tuple[FieldChange, ...]
-    details: tuple[str, ...] = Field(description="A line for each capture point, then the changes and the policy.")
+    details: tuple[str, ...] = Field(
+        description="A line for each capture point or TTL, then the changes and the policy."
+    )
     requirements: tuple[str, ...] = Field(description="The violated requirements in whose facts the flow failed.")
-    files: tuple[EvidenceRecord, ...] = Field(description="The figure, the text and the pcap file.")
+    files: tuple[EvidenceRecord, ...] = Field(description="The figure, the text and any capture.")
 
 
 class Compliance(_Model):

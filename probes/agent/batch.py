@@ -7,6 +7,7 @@ import socket
 import time
 from typing import Any, Sequence
 
+from meshproof.probes.agent.linux import IP_TTL
 from meshproof.probes.agent.outcomes import INCONCLUSIVE, OPEN
 from meshproof.probes.agent.scheduling import SCHEDULING_TICK, SchedulingDelay
 from meshproof.probes.messages import BatchResult, BatchSpec, Column
@@ -26,6 +27,7 @@ class Batch:
         self.max_failures: int = spec.get("max_failures", 0)
         self.source: str = spec.get("source") or ""
         self.source_port = spec.get("source_port", 0)
+        self.connected = spec.get("connected", False)
         self.ttl: int | None = spec.get("ttl")
         self.failed = 0
         size = len(self.targets)
@@ -39,6 +41,17 @@ class Batch:
         self.pending = size
         self.loop: EventLoop
         self.delay_at_start = [0.0] * size
+
+    def prepare(self, sock: socket.socket) -> None:
+        """Set a socket's TTL and bind it, as far as the spec asks for that. Raises OSError."""
+        if self.ttl is not None and sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, self.ttl)
+        elif self.ttl is not None:
+            sock.setsockopt(socket.IPPROTO_IP, IP_TTL, self.ttl)
+        if self.connected:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if self.source:
+            sock.bind((self.source, self.source_port))
 
     def start_sample(self, index: int) -> None:
         """Note that a probe's timeout starts now."""

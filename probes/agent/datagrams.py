@@ -11,7 +11,7 @@ from collections import deque
 from typing import Any
 
 from meshproof.probes.agent.batch import Batch, EventLoop
-from meshproof.probes.agent.linux import IP_TTL, SO_TIMESTAMPNS
+from meshproof.probes.agent.linux import SO_TIMESTAMPNS
 from meshproof.probes.agent.outcomes import (
     DROPPED,
     OPEN,
@@ -50,11 +50,9 @@ class DatagramBatch(Batch):
         enable_error_queue(self.sock, self.family)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         self.sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
-        if self.ttl is not None:
-            option = (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS) if self.ipv6 else (socket.IPPROTO_IP, IP_TTL)
-            self.sock.setsockopt(*option, self.ttl)
-        if self.source:
-            self.sock.bind((self.source, self.source_port))
+        self.prepare(self.sock)
+        if self.connected:
+            self.sock.connect(tuple(self.targets[0][:2]))
         loop.watch(self.sock, select.EPOLLIN, self.on_event)
 
     def close(self) -> None:

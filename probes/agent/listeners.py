@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import errno
 import socket
+import struct
 import time
 from typing import Any
 
 from meshproof.probes.agent.background import Daemon, query_daemon, start_daemon
 from meshproof.probes.agent.integrity import CHUNK, count_changed, describe_handshake, offered_options
 from meshproof.probes.agent.sockets import BUFFER, family_of, hold_path
-from meshproof.probes.messages import DaemonRequest, DaemonState, ListenerState, ListenRequest, WaitMarksRequest
+from meshproof.probes.messages import (
+    DaemonRequest,
+    DaemonState,
+    HalfOpenRequest,
+    HalfOpenResult,
+    ListenerState,
+    ListenRequest,
+    WaitMarksRequest,
+)
 
 BACKLOG = 4096
 MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU
@@ -18,6 +27,10 @@ MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU
 MARK_PREFIX = b"mark "
 """Prefix of a mark: a one-way datagram whose arrival is recorded without a reply."""
 
+TRACE_PREFIX = b"trace"
+"""Prefix of a nonce whose arrival is recorded like a mark, in hex. The datagram gets its reply."""
+
+SYN_RECV = "03"  # in /proc/net/tcp
 MAX_MARKS = 1 << 14
 MARK_LENGTH = 48
 
@@ -89,6 +102,8 @@ class Listeners(Daemon):
                 if data.startswith(MARK_PREFIX):
                     self.record_mark(data[len(MARK_PREFIX) :][:MARK_LENGTH].decode("ascii", "replace"))
                     continue
+                if data.startswith(TRACE_PREFIX):
+                    self.record_mark(data[:8].hex())
                 self.count("udp", peer[0])
                 sock.sendto(self.greeting(peer) + data[:MAX_ECHO], peer)
             except OSError:
@@ -174,6 +189,19 @@ def wait_marks(operation: WaitMarksRequest, deadline: float) -> ListenerState:
     except socket.timeout:
         state = query_daemon(operation["name"], b"counters", deadline)
     return state
+
+
+def half_open(operation: HalfOpenRequest, _deadline: float) -> HalfOpenResult:
+    """After `delay`, return the `clients`, [address, port], whose SYN but no ACK has reached a local IPv4 `port`."""
+    time.sleep(operation["delay"])
+    clients = []
+    with open("/proc/net/tcp", encoding="ascii") as rows:
+        for row in rows:
+            _number, local, remote, state = row.split()[:4]
+            if state == SYN_RECV and local.endswith(":%04X" % operation["port"]):
+                address, port = remote.split(":")
+                clients.append((socket.inet_ntoa(struct.pack("=I", int(address, 16))), int(port, 16)))
+    return {"clients": clients}
 
 
 def stop(operation: DaemonRequest, deadline: float) -> DaemonState:

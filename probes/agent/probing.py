@@ -38,9 +38,11 @@ def probe(operation: ProbeRequest, deadline: float) -> ProbeResult:
     - `kind`: see `make_batch`.
     - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.
     - `window`: the maximum of probes in flight. `timeout`: per probe. `source`, `source_port`: what to bind.
-    - `max_failures`: after that many, the remaining probes are inconclusive.
+    - `max_failures`: after that many, the remaining probes are inconclusive. `ttl`: that of the IP header.
+    - `connected`, with one target: batches can share the source port, and each gets only the errors that quote its
+      own addresses and ports.
     - TCP only: `spacing`, the least time between the starts of two connections, in seconds.
-    - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce;
+    - Datagrams only: `tries`, spread over the timeout; `mark`, 8 bytes in hex that replace the nonce;
       `any_sender`, the indexes of targets whose reply counts from any address and port, as it disproves a denial.
     - DNS over UDP only: `forms`, [[record type, whether to use EDNS], ...], which the queries take in turn.
 

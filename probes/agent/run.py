@@ -18,7 +18,7 @@ from meshproof.probes.agent.dial import dial
 from meshproof.probes.agent.flow_routes import flow_routes
 from meshproof.probes.agent.flows import flow_loss, hold_idle
 from meshproof.probes.agent.heartbeat import heartbeat
-from meshproof.probes.agent.listeners import counters, listen, stop, wait_marks
+from meshproof.probes.agent.listeners import counters, half_open, listen, stop, wait_marks
 from meshproof.probes.agent.monitor import hold, watch
 from meshproof.probes.agent.mtu import mtu
 from meshproof.probes.agent.namespaces import enter_namespace, link_mtus
@@ -44,6 +44,7 @@ OPERATIONS: dict[str, Callable[[Any, float], Any]] = {
     "counters": counters,
     "stop": stop,
     "wait_marks": wait_marks,
+    "half_open": half_open,
     "probe": probe,
     "transfer": transfer,
     "tls": tls,

@@ -75,13 +75,12 @@ class TcpBatch(Batch):
             self.finish(index, INCONCLUSIVE, detail="socket: %s" % error.strerror)
             return True
         enable_error_queue(sock, family)
-        if self.source:
-            try:
-                sock.bind((self.source, self.source_port))
-            except OSError as error:
-                sock.close()
-                self.finish(index, INCONCLUSIVE, detail="source %s: %s" % (self.source, error.strerror))
-                return True
+        try:
+            self.prepare(sock)
+        except OSError as error:
+            sock.close()
+            self.finish(index, INCONCLUSIVE, detail="source %s: %s" % (self.source, error.strerror))
+            return True
         code = sock.connect_ex((target[0], target[1]))
         if code not in (0, errno.EINPROGRESS):
             outcome, detail = classify_errno(code)
@@ -101,11 +100,14 @@ class TcpBatch(Batch):
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             entry = read_error_queue(sock)
             icmp_error = entry[2] if entry else None
-            if code or icmp_error:
-                outcome, detail = (
-                    classify_icmp_error(icmp_error, self.targets[index][0]) if icmp_error else classify_errno(code)
+            if icmp_error:
+                outcome, detail = classify_icmp_error(icmp_error, self.targets[index][0])
+                self.close_probe(
+                    fd, outcome, detail=detail, icmp=icmp_error.type_and_code, offender=icmp_error.offender
                 )
-                self.close_probe(fd, outcome, detail=detail, icmp=icmp_error.type_and_code if icmp_error else None)
+            elif code:
+                outcome, detail = classify_errno(code)
+                self.close_probe(fd, outcome, detail=detail)
             return
         if mask & select.EPOLLOUT:
             request = self.exchange.request(index, self.targets[index])

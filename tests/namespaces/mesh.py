@@ -2,10 +2,12 @@
 
 import subprocess
 from contextlib import ExitStack, contextmanager
+from copy import copy
 from datetime import timedelta
 
 from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
+from meshproof.lab.calico.resources import IPIP_ADDRESS_ANNOTATION
 from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import CommandOutput
 from meshproof.lab.faults.steps.cloud import router_location
@@ -60,6 +62,17 @@ class Mesh:
         result = subprocess.run([*self._enter(pod), *command], input=stdin, capture_output=True)
         return ExecResult(result.returncode, result.stdout, result.stderr)
 
+    def items(self, path):
+        """Return the Nodes of `self.region`, which `_in_region` sets."""
+        assert path == "/api/v1/nodes"
+        return [
+            {
+                "metadata": {"name": node.name, "annotations": {IPIP_ADDRESS_ANNOTATION: str(node.tunnel_address)}},
+                "status": {"addresses": [{"type": "InternalIP", "address": str(node.address)}]},
+            }
+            for node in LAB.region(self.region).nodes
+        ]
+
     def ip(self, location, *commands):
         return self.run(location, ["ip", "-batch", "-"], text="\n".join(commands)).out
 
@@ -71,13 +84,19 @@ class Mesh:
                 stack.callback(step.heal, self, step.apply(self))
             yield
 
-    def observe(self, observer, plan):
+    def observe(self, observer, plan, capabilities=(Capability.PACKET_CAPTURE, Capability.NODE_PROBES)):
         """Return the facts of an observer, between the regions of the plan."""
-        fleet = Fleet(plan=plan, provider="lab", clusters=(), capabilities=frozenset({Capability.PACKET_CAPTURE}))
+        fleet = Fleet(plan=plan, provider="lab", clusters=(), capabilities=frozenset(capabilities))
         clusters = Clusters(fleet, "run")
-        clusters.cluster = lambda _region: self
+        clusters.cluster = self._in_region
+        clusters.each_region = lambda task: [(each.name, task(self._in_region(each.name))) for each in plan.regions]
         pods = tuple(group[region.name] for group in (self.pods, self._hosts) for region in plan.regions)
         return observer(clusters, ProbeSet(run="run", namespace="", expires="", pods=pods))
+
+    def _in_region(self, region):
+        cluster = copy(self)
+        cluster.region = region
+        return cluster
 
     def _enter(self, namespace):
         mount, pid = f"{self._process}/ns/mnt", f"{self._process}/ns/pid_for_children"

@@ -29,7 +29,8 @@ from meshproof.model.values import LAST_PORT
 from meshproof.model.verdict import Outcome, worst_outcome
 from meshproof.probes.observers.flows import FlowProber
 from meshproof.probes.observers.policy.objects import read_policies
-from meshproof.probes.observers.trace.tracer import NEEDS_CAPTURE, may_trace, trace_flow, traceable_flow
+from meshproof.probes.observers.trace.flows import traceable_flow
+from meshproof.probes.observers.trace.tracer import may_capture, trace_flow
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.policy_checks import check_declared_flow
@@ -81,20 +82,16 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
     flows, policies = prober.probe(timedelta(0), cleanup), read_policies(clusters)
     predictor = PolicyPredictor(plan, policies, flows.participants)
     verdicts = list(FlowEvaluator(plan, flows, policies).verdicts(plan.flows[0]))
-    if may_trace(clusters.fleet) and any(each.layer and each.probe for each in verdicts):
+    if any(each.layer and _is_traced(clusters, each) for each in verdicts):
         unused = set(clusters.regions) - {pod.region for pod in probes_on(set()).pods}
         with ignore_errors("starting a peer for control flows", ProbeError):
             probes_on({(region, "") for region in sorted(unused)[:1]})
 
     def trace(_cluster: Cluster, verdict: FlowVerdict) -> Trace | None:
-        if not (verdict.probe and (flow := traceable_flow(plan, verdict.probe))):
+        if not (verdict.probe and _is_traced(clusters, verdict) and (flow := traceable_flow(plan, verdict.probe))):
             return None
-        if may_trace(clusters.fleet):
-            traced = trace_flow(clusters, probes_on(set()), flow, prober.sender(verdict.probe.trial.source))
-            return replace(traced, policy=predictor.describe(verdict.probe))
-        if verdict.layer is FlowLayer.LOSS or (verdict.layer and verdict.probe.result is FlowResult.BLOCKED):
-            raise ProbeError(NEEDS_CAPTURE)
-        return None
+        traced = trace_flow(clusters, probes_on(set()), flow, prober.sender(verdict.probe.trial.source))
+        return replace(traced, policy=predictor.describe(verdict.probe))
 
     for gap in policies.gaps[:1]:
         click.echo(escape_controls(redact(f"Warning: network policy was not fully read: {gap.error}")), err=True)
@@ -103,6 +100,14 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
         for line in _format_result(verdict, label, traced):
             click.echo(escape_controls(redact(line)))
     return worst_outcome(each.outcome for each in verdicts)
+
+
+def _is_traced(clusters: Clusters, verdict: FlowVerdict) -> bool:
+    """A capture also shows the path of a flow that works. Without one, only a loss is worth the probes."""
+    if verdict.probe is None:
+        return False
+    is_blocked = verdict.layer is not None and verdict.probe.result is FlowResult.BLOCKED
+    return may_capture(clusters.fleet) or is_blocked or verdict.layer is FlowLayer.LOSS
 
 
 def _format_result(verdict: FlowVerdict, label: str, trace: Trace | ProbeError | None) -> Iterator[str]:

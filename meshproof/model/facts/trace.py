@@ -1,15 +1,21 @@
-"""Facts about traced flows: the headers of our own probes, as the nodes at both ends captured them."""
+"""Facts about traced flows: the headers of our own probes, as the nodes captured them, or their ICMP errors."""
 
 from dataclasses import dataclass
+from enum import Enum
 from ipaddress import IPv4Address
 
 from meshproof.model.facts.gap import FactFamily, Gap
-from meshproof.model.facts.reachability import ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.reachability import IcmpMessage, ProbeOutcome, ProbeProtocol
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
 
 TRACES = "traces"
 """The name of the file in facts/. No check reads it."""
+
+FULL_TTL = 64
+"""Linux's default."""
+
+_TIME_EXCEEDED = 11
 
 
 @dataclass(frozen=True)
@@ -76,9 +82,60 @@ class TracedRoute:
     rules: tuple[str, ...] = ()
 
 
+class ProbeRole(str, Enum):
+    """The purpose of a probe in a trace without capture.
+
+    FLOW: it has the protocol and the addresses of the flow, and such ports.
+    CONTROL: other traffic of the same sender. It shows which hops answer.
+    PEER: the flow's traffic from a third node. It shows whether the receiving node admits any.
+    """
+
+    FLOW = "flow"
+    CONTROL = "control"
+    PEER = "peer"
+
+
+@dataclass(frozen=True)
+class TtlProbe:
+    """One packet with a given TTL, and the ICMP error that it caused, if any.
+
+    Attributes:
+        sender: the source address of the error.
+        node: the node that has this address, or only its cluster if the node is unknown. None for a router.
+    """
+
+    role: ProbeRole
+    ttl: int
+    outcome: ProbeOutcome
+    icmp: IcmpMessage | None = None
+    sender: IPv4Address | None = None
+    node: Place | None = None
+
+    @property
+    def expired(self) -> bool:
+        """Whether the error is "time to live exceeded"."""
+        return self.icmp is not None and self.icmp.type == _TIME_EXCEEDED
+
+
+@dataclass(frozen=True)
+class TtlProbes:
+    """The conclusive probes of a trace without capture, in the order in which each pod sent them.
+
+    Attributes:
+        replies: packets like the replies. Only a target that is a probe pod sends any.
+        arrived: how many of the dropped attempts reached the target; None unless that is a probe pod.
+        from_probe_pod: the source is a pod of the run, and so has no routes or filters of its own.
+    """
+
+    requests: tuple[TtlProbe, ...]
+    replies: tuple[TtlProbe, ...] = ()
+    arrived: int | None = None
+    from_probe_pod: bool = False
+
+
 @dataclass(frozen=True)
 class Trace:
-    """The captures of one flow.
+    """The captures of one flow or, if it has `ttl`, its probes with a low TTL.
 
     Attributes:
         controls: flows of the probe pods on the same nodes. They show what is observable.
@@ -98,6 +155,7 @@ class Trace:
     gaps: tuple[Gap, ...] = ()
     policy: str = ""
     requirements: tuple[str, ...] = ()
+    ttl: TtlProbes | None = None
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""Make the traces of a run entries of compliance.json, each with a figure, a text and a pcap file as evidence."""
+"""Make the traces of a run entries of compliance.json, each with a figure, a text and any capture as evidence."""
 
 from base64 import b64decode
 from collections.abc import Collection
@@ -30,7 +30,8 @@ def _write_trace(run: Run, name: str, trace: Trace) -> TraceEntry:
     summary, *lines = format_trace(trace)
     evidence.data(f"{name}.svg", draw_trace(trace, result).encode())
     evidence.text(f"{name}.txt", "\n".join((title, summary, *lines, "")))
-    evidence.data(f"{name}.pcap", b64decode(trace.pcap))
+    if trace.pcap:
+        evidence.data(f"{name}.pcap", b64decode(trace.pcap))
     return TraceEntry(
         flow=flow,
         title=title,

@@ -1,4 +1,4 @@
-"""Describe a trace: one sentence that names the hop, and one line for each capture point."""
+"""Describe a trace: one sentence that names the hop, and one line for each capture point or TTL."""
 
 from collections.abc import Iterator, Sequence
 
@@ -19,6 +19,7 @@ from meshproof.model.facts.trace import Trace, TracedFlow
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import NodeRef, Place, PodRef
+from meshproof.reporting.traces.ttl import NOT_CAPTURED, describe_error, describe_ttls
 
 _TUNNELS = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
 _DIRECTIONS = {False: "request", True: "reply", None: "request or reply"}
@@ -26,13 +27,15 @@ _POINTS = ("leaves the pod", "leaves the node", "reaches the node", "reaches the
 
 
 def format_trace(trace: Trace) -> Iterator[str]:
-    """Yield the summary, a line for each capture point, and the notes."""
+    """Yield the summary, a line for each capture point or TTL, and the notes."""
     result = analyse_trace(trace)
     yield summarize_trace(trace, result)
-    rows = [_describe_point(trace, point) for point in result.points]
+    rows = describe_ttls(trace.ttl) if trace.ttl else [_describe_point(trace, point) for point in result.points]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
+    if trace.ttl and trace.ttl.arrived is not None and result.loss:
+        yield f"  the target received {trace.ttl.arrived} of the {result.lost} requests that failed"
     yield from (f"  changed: {_describe_change(trace.flow, change)}" for change in result.changes)
     yield from (f"  {gap.subject}: {gap.error}" for gap in trace.gaps)
     if trace.policy:
@@ -48,9 +51,11 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     changes = result.changes[:1] if flow.target.node else ()  # SNAT is usual on the way out of the clusters
     return "; ".join(
         (
-            f"{_DIRECTIONS[loss.reply]} {loss.kind.value} {_describe_place(flow, loss)}{share}",
+            f"{_describe_loss(trace, loss)}{share}",
+            *([describe_error(result.error)] if result.error else []),
             *(f"ip rule {rule}" for rule in _suspect_rules(trace, loss)),
             *(f"changed: {_describe_change(flow, change)}" for change in changes),
+            *([NOT_CAPTURED] if trace.ttl else []),
         )
     )
 
@@ -78,10 +83,15 @@ def name_places(flow: TracedFlow, loss: Loss) -> list[str]:
     return [name_hop(flow, hop) for hop in loss.hops]
 
 
-def _describe_place(flow: TracedFlow, loss: Loss) -> str:
+def _describe_loss(trace: Trace, loss: Loss) -> str:
+    flow, event = trace.flow, f"{_DIRECTIONS[loss.reply]} {loss.kind.value}"
     if loss.transit_node:
-        return f"on node {name_places(flow, loss)[0]}, which is neither end of the flow"
-    return _describe_hops(flow, loss.hops)
+        return f"{event} on node {name_places(flow, loss)[0]}, which is neither end of the flow"
+    if trace.ttl and loss.reply is None:  # only a probe pod reports whether the request has arrived
+        if loss.hops[0] in (Hop.SOURCE_POD, Hop.SOURCE_NODE):
+            return f"{event} at an unknown hop"
+        return f"{event} after the request was seen {_describe_hops(flow, loss.hops[:1])}"
+    return f"{event} {_describe_hops(flow, loss.hops)}"
 
 
 def _describe_hops(flow: TracedFlow, hops: Sequence[Hop]) -> str:

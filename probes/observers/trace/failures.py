@@ -23,7 +23,7 @@ from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import NodeKey
 from meshproof.probes.observers.flows import probe_participant
-from meshproof.probes.observers.trace.tracer import traceable_flow
+from meshproof.probes.observers.trace.flows import traceable_flow
 from meshproof.probes.runtime.probe_pods import ProbeSet, first_on_each_node
 
 MIN_LOSS = 0.2

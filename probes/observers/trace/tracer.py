@@ -1,4 +1,7 @@
-"""Trace one flow: capture on the nodes of both ends, while its source sends probes and the probe pods send controls."""
+"""Trace one flow: capture on the nodes of both ends, while its source sends probes and the probe pods send controls.
+
+Where the nodes may not capture, `ttl` does without.
+"""
 
 import secrets
 import socket
@@ -10,20 +13,18 @@ from ipaddress import IPv4Address
 from itertools import permutations, product
 from threading import Lock
 
-from meshproof.analysis.policy.conformance.observed import ObservedFlow
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedRoute
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.plan import Encapsulation, Plan
-from meshproof.model.subjects import Place
 from meshproof.probes.messages import BatchSpec, CaptureState, FlowRoutesResult, Target
-from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.mtu.capture import encode_pcap, header_filter
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.policy.flows import ONE_SYN_S
+from meshproof.probes.observers.trace.flows import SOURCE_PORTS, is_tunnelled, probe_of
 from meshproof.probes.observers.trace.packets import Frame, decode, find_exchange
+from meshproof.probes.observers.trace.ttl import trace_with_ttl
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_probe, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
@@ -32,45 +33,26 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_eac
 ATTEMPTS = 12
 """Enough to locate the loss of every second packet."""
 
-SOURCE_PORTS = range(49152, 60900)
-"""Ephemeral both in Linux and in RFC 6335, so that a stateless filter admits the replies."""
-
 MAX_PACKETS = 1000
 CAPTURE_LIFETIME = timedelta(seconds=30)
 
 _DECODING = Lock()
 """scapy is loaded on first use, and its circular imports can fail if two threads do that at once."""
 
-NEEDS_CAPTURE = "probes.capture would show whether a pod, a node or the network between the nodes loses the packets"
 
-
-def may_trace(fleet: Fleet) -> bool:
+def may_capture(fleet: Fleet) -> bool:
     """Return whether the nodes may capture packets."""
     return {Capability.PACKET_CAPTURE, Capability.NODE_PROBES} <= fleet.effective_capabilities
 
 
-def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:
-    """Return the flow of a probe over IPv4 and TCP or UDP. One to a ClusterIP has none: its target varies."""
-    source, target, trial = probe.source, probe.target, probe.trial
-    to_service = any(target.address in region.service_cidr for region in plan.regions)
-    if to_service or target.family != 4 or trial.protocol not in ("TCP", "UDP"):
-        return None
-    return TracedFlow(
-        source=Place(source.region, source.node, source.name),
-        source_address=source.address,
-        target=Place(target.region, target.node, target.name) if target.node else Place(""),
-        target_address=target.address,
-        protocol=ProbeProtocol(trial.protocol.lower()),
-        port=trial.port,
-    )
-
-
 def trace_flow(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> Trace:
-    """Trace a flow that `source` sends, in three rounds of requests. Requires `may_trace`.
+    """Trace a flow that `source` sends: with captures if the nodes `may_capture`, and otherwise with a low TTL.
 
     Raises:
         ProbeError: the source could not send, or no node could capture.
     """
+    if not may_capture(clusters.fleet):
+        return trace_with_ttl(clusters, probe_set, flow, source)
     return _Tracer(clusters, probe_set, flow, source).run()
 
 
@@ -99,9 +81,7 @@ class _Tracer:
         self._name = f"trace-{secrets.token_hex(4)}"
         self._nodes = dict.fromkeys((end.region, end.node) for end in (flow.source, flow.target) if end.node)
         self._gaps: list[Gap] = []
-        kind = "connect" if flow.protocol is ProbeProtocol.TCP else "dns-udp" if flow.port == DNS_PORT else "datagram"
-        target = str(flow.target_address), flow.port, self._plan.region(flow.source.region).api_service_name
-        self._source = _Sender(source, secrets.choice(SOURCE_PORTS), ((kind, target),) * ATTEMPTS)
+        self._source = _Sender(source, secrets.choice(SOURCE_PORTS), (probe_of(self._plan, flow),) * ATTEMPTS)
         self._senders = [self._source, *self._control_senders()]
 
     def run(self) -> Trace:
@@ -116,7 +96,6 @@ class _Tracer:
         if not (attempts := list(_attempts(self._source, outcomes, frames))):
             raise ProbeError(f"{self._source.pod.identity}: every probe was inconclusive or answered late")
         controls = (_attempts(sender, each, frames) for sender, each in sent.items() if isinstance(each, list))
-        between_regions = self._flow.target.region not in ("", self._flow.source.region)
         return Trace(
             flow=self._flow,
             attempts=tuple(attempt for attempt, _ in attempts),
@@ -127,7 +106,7 @@ class _Tracer:
                 for reply, (route, rules) in zip((False, True), result["routes"], strict=True)
                 if route
             ),
-            tunnelled=between_regions and self._plan.encapsulation is not Encapsulation.NONE,
+            tunnelled=is_tunnelled(self._plan, self._flow),
             pcap=encode_pcap(sorted((each.seconds, each.data) for _, own in attempts for each in own)),
             gaps=tuple(self._gaps),
         )

@@ -16,7 +16,7 @@ from meshproof.gathering import tracing
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Policies, ProbeOutcome, ReachabilityMatrix
 from meshproof.model.facts.trace import TRACES, Trace, Traces
-from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.fleet import Fleet
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.reporting.loader import load_run, read_optional
@@ -34,17 +34,18 @@ def facts(tmp_path):
 
 @pytest.fixture
 def trace_with(facts, monkeypatch):
-    def run(tracer, *, without=None, family="reachability", cancel=None):
-        fleet = read_facts(RECORDING / "fleet.json", Fleet)
-        clusters = Clusters(replace(fleet, capabilities=fleet.capabilities - {without}), "run")
+    def run(tracer, *, family="reachability", requirements=("NET-POD-002",), cancel=None, early=False):
+        clusters = Clusters(read_facts(RECORDING / "fleet.json", Fleet), "run")
         clusters.cluster, clusters.cancel = lambda _region: None, cancel
         clusters.policies = lambda: read_facts(facts_file(facts, "policies"), Policies)
         ends = read_facts(facts_file(facts, "reachability"), ReachabilityMatrix).endpoints
         pods = tuple(ProbePod(end.region, end.node, "", end.name, end.on_host, end.address) for end in ends)
         monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source: tracer(flow))
         monkeypatch.setattr(tracing, "TIME_LIMIT", timedelta(minutes=0 if cancel else 5))
-        checks = [tracing.ViolatedCheck("NET-POD-002", [family], ())]
-        tracing.trace_failures(SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks)
+        checks = [tracing.ViolatedCheck(each, [family], ()) for each in requirements]
+        tracing.trace_failures(
+            SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks, early=early
+        )
         return read_optional(facts_file(facts, TRACES), Traces)
 
     return run
@@ -75,13 +76,29 @@ def test_other_violations_are_not_traced(trace_with):
     assert trace_with(lambda flow: Trace(flow, ()), family="tls") is None
 
 
-def test_says_what_capture_would_add(trace_with):
-    assert "probes.capture would show" in trace_with(None, without=Capability.PACKET_CAPTURE).gaps[0].error
+def test_a_stuck_early_trace_lets_the_run_go_on(trace_with, monkeypatch):
+    ended, cancelled = threading.Event(), threading.Event()
+    monkeypatch.setattr(tracing._Tracing, "run", lambda _self: ended.wait())
+    assert "took more than" in trace_with(None, cancel=cancelled.set, early=True).gaps[0].error
+    ended.set()
+    assert not cancelled.is_set()
+
+
+def test_early_traces_are_not_repeated(trace_with):
+    early = trace_with(lambda flow: Trace(flow, ()), early=True)
+    final = trace_with(None, requirements=("NET-POD-002", "NET-POD-003"))
+    assert final.traces == tuple(replace(each, requirements=("NET-POD-002", "NET-POD-003")) for each in early.traces)
+    assert len(final.traces) == tracing.MAX_TRACES
+
+
+def test_early_traces_of_flows_that_no_longer_fail_are_discarded(trace_with):
+    trace_with(lambda flow: Trace(flow, ()), early=True)
+    assert trace_with(None, family="tls") == Traces()
 
 
 @pytest.mark.usefixtures("fast_python")
 def test_replay_reports_the_traces_of_its_requirements(facts, tmp_path):
-    trace = Trace(FLOW, (attempt("012"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),))
+    trace = Trace(FLOW, (attempt("012"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), pcap="AA==")
     traces = tuple(replace(trace, requirements=(each,)) for each in ("NET-POD-002", "NET-POD-015"))
     write_facts(facts_file(facts, TRACES), Traces(traces))
     options = ["--requirement=NET-POD-002", f"--reports={tmp_path}"]

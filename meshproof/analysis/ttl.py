@@ -1,0 +1,234 @@
+"""Place a loss without capture, from the ICMP errors that probes with a low TTL cause. Pure.
+
+Linux sends "time exceeded" after it has found a route for a packet, and before its forwarding filter. That error
+therefore shows that the packet has reached the node. Its absence shows nothing by itself: eBPF datapaths and cloud
+routers send none, and Linux sends six at once and then one per second. It counts only if later probes were answered.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from ipaddress import IPv4Address
+
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TtlProbe, TtlProbes
+from meshproof.model.formatting import grouped
+from meshproof.model.layer import Layer
+from meshproof.model.subjects import Place
+
+MIN_EVIDENCE = 2
+"""How many probes must agree, since any one can be lost or answered by chance."""
+
+SIGNIFICANCE = 0.01
+"""If only some packets are lost: the accepted probability that all probes with one TTL escaped the loss."""
+
+
+class Position(IntEnum):
+    """The parts of the path in one direction."""
+
+    SENDING_POD = 0
+    SENDING_NODE = 1
+    NETWORK = 2
+    RECEIVING_NODE = 3
+    RECEIVING_POD = 4
+
+
+@dataclass(frozen=True)
+class Segment:
+    """The part of the path in one direction in which packets are lost. The other attributes are those of `Loss`.
+
+    Attributes:
+        error: the probe whose ICMP error shows the place, if one does.
+    """
+
+    first: Position = Position.SENDING_POD
+    last: Position = Position.RECEIVING_POD
+    misrouted: bool = False
+    layer: Layer | None = None
+    transit_node: Place | None = None
+    error: TtlProbe | None = None
+
+
+def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]:
+    """Return where the failed attempts are lost, and whether it is their reply.
+
+    If that is None, the request has reached the segment, and is lost there or its reply anywhere.
+    """
+    flow = trace.flow
+    failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
+    rate = len(failed) / len(trace.attempts)
+    requests = _Direction(probes.requests, flow.source, flow.target, flow.target_address, rate, trace.tunnelled)
+    replies = _Direction(probes.replies, flow.target, flow.source, flow.source_address, rate, trace.tunnelled)
+    request, reply = requests.locate(), replies.locate()
+    if request.error or ProbeOutcome.REFUSED in failed:
+        return request, False
+    # The target forgets a half-open connection if its reply has no route, so that the request seems not to arrive.
+    if reply.error and reply.layer is Layer.FIB:
+        return reply, True
+    if (probes.arrived or 0) >= MIN_EVIDENCE:
+        return (reply if replies.are_lost() else Segment()), True
+    if probes.arrived == 0 or request.last < Position.RECEIVING_POD:
+        return request, False
+    return request, None
+
+
+class _Direction:
+    """The probes from one end to the other. `rate` is the share of the flow's attempts that fail."""
+
+    def __init__(
+        self,
+        probes: Sequence[TtlProbe],
+        sender: Place,
+        receiver: Place,
+        address: IPv4Address,
+        rate: float,
+        tunnelled: bool,
+    ) -> None:
+        self._probes, self._address, self._rate, self._tunnelled = probes, address, rate, tunnelled
+        # In this order, a node that has both pods is the sending one.
+        self._nodes = {
+            Place(receiver.region, receiver.node): Position.RECEIVING_NODE,
+            Place(sender.region, sender.node): Position.SENDING_NODE,
+        }
+        self._flow, self._controls, self._peer = (self._of(role) for role in ProbeRole)
+
+    def locate(self) -> Segment:
+        """Return the smallest segment that the probes allow."""
+        if segment := self._misrouting() or self._rejection():
+            return segment
+        ttl, first = self._furthest_answer()
+        segment = Segment(first, max(first, self._bound_beyond(ttl)))
+        is_loop = any(each.expired and each.ttl == FULL_TTL for each in self._flow)
+        return replace(segment, misrouted=True, layer=Layer.FIB) if is_loop else segment
+
+    def are_lost(self) -> bool:
+        """Return whether the probes with a full TTL fail too. Only then do those with a low one meet the fault."""
+        probes = [each for each in self._flow if each.ttl == FULL_TTL]
+        return not any(map(_is_delivered, probes)) or _count_missing(probes, _is_delivered) >= MIN_EVIDENCE
+
+    def _of(self, role: ProbeRole) -> list[TtlProbe]:
+        return [each for each in self._probes if each.role is role]
+
+    def _position(self, probe: TtlProbe) -> Position | None:
+        """Return where the probe's ICMP error came from; None if there was none, or if that is unknown."""
+        if probe.sender == self._address:
+            return Position.RECEIVING_POD
+        if probe.sender is None or (probe.node and not probe.node.node):
+            return None
+        return self._nodes.get(probe.node, Position.NETWORK) if probe.node else Position.NETWORK
+
+    def _at(self, probe: TtlProbe) -> Segment:
+        """Return the sender of a probe's ICMP error as a segment. Requires its `_position`."""
+        position = self._position(probe)
+        assert position is not None
+        return Segment(position, position, transit_node=probe.node if position is Position.NETWORK else None)
+
+    def _misrouting(self) -> Segment | None:
+        """Return the node that sent the packet on instead of delivering it, or that sent it outside the tunnel."""
+        previous = Segment(Position.SENDING_NODE, Position.SENDING_NODE)
+        for probe in sorted(self._flow, key=lambda each: each.ttl):
+            position = self._position(probe)
+            if position in (None, Position.RECEIVING_POD):
+                continue
+            sent_on = previous.first is Position.RECEIVING_NODE and position is not Position.RECEIVING_NODE
+            if (sent_on and probe.expired) or self._is_outside_tunnel(probe):
+                return replace(previous, misrouted=True, layer=Layer.FIB, error=probe)
+            previous = self._at(probe)
+        return None
+
+    def _is_outside_tunnel(self, probe: TtlProbe) -> bool:
+        """A router cannot see the TTL of a tunnelled packet. But if flows that work meet routers too, so it must be."""
+        if probe.node or not self._tunnelled:
+            return False
+        meet_routers = any(each.expired and not each.node for each in self._controls)
+        return not (meet_routers and any(map(_is_delivered, self._controls)))
+
+    def _rejection(self) -> Segment | None:
+        """Return the sender of "destination unreachable". A route rejects all protocols, but sends few errors."""
+        controls = [each for each in self._controls if each.ttl == FULL_TTL]
+        no_route = [each for each in controls if each.icmp and each.icmp.unreachable]
+        for probe in self._flow if any(map(_is_delivered, controls)) else (*self._flow, *no_route):
+            if probe.outcome is ProbeOutcome.PROHIBITED and not probe.expired and self._position(probe) is not None:
+                return replace(self._at(probe), layer=self._layer_of(probe), error=probe)
+        return None
+
+    def _layer_of(self, error: TtlProbe) -> Layer | None:
+        """Routes and filters can send the same codes. A route does so before the TTL is checked, and a filter after."""
+        assert error.icmp is not None
+        if any(each.expired and each.sender == error.sender for each in self._flow):
+            return None if error.icmp.unreachable else Layer.POLICY  # or a neighbour does not answer ARP
+        if error.icmp.unreachable:
+            return Layer.FIB
+        return None if error.icmp.code == _PROHIBIT_ROUTE else Layer.POLICY
+
+    def _furthest_answer(self) -> tuple[int, Position]:
+        """Return the highest TTL with which the flow is known to reach a hop, and that hop."""
+        furthest = 0, Position.SENDING_POD
+        for ttl, probes in sorted(grouped((each.ttl, each) for each in self._flow if each.ttl < FULL_TTL).items()):
+            positions = [position for each in probes if each.expired and (position := self._position(each))]
+            if positions and self._escape_loss(probes, _has_expired):
+                furthest = ttl, max(furthest[1], min(positions))
+        return furthest
+
+    def _bound_beyond(self, reached_ttl: int) -> Position:
+        """Return the last position that can lose the packet: no further than a node that should have answered it."""
+        silent = set()
+        own = (each for each in self._probes if each.role is not ProbeRole.PEER and reached_ttl < each.ttl < FULL_TTL)
+        for probes in grouped((each.ttl, each) for each in own).values():
+            answers = [index for index, each in enumerate(probes) if each.expired]
+            earlier = probes[: answers[-MIN_EVIDENCE]] if len(answers) >= MIN_EVIDENCE else []
+            if sum(each.role is ProbeRole.FLOW and _is_stopped(each) for each in earlier) >= MIN_EVIDENCE:
+                silent.add(frozenset(self._position(probes[index]) for index in answers))
+        if {Position.SENDING_NODE} in silent:
+            return Position.SENDING_NODE
+        if {Position.RECEIVING_NODE} in silent:
+            return Position.NETWORK if self._receiver_admits_such_traffic() else Position.RECEIVING_NODE
+        return Position.RECEIVING_POD
+
+    def _receiver_admits_such_traffic(self) -> bool:
+        """A node can also drop a packet before routing it. Not so if it admits both this sender and this traffic."""
+        return self._reach_receiver(self._controls, self._escape_loss) and self._reach_receiver(self._peer, _all_pass)
+
+    def _reach_receiver(self, probes: Sequence[TtlProbe], test: Callable[[Sequence[TtlProbe], "_Test"], bool]) -> bool:
+        def reaches(probe: TtlProbe) -> bool:
+            return _is_delivered(probe) or self._position(probe) is Position.RECEIVING_NODE
+
+        if self._rate == 1:
+            return any(map(reaches, probes))
+        return test([each for each in probes if each.ttl == FULL_TTL], reaches)
+
+    def _escape_loss(self, probes: Sequence[TtlProbe], is_answered: "_Test") -> bool:
+        """Return whether the probes cannot have passed the place of the loss."""
+        answered = sum(map(is_answered, probes))
+        if self._rate == 1:
+            return answered > 0
+        return _all_pass(probes, is_answered) and (1 - self._rate) ** answered < SIGNIFICANCE
+
+
+_Test = Callable[[TtlProbe], bool]
+
+_PROHIBIT_ROUTE = 13
+"""The code of "communication administratively prohibited", which a route of the type `prohibit` sends too."""
+
+
+def _all_pass(probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
+    return any(map(is_answered, probes)) and not _count_missing(probes, is_answered)
+
+
+def _count_missing(probes: Sequence[TtlProbe], is_answered: _Test) -> int:
+    """Count the unanswered probes before the last answered one. A rate limit explains those after it."""
+    answered = [index for index, each in enumerate(probes) if is_answered(each)]
+    return answered[-1] + 1 - len(answered) if answered else 0
+
+
+def _has_expired(probe: TtlProbe) -> bool:
+    return probe.expired
+
+
+def _is_delivered(probe: TtlProbe) -> bool:
+    return probe.outcome in (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)
+
+
+def _is_stopped(probe: TtlProbe) -> bool:
+    """A probe that should have expired was dropped, or reset by a filter."""
+    return probe.outcome in (ProbeOutcome.DROPPED, ProbeOutcome.REFUSED)

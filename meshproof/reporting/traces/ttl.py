@@ -1,0 +1,54 @@
+"""Describe the probes of a trace without capture."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts.trace import FULL_TTL, ProbeRole, TtlProbe, TtlProbes
+from meshproof.model.formatting import grouped
+from meshproof.model.subjects import NodeRef
+
+NOT_CAPTURED = "from probes with a low TTL; not captured"
+
+_UNREACHABLE = {0: "network unreachable", 1: "host unreachable", 3: "port unreachable"}
+_OUTCOMES = {ProbeOutcome.OPEN: "answered", ProbeOutcome.REFUSED: "reset", ProbeOutcome.PROHIBITED: "rejected"}
+
+
+def describe_error(probe: TtlProbe) -> str:
+    """Return a probe's ICMP error with its sender: "ICMP host unreachable from 10.0.1.10"."""
+    assert probe.icmp is not None
+    if probe.expired:
+        name = "time exceeded"
+    elif probe.icmp.filtered:
+        name = "administratively prohibited"
+    else:
+        name = _UNREACHABLE.get(probe.icmp.code, f"{probe.icmp.type}/{probe.icmp.code}")
+    return f"ICMP {name} from {probe.sender}"
+
+
+def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
+    """Return a row for each direction and TTL: the probes, the answers to the flow, and those to the controls."""
+    rows = []
+    for name, sent in (("request", probes.requests), ("like a reply", probes.replies)):
+        by_ttl = grouped((each.ttl, each) for each in sent if each.role is not ProbeRole.PEER)
+        last_answered = max((each.ttl for each in sent if each.expired and each.ttl < FULL_TTL), default=0)
+        for ttl in sorted(each for each in by_ttl if each <= last_answered + 1 or each == FULL_TTL):
+            flow = [each for each in by_ttl[ttl] if each.role is ProbeRole.FLOW]
+            controls = [each for each in by_ttl[ttl] if each.role is ProbeRole.CONTROL]
+            rows.append((f"{name}, TTL {ttl}", _count_answers(flow), f"controls: {_count_answers(controls)}"))
+    return [*rows]
+
+
+def _count_answers(probes: Sequence[TtlProbe]) -> str:
+    answers = Counter(_describe_answer(each) for each in probes if each.outcome is not ProbeOutcome.DROPPED)
+    counts = (f"{number}/{len(probes)} {answer}" for answer, number in answers.items())
+    return ", ".join(counts) or f"0/{len(probes)} answered"
+
+
+def _describe_answer(probe: TtlProbe) -> str:
+    if probe.icmp is None:
+        return _OUTCOMES[probe.outcome]
+    node = NodeRef(probe.node.region, probe.node.node) if probe.node and probe.node.node else ""
+    if probe.expired:
+        return f"expired at {node or probe.sender}"
+    return describe_error(probe) + (f" ({node})" if node else "")

@@ -1,0 +1,244 @@
+"""Trace one flow without capture: send it with each low TTL, and note who answers. It needs no privilege."""
+
+import secrets
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from ipaddress import IPv4Address
+from itertools import count
+
+from meshproof.analysis.routing.expected import TUNNEL_ADDRESS_ANNOTATIONS
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
+from meshproof.model.facts import IcmpMessage, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TracedFlow, TtlProbe, TtlProbes
+from meshproof.model.plan import Cni
+from meshproof.model.subjects import Place
+from meshproof.probes.agent.listeners import MARK_PREFIX, TRACE_PREFIX
+from meshproof.probes.messages import BatchResult, BatchSpec, Target
+from meshproof.probes.observers.cilium.api import cilium_objects
+from meshproof.probes.observers.policy.flows import ONE_SYN_S
+from meshproof.probes.observers.trace.flows import SOURCE_PORTS, is_tunnelled, probe_of
+from meshproof.probes.runtime import ops
+from meshproof.probes.runtime.agent_client import column, run_agent, run_without_control
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+
+MANY, FEW = 16, 2
+"""Probes with one TTL: enough to locate the loss of every second packet, and enough to show that a hop answers."""
+
+MAX_HOPS, MAX_TUNNELLED_HOPS = 8, 4
+"""A tunnel hides the routers, but a route reflector at each end may forward the packet."""
+
+ONE_WAY_TIMEOUT_S = 0.3
+"""A round trip between distant regions."""
+
+UNUSED_PORT = 33434
+"""That of traceroute."""
+
+
+def trace_with_ttl(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> Trace:
+    """Trace a flow that `source` sends. The probes are sent together, so this takes little more than one timeout.
+
+    Raises:
+        ProbeError: an end of the flow could not send, or the nodes could not be listed.
+    """
+    return _TtlTracer(clusters, probe_set, flow, source).run()
+
+
+@dataclass(frozen=True, eq=False)
+class _Sender:
+    """A pod and its probes, in the order in which it sends them. `listener` is the UDP port of the other end."""
+
+    pod: ProbePod
+    reply: bool
+    probes: Sequence[tuple[ProbeRole, BatchSpec]]
+    listener: Target | None = None
+
+
+class _TtlTracer:
+    """The state of one trace."""
+
+    def __init__(self, clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> None:
+        self._clusters, self._flow, self._source, self._plan = clusters, flow, source, clusters.fleet.plan
+        self._tunnelled = is_tunnelled(self._plan, flow)
+        self._ports = count(secrets.choice(SOURCE_PORTS))
+        self._target = next((pod for pod in probe_set.on_pods() if self._is_target(pod)), None)
+        ends = {(end.region, end.node) for end in (flow.source, flow.target)}
+        has_peers = flow.target.node and len(ends) > 1 and self._plan.underlay.probe_traffic
+        self._peers = [pod for pod in first_on_each_node(probe_set) if has_peers and pod.node_key not in ends]
+
+    def run(self) -> Trace:
+        """Send the probes, ask the target which of them have arrived, and name the senders of the errors."""
+        senders = [*self._senders(reply=False), *(self._senders(reply=True) if self._target else ())]
+        with ThreadPoolExecutor(1) as pool:
+            # After a second, the target repeats its SYN-ACK. If that one passes, a reset ends the connection.
+            meanwhile = pool.submit(self._half_open, delay=ONE_SYN_S / 2)
+            results = self._send_all(senders)
+        attempts = [(probe, spec) for probe, spec in results[senders[0]] if _is_attempt(probe)]
+        if not attempts:
+            raise ProbeError(f"{self._source.identity}: every probe was inconclusive")
+        dropped = [spec for probe, spec in attempts if probe.outcome is ProbeOutcome.DROPPED]
+        arrived = self._count_arrivals(dropped, meanwhile.result())
+        nodes, requests, replies = self._nodes_by_address(), list[TtlProbe](), list[TtlProbe]()
+        for sender, result in results.items():
+            probes = replies if sender.reply else requests
+            probes += self._with_nodes(sender.pod, [probe for probe, _ in result], nodes)
+        return Trace(
+            flow=self._flow,
+            attempts=tuple(TraceAttempt(probe.outcome, ()) for probe, _ in attempts),
+            tunnelled=self._tunnelled,
+            ttl=TtlProbes(tuple(requests), tuple(replies), arrived, from_probe_pod=not self._source.workload),
+        )
+
+    def _send_all(self, senders: Sequence[_Sender]) -> dict[_Sender, list[tuple[TtlProbe, BatchSpec]]]:
+        """A trace can do without its peers."""
+        results = {}
+        for sender, result in self._clusters.each(senders, lambda sender: sender.pod.region, _send):
+            if not isinstance(result, ProbeError):
+                results[sender] = result
+            elif sender.pod not in self._peers:
+                raise result
+        return results
+
+    def _is_target(self, pod: ProbePod) -> bool:
+        port = pod.tcp_port if self._flow.protocol is ProbeProtocol.TCP else pod.udp_port
+        place = self._flow.target
+        return (pod.region, pod.address, port) == (place.region, self._flow.target_address, self._flow.port)
+
+    def _senders(self, *, reply: bool) -> Iterator[_Sender]:
+        """Yield the sender in one direction, and then a peer, preferably in the receiver's cluster."""
+        flow = self._flow
+        pod, receiver = (self._target, self._source) if reply else (self._source, self._target)
+        assert pod is not None
+        region = flow.source.region if reply else flow.target.region
+        address = flow.source_address if reply else flow.target_address
+        peer = min(self._peers, key=lambda each: each.region != region, default=None)
+        ttls = FULL_TTL, *range(1, 1 + (MAX_TUNNELLED_HOPS if self._tunnelled else MAX_HOPS))
+        own: list[tuple[ProbeRole, BatchSpec]] = []
+        # The controls follow the flow's probes, so their answers show that the rate limit was not reached before.
+        for ttl in ttls:
+            number = 2 * FEW if ttl == 1 else MANY  # a node sends at most 50 errors at once, for all traces together
+            own += ((ProbeRole.FLOW, self._like_flow(pod, ttl, reply=reply)) for _ in range(number))
+            own += ((ProbeRole.CONTROL, each) for each in self._controls(pod, str(address), receiver, ttl))
+        if peer and peer.region == region:  # a route that discards packets also discards the other controls
+            own += [(ProbeRole.CONTROL, _spec(pod, "connect", peer.control, 1))] * FEW
+        listener = (str(address), receiver.udp_port, "") if receiver and receiver.ready else None
+        yield _Sender(pod, reply, own, listener)
+        if peer:
+            repeated = (ttl for ttl in ttls for _ in range(MANY if ttl == FULL_TTL else FEW))
+            yield _Sender(peer, reply, [(ProbeRole.PEER, self._like_flow(peer, x, reply=reply)) for x in repeated])
+
+    def _like_flow(self, pod: ProbePod, ttl: int, *, reply: bool) -> BatchSpec:
+        """Return a request, or a packet like a reply: from the port next to the listener's, to a closed client port.
+
+        The kernel reports no ICMP error for the real reply, if that is a SYN-ACK.
+        """
+        flow, port = self._flow, next(self._ports)
+        kind, target = probe_of(self._plan, flow)
+        if reply:
+            spec = _spec(pod, kind, (str(flow.source_address), port, ""), ttl)
+            return spec | {"source_port": flow.port - 1, "connected": True}
+        spec = _spec(pod, kind, target, ttl) | {"source_port": port, "connected": True}
+        return spec | {"mark": (TRACE_PREFIX + secrets.token_bytes(3)).hex()} if self._target else spec
+
+    def _controls(self, pod: ProbePod, address: str, receiver: ProbePod | None, ttl: int) -> list[BatchSpec]:
+        """Return probes of the other two protocols. Ping comes last, because it is often filtered."""
+        listens = receiver is not None and receiver.ready
+        ports = (receiver.udp_port, receiver.tcp_port) if receiver and listens else (UNUSED_PORT, UNUSED_PORT)
+        kind, port = ("datagram", ports[0]) if self._flow.protocol is ProbeProtocol.TCP else ("connect", ports[1])
+        number = MANY if listens and ttl == FULL_TTL else FEW
+        return [_spec(pod, kind, (address, port, ""), ttl)] * number + [_spec(pod, "icmp", (address, 0, ""), ttl)] * FEW
+
+    def _half_open(self, *, delay: float) -> set[tuple[str, int]]:
+        """Return the clients, as (address, port), whose SYN has reached the target, if that is a probe pod."""
+        if (target := self._target) is None or self._flow.protocol is not ProbeProtocol.TCP:
+            return set()
+        operation = ops.half_open(port=target.tcp_port, delay=delay)
+        clients = run_without_control(self._clusters.cluster(target.region), target, operation)["clients"]
+        return {(address, port) for address, port in clients}
+
+    def _count_arrivals(self, dropped: Sequence[BatchSpec], half_open: set[tuple[str, int]]) -> int | None:
+        """Return how many of the requests the target has received; None if it is not a probe pod."""
+        if (target := self._target) is None:
+            return None
+        if self._flow.protocol is ProbeProtocol.UDP:
+            operation = ops.listener_counters(name=target.listener_name)
+            marks = run_without_control(self._clusters.cluster(target.region), target, operation)["seen"]["marked"]
+            return sum(each["mark"] in marks for each in dropped)
+        ports, clients = {each["source_port"] for each in dropped}, half_open | self._half_open(delay=0)
+        # The source address may have been translated, and another client may use one of the ports.
+        return max(Counter(address for address, port in clients if port in ports).values(), default=0)
+
+    def _nodes_by_address(self) -> dict[str, Place]:
+        """Return the nodes of all clusters by each of their addresses. Raises ProbeError for a cluster of the flow."""
+        nodes: dict[str, Place] = {}
+        for region, result in self._clusters.each_region(self._read_addresses):
+            if not isinstance(result, ProbeError):
+                nodes |= {address: Place(region, name) for address, name in result}
+            elif region in (self._flow.source.region, self._flow.target.region):
+                raise result
+        return nodes
+
+    def _read_addresses(self, cluster: Cluster) -> list[tuple[str, str]]:
+        """Return (address, node name). A node sends errors from the address of the device that leads back."""
+        found = []
+        for node in cluster.items("/api/v1/nodes"):
+            name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
+            found += [(each["address"], name) for each in node.get("status", {}).get("addresses") or ()]
+            found += [(annotations[key], name) for key in TUNNEL_ADDRESS_ANNOTATIONS if key in annotations]
+        for node in cilium_objects(cluster, "ciliumnodes") if self._plan.cni is Cni.CILIUM_CLUSTERMESH else ():
+            addresses = node.get("spec", {}).get("addresses") or ()
+            found += [(each.get("ip", ""), node["metadata"]["name"]) for each in addresses]
+        return found
+
+    def _with_nodes(self, pod: ProbePod, probes: Sequence[TtlProbe], nodes: dict[str, Place]) -> Iterator[TtlProbe]:
+        """Add `TtlProbe.node`. A pod's interface has no address on its node, which then uses any of its others."""
+        gateways = {each.sender for each in probes if each.expired and each.ttl == 1}
+        for probe in probes:
+            node = nodes.get(str(probe.sender)) or self._cluster_of(probe.sender)
+            yield replace(probe, node=node or (Place(*pod.node_key) if probe.sender in gateways else None))
+
+    def _cluster_of(self, address: IPv4Address | None) -> Place | None:
+        """Return the cluster whose pod CIDR has the address, which is then no router's."""
+        for region in self._plan.regions:
+            if address and any(address in cidr for cidr in region.pod_cidrs):
+                return Place(region.name)
+        return None
+
+
+def _spec(pod: ProbePod, kind: str, target: Target, ttl: int) -> BatchSpec:
+    return BatchSpec(kind=kind, targets=[target], source=str(pod.address), ttl=ttl, timeout=ONE_SYN_S, tries=1)
+
+
+def _is_attempt(probe: TtlProbe) -> bool:
+    return (probe.role, probe.ttl) == (ProbeRole.FLOW, FULL_TTL)
+
+
+def _send(cluster: Cluster, sender: _Sender) -> list[tuple[TtlProbe, BatchSpec]]:
+    """Return the conclusive probes, each with its request. That to `listener` is conclusive only with an error."""
+    first = [_one_way_probe(sender.pod, sender.listener)] if sender.listener else []
+    operations: list[ops.Operation[object]] = [ops.probe(batches=x) for x in (first, [x for _, x in sender.probes])]
+    run = run_agent(cluster, sender.pod.namespace, sender.pod.name, operations, enter=sender.pod.enters)
+    batches = [batch for response in run.operations for batch in ops.probe.result(response)["batches"]]
+    sent = [*((ProbeRole.CONTROL, spec) for spec in first), *sender.probes]
+    probes = [(_read(role, spec, batch), spec) for (role, spec), batch in zip(sent, batches, strict=True)]
+    conclusive = (each for each in probes if each[0].outcome is not ProbeOutcome.INCONCLUSIVE)
+    return [(probe, spec) for probe, spec in conclusive if probe.icmp or spec not in first]
+
+
+def _one_way_probe(pod: ProbePod, listener: Target) -> BatchSpec:
+    """Return a datagram that gets no reply, to precede all other probes.
+
+    A route that rejects packets sends a pod one error per second. A reply to the other end's probes would use it up.
+    """
+    mark = (MARK_PREFIX + b"ttl").hex()
+    return _spec(pod, "datagram", listener, FULL_TTL) | {"mark": mark, "timeout": ONE_WAY_TIMEOUT_S}
+
+
+def _read(role: ProbeRole, spec: BatchSpec, batch: BatchResult) -> TtlProbe:
+    (outcome,), (icmp,), (sender,) = column(batch, "outcome"), column(batch, "icmp"), column(batch, "offender")
+    if not icmp:
+        return TtlProbe(role, spec["ttl"], ProbeOutcome(outcome))
+    return TtlProbe(role, spec["ttl"], ProbeOutcome(outcome), IcmpMessage(*icmp), IPv4Address(sender))

@@ -1,0 +1,107 @@
+"""Datapaths and rate limits that hide a hop. tests/namespaces/test_ttl.py has the faults that the kernel can show."""
+
+from dataclasses import replace
+from ipaddress import IPv4Address
+
+import pytest
+
+from meshproof.analysis.trace import analyse_trace
+from meshproof.model.facts import IcmpMessage, ProbeOutcome
+from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TtlProbe, TtlProbes
+from meshproof.model.subjects import Place
+from meshproof.reporting.traces.figure import draw_trace
+from meshproof.reporting.traces.text import format_trace
+from tests.unit.analysis.test_trace import FLOW
+
+NODES = {"a": Place("r", "a"), "b": Place("r", "b"), "c": Place("r", "c"), "r": None, "x": Place("r")}
+OUTCOMES = {".": ProbeOutcome.DROPPED, "+": ProbeOutcome.OPEN, "!": ProbeOutcome.REFUSED}
+ROWS = (FULL_TTL, 1, 2, 3, 4)
+
+
+def probe(role, ttl, sign):
+    """A letter is the sender of "time exceeded", and a capital that of "host unreachable". "r" is a router."""
+    if sign in OUTCOMES:
+        return TtlProbe(role, ttl, OUTCOMES[sign])
+    icmp = IcmpMessage(3, 1) if sign.isupper() else IcmpMessage(11, 0)
+    sender = IPv4Address(f"10.9.0.{ord(sign.lower())}")
+    return TtlProbe(role, ttl, ProbeOutcome.PROHIBITED, icmp, sender, NODES[sign.lower()])
+
+
+def trace(text, *, tunnelled=False, arrived=0):
+    """`text` has a word for each of `ROWS`: the answers to the flow, the controls and the peer, between slashes."""
+    probes = tuple(
+        probe(role, ttl, sign)
+        for ttl, word in zip(ROWS, text.split(), strict=False)
+        for role, signs in zip(ProbeRole, word.split("/"), strict=False)
+        for sign in signs
+    )
+    attempts = tuple(TraceAttempt(x.outcome, ()) for x in probes if (x.role, x.ttl) == (ProbeRole.FLOW, FULL_TTL))
+    return Trace(FLOW, attempts, tunnelled=tunnelled, ttl=TtlProbes(probes, (), arrived, from_probe_pod=True))
+
+
+ANY = "source-node network target-node"
+CASES = {
+    "eBPF sends no error": ("../++/++ ../.. ../..", ANY),
+    "only the source node answers": ("../++/++ aa/aa ../..", ANY),
+    "the source node answers only the controls": ("../++/++ ../aa ../..", "source-node"),
+    "the target node answers only the controls": ("../++/++ aa/aa ../bb", "source-node network"),
+    "without a peer": ("../++ aa/aa ../bb", ANY),
+    "the peer fails too": ("../++/.. aa/aa ../bb/..", ANY),
+    "a token for one control": ("../++/++ aa/aa ../.b", ANY),
+    "a token for one probe": ("../++/++ ../.. .b/..", "target-node"),
+    "after a router": ("../++/++ aa/aa rr/rr ../..", "network target-node"),
+    "a router on another path is silent": ("../++/++ aa/aa rr/rr ../rr", "network target-node"),
+    "between routers": ("../++/++ aa/aa rr/rr ../rr ../bb", "network"),
+    "an unknown address in the pod CIDR": ("XX/++/++ aa/aa XX/xx", f"{ANY} target-pod"),
+    "some, and the rate limit": (".+.+/++++++++/++ aa bbbbbb..........", ANY),
+    "some, and no rate limit": (".+.+/++++++++/++ aa bbbbbbbbbbbbbbbb", "target-node"),
+    "some, before the target node": (".+.+/++++++++/++ aa b.b..bbb.b......", "source-node network"),
+    "some of all traffic": (".+.+/+.++.+++/++ aa b.b..bbb.b......", ANY),
+}
+
+
+@pytest.mark.parametrize(("text", "hops"), CASES.values(), ids=CASES)
+def test_silent_loss_has_every_possible_hop_and_no_layer(text, hops):
+    loss = analyse_trace(trace(text)).loss
+    assert (list(loss.hops), loss.layer) == (hops.split(), None)
+
+
+@pytest.mark.parametrize(
+    ("text", "tunnelled", "summary", "layer"),
+    [
+        ("AA AA", False, "request rejected on node r/a; ICMP host unreachable from 10.9.0.97", "fib"),
+        ("BB aa bb BB", False, "request rejected on node r/b", None),
+        ("RR aa RR", False, "request rejected in the network between r/a and r/b", "fib"),
+        ("CC aa CC", True, "request rejected on node r/c, which is neither end of the flow", "fib"),
+        ("../C.. aa ..", True, "request rejected on node r/c", "fib"),
+        ("../C++ aa bb", True, "request dropped on node r/b", None),
+        ("RR aa RR", True, "request misrouted on node r/a", "fib"),
+        (".. aa cc rr", True, "request misrouted on node r/c", "fib"),
+        (".. aa bb rr", False, "request misrouted on node r/b", "fib"),
+        ("../++ aa rr/rr", True, "request dropped in the network between r/a and r/b or on node r/b", None),
+        ("cc aa cc aa cc", True, "request misrouted in the network between r/a and r/b or on node r/b", "fib"),
+        ("!!/++/++ aa !!/bb", True, "request rejected on node r/a or in the network between r/a and r/b;", None),
+    ],
+)
+def test_sender_of_an_error(text, tunnelled, summary, layer):
+    facts = trace(text, tunnelled=tunnelled)
+    first, *details = format_trace(facts)
+    assert first.startswith(summary)
+    assert first.endswith("; from probes with a low TTL; not captured")
+    assert details[0].startswith("  request, TTL 1 ")
+    assert analyse_trace(facts).loss.layer == layer
+
+
+def test_other_pods_may_be_at_fault():
+    facts = trace("../++/++ ../aa", arrived=None)
+    facts = replace(facts, ttl=replace(facts.ttl, from_probe_pod=False))
+    assert analyse_trace(facts).loss.hops == ("source-pod", "source-node")
+
+
+def test_one_lost_packet_is_no_loss():
+    assert analyse_trace(trace(".+++ aa ../bb")).loss is None
+
+
+def test_figure_names_a_third_node():
+    facts = trace("CC aa CC")
+    assert ">r/c<" in draw_trace(facts, analyse_trace(facts))
