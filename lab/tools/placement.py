@@ -2,8 +2,9 @@
 
 from collections.abc import Collection, Iterable
 
+from meshproof.analysis.trace import Loss
 from meshproof.reporting.model import TraceEntry
-from meshproof.reporting.traces.text import name_hop
+from meshproof.reporting.traces.text import name_hop, name_places
 
 RIGHT, AMONG_TWO = "at the right hop", "among two hops"
 UNPLACED, WRONG = "without a single hop", "at a WRONG hop"
@@ -15,14 +16,16 @@ def judge_placement(planted: Collection[str], traces: Iterable[TraceEntry]) -> s
     `AMONG_TWO` allows a second hop in those traces. `planted` has values of `Fault.hop`. A packet that is changed and
     then lost counts where it was changed.
     """
-    named = [
-        {name_hop(trace.flow, hop) for hop in (trace.changes[0].hops if trace.changes else trace.loss.hops)}
-        for trace in traces
-        if trace.loss
-    ]
+    named = [_names(trace, trace.loss) for trace in traces if trace.loss]
     if any(hops.isdisjoint(planted) for hops in named):
         return WRONG
     if all({hop} in named for hop in planted):
         return RIGHT
     narrow = set[str]().union(*(hops for hops in named if len(hops) <= 2))
     return AMONG_TWO if narrow.issuperset(planted) else UNPLACED
+
+
+def _names(trace: TraceEntry, loss: Loss) -> set[str]:
+    if trace.changes:
+        return {name_hop(trace.flow, hop) for hop in trace.changes[0].hops}
+    return set(name_places(trace.flow, loss))
