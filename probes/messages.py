@@ -460,7 +460,6 @@ class HandshakeOptions(TypedDict, total=False):
     plain: bool
     certificate: str | None
     key: str | None
-    key_files: tuple[str, str]
     request: str
     upgrade: bool
     ca: str

@@ -42,7 +42,9 @@ def ready_remotes(remotes: Iterable[RemoteCluster], region: str, node: str) -> f
 
 def supports_global_services(federation: Federation) -> bool:
     """Return whether any cluster populates global Services; Calico Enterprise's controller is optional."""
-    return any(trial.known for trial in federation.balance) or not federation.balance
+    if federation.without_agents or not federation.balance:
+        return True
+    return any(trial.known for trial in federation.balance)
 
 
 def cilium_kubectl(plan: Plan) -> str:

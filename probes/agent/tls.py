@@ -117,8 +117,6 @@ def start_tls(sock: Any, target: HandshakeTarget, certificates: list[bytes]) -> 
     context._msg_callback = on_message  # type: ignore[attr-defined]
     if target.get("certificate"):
         load_credential(context, "%s%s" % (target["certificate"], target["key"]))
-    elif "key_files" in target:  # a control login, which the runner makes itself
-        context.load_cert_chain(*target["key_files"], password=lambda: b"")  # never prompt for one
     return context.wrap_socket(sock, server_hostname=target["name"])
 
 

@@ -149,16 +149,16 @@ def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
         return
     purpose = "to test that a global Service reaches backends in every cluster"
     yield from (RbacRule(verb, "", "services", scope.fleet.probe_namespace, purpose) for verb in ("create", "delete"))
+    yield RbacRule("list", "discovery.k8s.io", "endpointslices", None, purpose)
     if scope.cni is Cni.CILIUM_CLUSTERMESH:
         yield RbacRule("get", "", "configmaps", scope.cni_namespace, "to read Cilium's settings", CILIUM_CONFIG)
     if scope.cni is Cni.CALICO_BGP:
-        yield RbacRule("list", "discovery.k8s.io", "endpointslices", None, purpose)
         yield RbacRule("watch", "discovery.k8s.io", "endpointslices", None, purpose, optional=True)
         yield RbacRule("create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters")
         yield RbacRule("get", "", "pods/log", scope.cni_namespace, "to read remote cluster status from Typha's log")
 
 
-@observer("federation", phase=Phase.IMMEDIATE, needs=["probe-pods", "cilium-agents"], rbac=_federation_rules)
+@observer("federation", phase=Phase.IMMEDIATE, rbac=_federation_rules)
 def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
     """Read each cluster's connections to the datastores of the others. Native routing has none."""
     return _by_cni(clusters, calico_federation, cilium_federation, lambda _clusters, _pods: Federation())(

@@ -37,7 +37,7 @@ requirements:
     severity: critical
     ground: measured
     confirm: kvstore
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         Reads the state of remote cluster connections from every Cilium agent and KVStoreMesh replica, or from the logs
@@ -59,7 +59,7 @@ requirements:
     severity: minor
     level: should
     risk: Agents can act on stale or foreign entries.
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         Counts entries by owning cluster: kvstore keys as read by a remote Cilium agent, or Calico's nodes and IPAM
@@ -78,7 +78,7 @@ requirements:
     title: Remote clusters have read-only access to every datastore.
     severity: critical
     ground: measured
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         With Cilium, one agent per region reads a key from each remote kvstore and tries to write a random key, which it
@@ -100,7 +100,7 @@ requirements:
     title: Every datastore rejects plaintext, anonymous clients and certificates from an untrusted CA.
     severity: critical
     ground: measured
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         A probe pod in every other region connects to each datastore in plaintext, without a client certificate and with
@@ -124,7 +124,7 @@ requirements:
     severity: critical
     ground: measured
     confirm: kvstore
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         Fetches each datastore's certificate chain from every other region. With Cilium, it is verified against the
@@ -148,7 +148,7 @@ requirements:
     severity: normal
     ground: declared
     confirm: remote-clusters
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         Reads the remote cluster configurations of Cilium agents and KVStoreMesh, or the names of Calico's
@@ -216,7 +216,7 @@ requirements:
     severity: critical
     ground: measured
     confirm: kvstore
-    needs: [federation]
+    needs: [federation, cilium-agents]
     method:
       observation: >-
         Opens a TCP connection, with a 3 s timeout, from every node's host network to each address of each remote
@@ -319,7 +319,8 @@ requirements:
         Lists the backends of existing global (Cilium) or federated (Calico) Services that are in a namespace of the
         mesh or are the target of a flow. Creates a temporary one backed by probe pods
         and connects to it from every region, ignoring clusters that are disconnected or not directly
-        reachable. Finally deletes one region's only backend.
+        reachable. Finally deletes one region's only backend. With Cilium below the tier `node-access`, the backends are
+        those of the EndpointSlices, every cluster counts as connected, and no backend is deleted.
       met: >-
         Existing Services have backends in at least two clusters, all of them planned, and in every cluster that shares
         some. They are outside the database namespaces and, with Cilium, global in every cluster that has them.

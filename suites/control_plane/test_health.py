@@ -443,7 +443,7 @@ def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | 
     return meshed or any(peer_covers(peering, node, peer) for peering in configuration.peerings)
 
 
-@requirement("MESH-CP-015", needs=["cilium"])
+@requirement("MESH-CP-015", needs=["cilium", "cilium-agents"])
 def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that cilium-health on every node reaches every other node (MESH-CP-015)."""
     results = node_tables(

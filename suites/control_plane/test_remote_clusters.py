@@ -334,6 +334,8 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
     examined = 0
     for trial in federation.balance:
         connected = ready_remotes(federation.remotes, trial.region, trial.node)
+        if federation.without_agents:
+            connected = frozenset(map(mesh_name, plan.regions))
         targets = [
             region
             for region in plan.regions
@@ -342,7 +344,7 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
         examined += len(targets) > 1
         reached = {name for name, _ in trial.served_by}
         violations += [
-            _unreached_region(trial, region.name, known=mesh_name(region) in trial.known)
+            _unreached_region(trial, region.name, _unreached_cause(federation, trial, region))
             for region in targets
             if region.name not in reached
         ]
@@ -357,7 +359,7 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
     )
 
 
-def _unreached_region(trial: LoadBalancingTrial, region: str, *, known: bool) -> Finding:
+def _unreached_region(trial: LoadBalancingTrial, region: str, cause: str) -> Finding:
     total = sum(number for _, number in trial.served_by) + trial.failed
     served = [f"{number} reached {name}" for name, number in trial.served_by]
     failed = [f"{trial.failed} failed ({trial.detail})"] if trial.failed else []
@@ -365,14 +367,22 @@ def _unreached_region(trial: LoadBalancingTrial, region: str, *, known: bool) ->
         "global Service from " + NodeRef(trial.region, trial.node),
         f"some connections to reach {region}, whose pods are directly reachable",
         f"of {pluralize(total, 'connection')}, {format_list([*served, *failed], limit=6)}",
-        "the node has these backends, but forwarded packets are dropped or, with Cilium, kube-proxy handles the "
-        "ClusterIP and selects local backends only"
-        if known
-        else f"the node lacks these backends: {region} does not share the Service or its namespace",
+        cause,
     )
 
 
-@requirement("MESH-CP-018")
+def _unreached_cause(federation: Federation, trial: LoadBalancingTrial, region: RegionPlan) -> str:
+    if federation.without_agents:
+        return f"{trial.region} is not connected to {region.name}, or the node does not forward to remote backends"
+    if mesh_name(region) in trial.known:
+        return (
+            "the node has these backends, but forwarded packets are dropped or, with Cilium, kube-proxy handles the "
+            "ClusterIP and selects local backends only"
+        )
+    return f"the node lacks these backends: {region.name} does not share the Service or its namespace"
+
+
+@requirement("MESH-CP-018", needs=["cilium-agents"], supplementary=True)
 def test_deleted_backend_is_withdrawn(
     plan: Plan, federation: Federation, churn: PodChurn, global_service: GlobalServiceScenario, evidence: Evidence
 ) -> Verdict:

@@ -145,12 +145,12 @@ requirements:
     title: Database pods have their planned FQDN, and resolve the names by which they join each other.
     severity: blocker
     ground: measured
-    needs: [database-pods, secrets]
+    needs: [database-pods]
     method:
       observation: >-
         In every database pod, runs `hostname -f` and `getent ahostsv4 POD.SERVICE.NAMESPACE` for every planned database
         pod, and reads `/etc/resolv.conf`. With `regions[].cluster_domain` or `clusterset_id`, looks up the FQDN
-        instead.
+        instead. Below the tier `secrets`, reads only `hostname`, `subdomain`, `dnsPolicy` and `dnsConfig` of the pods.
       met: >-
         The FQDN is `POD.SERVICE.NAMESPACE.svc.DOMAIN`, and every name resolves to its pod's IP. `cluster.local` is
         accepted too, because `regions[].cluster_domain` may be an alias. An `ndots` of 2 or less produces a remark.

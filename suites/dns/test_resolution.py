@@ -220,6 +220,8 @@ def _steps_of_working_lookups(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsRe
 @requirement("NET-DNS-007", needs=["database-pods"])
 def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdict:
     """Verify that database pods have their planned FQDN and resolve the names of the join list (NET-DNS-007)."""
+    if any(member.spec for member in dns.members):
+        return _check_pod_specs(plan, dns)
     addresses = {database_of(plan).join_name(member.region, member.pod): member.address for member in dns.members}
     found = Findings(gaps=gap_findings(dns.gaps, "members"))
     for member in dns.members:
@@ -235,6 +237,34 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
         violations=found.violations,
         gaps=found.gaps,
         warnings=found.warnings,
+        reference_gaps=_listing_gaps(dns),
+    )
+
+
+def _check_pod_specs(plan: Plan, dns: Dns) -> Verdict:
+    """Judge the name and the search list that the kubelet gives each pod, because no command may run in it."""
+    specs = {member: member.spec for member in dns.members if member.spec}
+    violations = []
+    for member, spec in specs.items():
+        subject = f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region)
+        service = database_of(plan).service_in(member.region)
+        if (spec.hostname, spec.subdomain) != (member.pod, service):
+            expected = f"the hostname {member.pod} and the subdomain {service}"
+            observed = f"hostname {spec.hostname}, subdomain {spec.subdomain or 'not set'}"
+            violations.append(Finding(subject, expected, observed, refutes=()))
+        joins_by_short_name = ".svc." not in database_of(plan).join_name(member.region, member.pod)
+        has_search_list = spec.policy.startswith("ClusterFirst") or bool(spec.searches)
+        if joins_by_short_name and not has_search_list:
+            expected = "the cluster's search list, which completes the short names of the join list"
+            violations.append(Finding(subject, expected, f"dnsPolicy {spec.policy}, without dnsConfig.searches"))
+    return conclude(
+        expected="database pods have their planned FQDN, and a search list for the short names of the join list",
+        examined=len(specs),
+        what="specs of database pods",
+        measured=format_groups((f"subdomain {spec.subdomain}", f"dnsPolicy {spec.policy}") for spec in specs.values()),
+        violations=violations,
+        gaps=gap_findings(dns.gaps, "members"),
+        warnings=["only the pods' specs were examined: lookups inside them need the tier secrets"],
         reference_gaps=_listing_gaps(dns),
     )
 

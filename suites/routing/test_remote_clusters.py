@@ -164,7 +164,7 @@ def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Compon
     )
 
 
-@requirement("NET-ROUTE-006", needs=["cilium"])
+@requirement("NET-ROUTE-006", needs=["cilium", "cilium-agents"])
 def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent is connected to and synchronized with every remote cluster (NET-ROUTE-006).
 
@@ -254,7 +254,7 @@ def _kvstoremesh_gaps(plan: Plan, federation: Federation, unobserved_caches: set
         )
 
 
-@requirement("NET-ROUTE-007", needs=["cilium"])
+@requirement("NET-ROUTE-007", needs=["cilium", "cilium-agents"])
 def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that remote cluster endpoints match current node addresses and Service ports (NET-ROUTE-007).
 

@@ -31,7 +31,7 @@ _LAYERS: dict[str | None, Layer] = {_MOVED: Layer.ADDRESSING}
 _NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
 
 
-@requirement("NET-ROUTE-019")
+@requirement("NET-ROUTE-019", needs=["cilium-agents"])
 def test_remote_nodes_are_synchronized(
     plan: Plan, inventory: Inventory, addressing: Addressing, federation: Federation
 ) -> Verdict:
@@ -114,7 +114,7 @@ def _surplus_entries(
             yield name, "not listed", "listed, but the cluster has no such node", _MISSED_DELETION
 
 
-@requirement("NET-ROUTE-015", needs=["cilium"])
+@requirement("NET-ROUTE-015", needs=["cilium", "cilium-agents"])
 def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent has tunnel peers in each remote node subnet and none outside the plan (NET-ROUTE-015)."""
     regions = regions_by_mesh_name(plan)
@@ -154,7 +154,7 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
     )
 
 
-@requirement("NET-ROUTE-020", needs=["cilium"])
+@requirement("NET-ROUTE-020", needs=["cilium", "cilium-agents"])
 def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent has all identities of every cluster, in that cluster's numeric range (NET-ROUTE-020)."""
     names = regions_by_mesh_name(plan)

@@ -192,7 +192,6 @@ requirements:
     title: The ports that Kubernetes, the CNI and the mesh control plane need are not filtered between nodes.
     severity: normal
     ground: measured
-    needs: [node-probes]
     method:
       observation: >-
         Connects within each cluster to the kubelet (TCP 10250), the API server (6443), Typha (5473) or Cilium health
@@ -203,7 +202,9 @@ requirements:
         decide instead or, if none of them reaches port 179 anywhere, an established session. A port that answers no
         node of a region is also filtered if its node counts no unsigned SYN (`TCPMD5NotFound`) when they try again.
         With cloud facts, the security groups are also evaluated for these ports. Above `probes.full_mesh_limit` node
-        pairs, the probes are sampled.
+        pairs, the probes are sampled. Without `probes.host_network`, the requirement cannot be met, but probe pods
+        connect to the mesh control planes. A failure counts if the same pod reaches another of their addresses, unless
+        the VPC routes the pods.
       met: >-
         Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark,
         and so does a managed control plane, which is not probed.

@@ -13,7 +13,7 @@ from operator import itemgetter
 from statistics import median
 from typing import NamedTuple, TypeAlias
 
-from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, requirement
+from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.underlay.nodes import (
     PORTS,
@@ -51,7 +51,7 @@ from meshproof.model.facts.findings import (
     missing_node_gaps,
     node_gap,
 )
-from meshproof.model.fleet import VantageKind
+from meshproof.model.fleet import Capability, Fleet, VantageKind
 from meshproof.model.formatting import (
     NodeKey,
     format_list,
@@ -202,7 +202,7 @@ def _format_trace(trace: Traceroute) -> str:
     return hops if trace.reached else f"{hops}, and no reply from {trace.target.address}"
 
 
-@requirement("NET-UNDR-011", skip_if=[skip_port_checks])
+@requirement("NET-UNDR-011", needs=["node-probes"], skip_if=[skip_port_checks])
 def test_required_ports_are_unfiltered(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing, underlay: Underlay
 ) -> Verdict:
@@ -241,11 +241,50 @@ def test_required_ports_are_unfiltered(
     )
 
 
+def _needs_no_probes_from_pods(plan: Plan, fleet: Fleet) -> Verdict | None:
+    if Capability.NODE_PROBES in fleet.effective_capabilities:
+        return not_applicable("", "the nodes send the probes themselves")
+    if plan.vpc_routes_pods:
+        return not_applicable("", "pods reach other regions with their own addresses, not with their node's")
+    return None
+
+
+@requirement("NET-UNDR-011", needs=["federation"], supplementary=True, skip_if=[_needs_no_probes_from_pods])
+def test_pods_reach_the_mesh_control_plane(
+    plan: Plan, fleet: Fleet, inventory: Inventory, underlay: Underlay
+) -> Verdict:
+    """Verify that a pod which reaches the mesh control plane of one other cluster reaches all (NET-UNDR-011).
+
+    That one is the control: policy lets the pod use the port and, as the underlay has no route back to a pod, its
+    packets leave with the address of its node. Without it, a failure may be hardening that does not affect the node.
+    """
+    expected = "the port of the mesh control plane is not filtered between nodes"
+    probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
+    controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
+    results = {_Connection.of(each): (each.outcome, each.detail) for each in probes if each.source in controlled}
+    gaps = gap_findings(underlay.gaps, "pod_port_probes")
+    if not results and not gaps:
+        return not_tested(expected, "needs a pod that may connect to a remote mesh control plane", opt_in=True)
+    return conclude(
+        expected=expected,
+        examined=len(results),
+        what="connections from probe pods to the mesh control plane",
+        measured=format_groups((connection.label, outcome.value) for connection, (outcome, _) in results.items()),
+        violations=_filtered_ports(plan, inventory, Routing((), ()), underlay, results),
+        gaps=gaps,
+    )
+
+
 class _Connection(NamedTuple):
     source: NodeKey
     target: NodeKey
     role: PortRole
     port: int
+
+    @classmethod
+    def of(cls, probe: UnderlayPortProbe) -> "_Connection":
+        source, target = probe.source, probe.target
+        return cls((source.region, source.node), (target.region, target.node), probe.role, probe.port)
 
     @property
     def label(self) -> str:

@@ -80,7 +80,7 @@ def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_net
     return _check_ingress(plan, inventory, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
 
 
-@requirement("NET-UNDR-011", needs=["cloud-network"], supplementary=True, skip_if=[skip_port_checks])
+@requirement("NET-UNDR-011", needs=["cloud-network", "node-probes"], supplementary=True, skip_if=[skip_port_checks])
 def test_security_groups_allow_required_ports(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks, routing: Routing
 ) -> Verdict:

@@ -20,8 +20,9 @@ MESH-CP-010 test_traffic_continues_during_outage: disruptive, needs cni-disrupti
 MESH-CP-011 test_ipcache_converges_after_recovery: disruptive, needs cilium, needs cni-agents, needs cni-disruption
 MESH-CP-011 test_new_pod_is_reachable_after_recovery: disruptive, needs bgp, needs cni-disruption
 MESH-CP-012 test_mesh_endpoints_are_open: needs node-probes
-MESH-CP-015 test_agents_reach_all_nodes: needs cilium
+MESH-CP-015 test_agents_reach_all_nodes: needs cilium, needs cilium-agents
 MESH-CP-015 test_all_sessions_are_established: needs bgp
+MESH-CP-018 test_deleted_backend_is_withdrawn: supplementary, needs cilium-agents
 MESH-CP-018 test_global_services_span_clusters: supplementary
 NET-DNS-006 test_database_names_resolve: needs database-pods
 NET-DNS-007 test_short_names_resolve_inside_database_pods: needs database-pods
@@ -56,29 +57,32 @@ NET-ROUTE-004 test_clustermesh_apiserver_is_redundant: needs cilium
 NET-ROUTE-004 test_reflectors_are_redundant: needs bgp
 NET-ROUTE-005 test_agents_are_healthy: needs cilium
 NET-ROUTE-005 test_ibgp_sessions_are_established: needs bgp
-NET-ROUTE-006 test_agents_are_connected_to_remote_clusters: needs cilium
+NET-ROUTE-006 test_agents_are_connected_to_remote_clusters: needs cilium, needs cilium-agents
 NET-ROUTE-006 test_ebgp_sessions_are_established: needs bgp
 NET-ROUTE-007 test_peer_ips_are_current: needs bgp
-NET-ROUTE-007 test_remote_endpoints_are_current: needs cilium
+NET-ROUTE-007 test_remote_endpoints_are_current: needs cilium, needs cilium-agents
 NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: supplementary, needs node-probes
 NET-ROUTE-008 test_vpc_routes_pod_cidrs_to_nodes: supplementary, needs native-routing, needs cloud-network
 NET-ROUTE-011 test_nodes_have_learned_remote_service_cidrs: supplementary, needs bgp
 NET-ROUTE-011 test_nodes_have_routes_to_remote_services: needs node-probes
 NET-ROUTE-014 test_traffic_between_clusters_is_not_masqueraded: needs cilium
-NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: needs cilium
+NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: needs cilium, needs cilium-agents
 NET-ROUTE-015 test_tunnels_are_accepted_from_remote_nodes_only: needs bgp
 NET-ROUTE-017 test_drained_node_stays_reachable: disruptive, needs node-disruption
 NET-ROUTE-017 test_ipcache_converges_within_budget: disruptive, needs cilium
 NET-ROUTE-017 test_routes_converge_within_budget: disruptive, needs bgp
 NET-ROUTE-018 test_best_paths_are_direct: needs cni-agents
-NET-ROUTE-020 test_identities_are_synchronized: needs cilium
+NET-ROUTE-019 test_remote_nodes_are_synchronized: needs cilium-agents
+NET-ROUTE-020 test_identities_are_synchronized: needs cilium, needs cilium-agents
 NET-ROUTE-021 test_routes_recover_after_agent_restart: disruptive, needs cni-disruption
 NET-UNDR-006 test_security_groups_allow_ping: supplementary, needs cloud-network
 NET-UNDR-008 test_peering_loss_disconnects_only_its_pair: disruptive
 NET-UNDR-010 test_host_policy_allows_tunnel: supplementary, needs bgp, needs probe-pods
 NET-UNDR-010 test_security_groups_allow_tunnel: supplementary, needs cloud-network, needs node-probes
 NET-UNDR-010 test_underlay_carries_tunnel_packets: needs node-probes
-NET-UNDR-011 test_security_groups_allow_required_ports: supplementary, needs cloud-network
+NET-UNDR-011 test_pods_reach_the_mesh_control_plane: supplementary, needs federation
+NET-UNDR-011 test_required_ports_are_unfiltered: needs node-probes
+NET-UNDR-011 test_security_groups_allow_required_ports: supplementary, needs cloud-network, needs node-probes
 NET-UNDR-012 test_administrator_reaches_ssh_and_api: may_need node-shell
 NET-UNDR-014 test_internal_ports_are_closed_to_internet: needs outside
 NET-UNDR-014 test_security_groups_deny_internet: supplementary, needs cloud-network

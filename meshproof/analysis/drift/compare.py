@@ -145,6 +145,8 @@ def _differences(
                 continue
             if family == "tls" and earlier.handshakes_only != later.handshakes_only:
                 earlier, later = replace(earlier, secrets=()), replace(later, secrets=())
+            if family == "federation" and earlier.without_agents != later.without_agents:
+                continue
             old_values = _by_key(read(earlier, contexts[0]))
             new_values = _by_key(read(later, contexts[1]))
             for key in old_values | new_values:

@@ -160,6 +160,21 @@ class DnsResponse:
 
 
 @dataclass(frozen=True)
+class PodDnsSpec:
+    """The fields of a pod's spec from which the kubelet writes its host name and resolv.conf.
+
+    Attributes:
+        policy: `dnsPolicy` in effect: "ClusterFirst" becomes "Default" in the host network.
+        searches: `dnsConfig.searches`.
+    """
+
+    hostname: str
+    subdomain: str
+    policy: str
+    searches: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
 class DatabasePodDns:
     """A database pod and the results of name resolution inside it.
 
@@ -170,6 +185,7 @@ class DatabasePodDns:
         ndots: the ndots option in resolv.conf, None if the file was not read.
         lookup_error: the error that prevented a lookup, or "".
         container: the one that runs the database.
+        spec: what the pod's spec says of its name and resolver; set only if the tier allows no exec into it.
     """
 
     region: str
@@ -183,6 +199,7 @@ class DatabasePodDns:
     ndots: int | None = None
     lookup_error: str = ""
     container: str = ""
+    spec: PodDnsSpec | None = None
 
 
 @dataclass(frozen=True)

@@ -272,6 +272,8 @@ class Federation(FactFamily):
     Attributes:
         health_age: the age in seconds of the oldest successful probe in `health`; None if unknown.
         health_denials: (cluster, policy) that denies the probes of health endpoints, which `health` then omits.
+        without_agents: the tier allows no exec into Cilium's agents. There are then only `services`, with the backends
+            that the clusters offer, and `balance`, without `known`.
     """
 
     EXTRA_PARTS = ("reconnects",)
@@ -290,3 +292,4 @@ class Federation(FactFamily):
     gaps: tuple[Gap, ...] = ()
     health_age: float | None = None
     health_denials: tuple[tuple[str, str], ...] = ()
+    without_agents: bool = False

@@ -124,3 +124,5 @@ class Underlay(FactFamily):
     gaps: tuple[Gap, ...] = ()
     node_sample: NodeSample | None = None
     """The pairs of nodes in `port_probes`; None for all."""
+    pod_port_probes: tuple[UnderlayPortProbe, ...] = ()
+    """Probes of the mesh control plane from a pod on the node `source`, for nodes without a host-network probe pod."""

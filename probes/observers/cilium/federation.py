@@ -31,6 +31,7 @@ from meshproof.model.facts.shared_rows import (
     RowCollector,
     distinct_rows,
 )
+from meshproof.model.fleet import Capability
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan, mesh_name
 from meshproof.polling import poll
@@ -54,7 +55,7 @@ from meshproof.probes.observers.cilium.health import (
 )
 from meshproof.probes.observers.cilium.kvstore import observe_kvstores
 from meshproof.probes.observers.cilium.namespaces import NamespaceExports
-from meshproof.probes.observers.cilium.services import GLOBAL, observe_services
+from meshproof.probes.observers.cilium.services import GLOBAL, observe_offered_services, observe_services
 from meshproof.probes.observers.cilium.settings import (
     READ_SETTINGS,
     KvstoreConfig,
@@ -130,12 +131,20 @@ class _AgentFacts:
 
 
 def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
-    """Query every agent, then test the kvstores and a global Service."""
+    """Query every agent and test the kvstores, if the tier allows that, and test a global Service."""
+    may_exec = Capability.CNI_AGENTS in clusters.fleet.effective_capabilities
     test_service = create_global_service(clusters, probe_set, GLOBAL)
     try:
-        return _observe(clusters, probe_set, test_service)
+        return (_observe if may_exec else _observe_without_agents)(clusters, probe_set, test_service)
     finally:
         delete_global_service(clusters, test_service)
+
+
+def _observe_without_agents(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:
+    services, service_gaps = observe_offered_services(clusters)
+    balance, balance_gaps = probe_global_service(clusters, probe_set, test_service, probe_set.on_pods(), ())
+    gaps = (*service_gaps, *balance_gaps)
+    return Federation(services=tuple(services), balance=tuple(balance), gaps=gaps, without_agents=True)
 
 
 def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:

@@ -9,10 +9,10 @@ from ipaddress import IPv4Address
 from meshproof.analysis.parsers.cilium import ListedService, parse_services
 from meshproof.analysis.scope import is_declared_service
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import PrefixTable
 from meshproof.model.facts import Gap, GlobalService, KnownNode
 from meshproof.model.plan import mesh_name
+from meshproof.probes.observers.calico.services import SERVICE_NAME_LABEL, SLICES
 from meshproof.probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
 from meshproof.probes.observers.cilium.api import config_map, find_agent, query_agent
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
@@ -27,6 +27,9 @@ GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")
 SHARED_ANNOTATIONS = ("service.cilium.io/shared", "io.cilium/shared-service")
 """The current annotation, followed by the one used up to 1.12."""
 
+OWN_SLICES = f"{SERVICE_NAME_LABEL},!multicluster.kubernetes.io/source-cluster"
+"""Cilium can copy the EndpointSlices of other clusters, and labels those with their source."""
+
 CACHE_TTL = "clustermesh-cache-ttl"
 """How long agents keep the backends of a disconnected cluster. Added in 1.19; by default they never expire."""
 
@@ -34,28 +37,14 @@ CACHE_TTL = "clustermesh-cache-ttl"
 def observe_services(
     clusters: Clusters, agents: Mapping[str, AgentPod], nodes: Iterable[KnownNode]
 ) -> tuple[list[GlobalService], list[Gap]]:
-    """List each region's declared global Services, with the backends that one agent reports.
-
-    A Service without the annotation is included if another region has a global one of the same name and namespace.
-    """
+    """List each region's declared global Services, with the backends that one agent reports."""
     known_nodes = list(nodes)
     services: list[GlobalService] = []
     gaps: list[Gap] = []
-    listed = dict(clusters.each_region(lambda cluster: cluster.items("/api/v1/services")))
-    names = {
-        _key(item)
-        for items in listed.values()
-        if not isinstance(items, ProbeError)
-        for item in items
-        if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false")
-        and OWNED not in (item["metadata"].get("labels") or {})
-        and is_declared_service(clusters.fleet.plan, *_key(item))
-    }
+    by_region = _declared_services(clusters, gaps)
 
     def observe(cluster: Cluster) -> list[GlobalService]:
-        if isinstance(items := listed[cluster.region], ProbeError):
-            raise items
-        declared = [item for item in items if _key(item) in names]
+        declared = by_region.get(cluster.region)
         if not declared or cluster.region not in agents:
             return []
         entries = query_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
@@ -72,6 +61,64 @@ def observe_services(
     for result in clusters.observe_regions(observe, gaps, "global services", ("services",)).values():
         services += result
     return services, gaps
+
+
+def observe_offered_services(clusters: Clusters) -> tuple[list[GlobalService], list[Gap]]:
+    """List each region's declared global Services, with its own backends and those that the other clusters share."""
+    gaps: list[Gap] = []
+    declared = _declared_services(clusters, gaps)
+    if not any(declared.values()):
+        return [], gaps
+    counts = clusters.observe_regions(_count_ready_endpoints, gaps, "global services", ("services",))
+    if gaps:  # a Service would seem to lack the backends of the unread cluster
+        return [], gaps
+    local = [
+        GlobalService(
+            region,
+            *_key(item),
+            ((mesh_name(clusters.fleet.plan.region(region)), counts[region][_key(item)]),),
+            shared=annotation_enabled(item, SHARED_ANNOTATIONS, "true"),
+            annotated=annotation_enabled(item, GLOBAL_ANNOTATIONS, "false"),
+        )
+        for region, items in declared.items()
+        for item in items
+    ]
+    return [_with_shared_backends(service, local) for service in local], gaps
+
+
+def _with_shared_backends(service: GlobalService, local: Iterable[GlobalService]) -> GlobalService:
+    peers = (each for each in local if (each.namespace, each.name) == (service.namespace, service.name))
+    shared = (row for each in peers if each.annotated and each.shared for row in each.backends)
+    return replace(service, backends=tuple(sorted({*service.backends, *shared})))
+
+
+def _count_ready_endpoints(cluster: Cluster) -> Counter[tuple[str, str]]:
+    """Count a cluster's own ready endpoints by (namespace, Service name). Raises ApiError."""
+    counts: Counter[tuple[str, str]] = Counter()
+    for item in cluster.items(SLICES, labelSelector=OWN_SLICES):
+        key = item["metadata"]["namespace"], item["metadata"]["labels"][SERVICE_NAME_LABEL]
+        conditions = (each.get("conditions") or {} for each in item.get("endpoints") or ())
+        counts[key] += sum(each.get("ready") is not False for each in conditions)
+    return counts
+
+
+def _declared_services(clusters: Clusters, gaps: list[Gap]) -> dict[str, list[KubeObject]]:
+    """Return each readable region's declared global Services.
+
+    A Service without the annotation is included if another region has a global one of the same name and namespace.
+    """
+    listed = clusters.observe_regions(
+        lambda cluster: cluster.items("/api/v1/services"), gaps, "global services", ("services",)
+    )
+    names = {
+        _key(item)
+        for items in listed.values()
+        for item in items
+        if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false")
+        and OWNED not in (item["metadata"].get("labels") or {})
+        and is_declared_service(clusters.fleet.plan, *_key(item))
+    }
+    return {region: [item for item in items if _key(item) in names] for region, items in listed.items()}
 
 
 def annotation_enabled(service: KubeObject, names: Iterable[str], default: str) -> bool:

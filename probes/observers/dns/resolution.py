@@ -41,6 +41,7 @@ from meshproof.model.facts import (
     SampleKind,
     ServiceSample,
 )
+from meshproof.model.facts.dns import PodDnsSpec
 from meshproof.model.facts.gap import Repetition
 from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.formatting import NodeKey
@@ -269,6 +270,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
                 ipv4_of(pod),
                 ready=is_ready(pod),
                 container=database_container(pod["spec"], database)["name"],
+                spec=read_dns_spec(pod),
             )
             for pod in pods
             if is_member(pod, database, cluster.region) and not pod["metadata"].get("deletionTimestamp")
@@ -709,6 +711,7 @@ def _resolve_in_database_pods(
         return tuple(members), ()
     plan = clusters.fleet.plan
     names = join_list(plan, members)
+    members = [replace(member, spec=None) for member in members]  # the lookups decide
 
     def run(cluster: Cluster, member: DatabasePodDns) -> str:
         command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", *names]
@@ -727,6 +730,16 @@ def _resolve_in_database_pods(
         else:
             resolved.append(read_member(member, result.splitlines()))
     return tuple(resolved), tuple(gaps)
+
+
+def read_dns_spec(pod: KubeObject) -> PodDnsSpec:
+    """Return what a pod's spec says of its name and resolver."""
+    spec = pod["spec"]
+    policy = spec.get("dnsPolicy", "ClusterFirst")
+    if spec.get("hostNetwork") and policy == "ClusterFirst":
+        policy = "Default"
+    searches = tuple((spec.get("dnsConfig") or {}).get("searches") or ())
+    return PodDnsSpec(spec.get("hostname") or pod["metadata"]["name"], spec.get("subdomain", ""), policy, searches)
 
 
 def join_list(plan: Plan, members: Sequence[DatabasePodDns] = ()) -> list[str]:

@@ -1,32 +1,28 @@
 """Attempt TLS handshakes and logins at every database pod from every region.
 
 One probe pod per region makes the attempts that must fail in a single agent run. A control login precedes and follows
-them. The runner makes it through a tunnel, because whoever may exec into a probe pod could read credentials there.
+them.
 """
 
 import base64
-import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from pathlib import Path
+from functools import partial
 from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from meshproof.analysis.formation.members import client_regions, database_of
-from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.redaction import register
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain, Tls
-from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan, Plan
-from meshproof.probes.agent.authentication import attempt_login
-from meshproof.probes.database.interface import DatabaseError, Dialer
+from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.database.workload import ADMIN_DATABASE
 from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import (
@@ -36,15 +32,13 @@ from meshproof.probes.observers.tls.certificates import (
     describe_certificates,
     forged_credential,
 )
+from meshproof.probes.observers.tls.control_logins import ControlClient, Route
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 5.0
-CONTROL_TIMEOUT = timedelta(seconds=10)
-"""Longer, because a control login also crosses the API server."""
-
 EXEC_TIMEOUT = timedelta(seconds=45)
 PARTS = ("presented", "logins")
 
@@ -56,11 +50,6 @@ REPLICATOR = "replicator"
 
 DEMO_USERS = ("craig", "cockroach")
 PUBLISHED_PASSWORD = "cockroach"  # noqa: S105 - from public tutorials
-FIND_USERS = "SELECT rolname FROM pg_catalog.pg_roles WHERE rolname IN (%s, %s)"
-"""Any user may read this view, in both engines."""
-
-LOGIN_DATABASE = "postgres"
-"""Exists by default in both engines."""
 
 CONSOLE_PATHS = {COCKROACHDB: "/_status/vars"}
 DEFAULT_CONSOLE_PATH = "/metrics"
@@ -72,15 +61,9 @@ UNRELATED_SQLSTATES = ("53", "57P03", "58", "XX")
 
 @dataclass(frozen=True)
 class LoginCredentials:
-    """Valid and forged credentials. They must never appear in an argv, log, fact or report.
-
-    Attributes:
-        key_files: the paths of the user's certificate and key on the runner; None for a login by password.
-    """
+    """The name of the SQL user, forged credentials and the planned CAs. None of them grants access."""
 
     user: str
-    key_files: tuple[str, str] | None
-    password: str
     forged_user: ClientCredential
     forged_node: ClientCredential
     ca_pem: str
@@ -106,8 +89,8 @@ class LoginProbe:
 
 
 AuthProbe: TypeAlias = HandshakeProbe | LoginProbe
-Route: TypeAlias = tuple[str, MemberPod]
-"""The region of a client, and the pod at which it logs in."""
+_Result: TypeAlias = tuple[str, AuthProbe, Handshake]
+"""A probe, with its source region and the agent's result."""
 
 
 def observe_authentication(
@@ -130,10 +113,7 @@ def observe_authentication(
     )
     if not addressable:
         return replace(facts, gaps=tuple(gaps))
-    try:
-        credentials = load_credentials(access or DatabaseAccess(user=NODE, ca_file=""), trusted)
-    except OSError as error:
-        return replace(facts, gaps=(*gaps, Gap.of("", "credentials of the database", error, PARTS)))
+    credentials = forge_credentials(access.user if access else NODE, trusted)
     sources = {pod.region: pod for pod in reversed(probe_set.clients())}
     gaps += [
         Gap.of(region, "database login probes", probe_set.absence(region), PARTS)
@@ -141,108 +121,73 @@ def observe_authentication(
         if region not in sources
     ]
     probes = {region: list(plan_handshakes(design, region, addressable)) for region in sources}
-    # A rejected login proves nothing without the control login, so none is attempted without `database.access`.
-    routes = choose_routes(design, sorted(sources), addressable) if access else []
+    run_in_pods = partial(_run_in_pods, clusters, sources, credentials, gaps)
+    if access is None:  # a rejected login proves nothing without the control login, so none is attempted
+        return _with_results(facts, run_in_pods(probes), (*trusted, *console_cas), gaps)
+    routes = choose_routes(design, sorted(sources), addressable)
     with closing(Tunnels(clusters, probe_set)) as tunnels:
-        before = _control_logins(tunnels, plan, routes, credentials)
-        working = [route for route, controls in before.items() if controls[0].accepted]
-        demo_users = _find_demo_users(tunnels, plan, access, working, gaps) if access else None
+        tunnels.start()
+        control = ControlClient(tunnels, plan, access)
+        before = control.log_in(routes)
+        working = [route for route, logins in before.items() if logins[0].accepted]
+        demo_users = _find_demo_users(control, working, gaps)
         for source, member in routes:
-            probes[source] += plan_rejected_logins(plan, member, credentials.user, demo_users or ())
-        results = list(_run_in_pods(clusters, sources, probes, credentials, gaps))
-        after = _control_logins(tunnels, plan, working, credentials)
-    presented = []
-    logins = [login for controls in before.values() for login in controls]
+            probes[source] += plan_rejected_logins(plan, member, access.user, demo_users or ())
+        results = run_in_pods(probes)
+        after = control.log_in(working)
+    controls = tuple(login for logins in (*before.values(), *after.values()) for login in logins)
+    facts = replace(facts, logins=controls, demo_users=demo_users)
+    return _with_results(facts, results, (*trusted, *console_cas), gaps)
+
+
+def _find_demo_users(control: ControlClient, routes: Sequence[Route], gaps: list[Gap]) -> tuple[str, ...] | None:
+    try:
+        return control.find_users(routes, DEMO_USERS)
+    except (DatabaseError, OSError) as error:
+        gaps.append(Gap.of("", "the database's users", error, ("demo_users",)))
+        return None
+
+
+def _with_results(
+    facts: Tls, results: Iterable[_Result], trusted: Sequence[x509.Certificate], gaps: Iterable[Gap]
+) -> Tls:
+    presented, logins = [], list(facts.logins)
     for source, probe, result in results:
         if isinstance(probe, HandshakeProbe):
-            presented.append(parse_handshake(source, probe, result, (*trusted, *console_cas)))
+            presented.append(parse_handshake(source, probe, result, trusted))
         else:
             logins.append(parse_login(source, probe, result))
-    logins += (login for controls in after.values() for login in controls)
-    return replace(facts, presented=tuple(presented), logins=tuple(logins), demo_users=demo_users, gaps=tuple(gaps))
+    return replace(facts, presented=tuple(presented), logins=tuple(logins), gaps=tuple(gaps))
 
 
 def _run_in_pods(
     clusters: Clusters,
     sources: Mapping[str, ProbePod],
-    probes: Mapping[str, Sequence[AuthProbe]],
     credentials: LoginCredentials,
     gaps: list[Gap],
-) -> Iterator[tuple[str, AuthProbe, Handshake]]:
-    """Yield each probe with its source region and its result."""
+    probes: Mapping[str, Sequence[AuthProbe]],
+) -> list[_Result]:
     plan = database_of(clusters.fleet.plan)
 
     def work(cluster: Cluster, pod: ProbePod) -> HandshakesResult:
         targets = [build_target(probe, plan, credentials) for probe in probes[pod.region]]
         return run_operation(cluster, pod, ops.authenticate(timeout=TIMEOUT_S, targets=targets), within=EXEC_TIMEOUT)
 
+    results: list[_Result] = []
     for pod, response in clusters.each(sources.values(), lambda pod: pod.region, work):
         if isinstance(response, ProbeError):
             gaps.append(Gap.of(pod.region, "database login probes", response, PARTS))
             continue
         for probe, result in zip(probes[pod.region], response["targets"], strict=True):
-            yield pod.region, probe, result
+            results.append((pod.region, probe, result))
+    return results
 
 
-def _control_logins(
-    tunnels: Tunnels, plan: DatabasePlan, routes: Sequence[Route], credentials: LoginCredentials
-) -> dict[Route, list[Login]]:
-    """Log in from the runner on each route. The first login of a route is that on the SQL port."""
-    ports = [DatabasePort.SQL]
-    if plan.engine == COCKROACHDB and credentials.key_files:  # TLS on the RPC port accepts any certificate of the CA
-        ports.append(DatabasePort.RPC)
-
-    def log_in(route: Route) -> list[Login]:
-        source, member = route
-        probes = (LoginProbe(member, port, LoginKind.AUTHORIZED, credentials.user) for port in ports)
-        targets = ((probe, build_target(probe, plan, credentials)) for probe in probes)
-        return [_log_in_through(tunnels, source, probe, target) for probe, target in targets]
-
-    if routes:
-        tunnels.start()
-    return dict(map_concurrently(log_in, routes))
-
-
-def _log_in_through(dialer: Dialer, source: str, probe: LoginProbe, target: HandshakeTarget) -> Login:
-    address, port = dialer.forward(source, target["address"], target["port"])
-    seconds = CONTROL_TIMEOUT.total_seconds()
-    result = attempt_login({**target, "address": address, "port": port}, seconds, time.monotonic() + seconds)
-    login = parse_login(source, probe, result)
-    error = dialer.last_error(source, target["address"], target["port"])
-    if error and not login.accepted:  # the runner sees only that the tunnel closed the connection
-        return replace(login, accepted=None, detail=error)
-    return login
-
-
-def _find_demo_users(
-    dialer: Dialer, plan: DatabasePlan, access: DatabaseAccess, routes: Sequence[Route], gaps: list[Gap]
-) -> tuple[str, ...] | None:
-    """Return those of `DEMO_USERS` that exist, from the first pod that answers; None, with a gap, if none does."""
-    from meshproof.probes.database import session  # psycopg is slow to load, and every process imports the observers
-
-    parameters = session.login_parameters(access) | {"dbname": LOGIN_DATABASE}
-    failure: object = "no control login succeeded"
-    for source, member in routes:
-        endpoint = dialer.forward(source, str(member.address), plan.sql_port)
-        deadline = time.monotonic() + CONTROL_TIMEOUT.total_seconds()
-        try:
-            connection = session.open_connection(parameters, member.fqdn, endpoint, deadline)
-            with closing(session.SqlSession(connection)) as sql:
-                return tuple(sorted(name for (name,) in sql.query(FIND_USERS, DEMO_USERS, within=CONTROL_TIMEOUT)))
-        except DatabaseError as error:
-            failure = error
-    gaps.append(Gap.of("", "the database's users", failure, ("demo_users",)))
-    return None
-
-
-def load_credentials(access: DatabaseAccess, trusted: Sequence[x509.Certificate]) -> LoginCredentials:
-    """Load the declared credentials and forge untrusted ones. Raises OSError if a file is unreadable."""
-    password = Path(access.password).read_text(encoding="utf-8") if access.password else ""
+def forge_credentials(user: str, trusted: Sequence[x509.Certificate]) -> LoginCredentials:
+    """Forge certificates for the SQL user and for a node, from a CA that only has the name of the planned one."""
     return LoginCredentials(
-        access.user,
-        (access.certificate, access.key) if access.certificate and access.key else None,
-        register(password.rstrip("\n")),
-        forged_credential(trusted[0], access.user),
+        user,
+        forged_credential(trusted[0], user),
         forged_credential(trusted[0], NODE),
         "".join(ca.public_bytes(Encoding.PEM).decode("ascii") for ca in trusted),
     )
@@ -310,29 +255,20 @@ def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredent
         return {**target, "name": probe.name, "ca": credentials.ca_pem}
     if probe.attempt is LoginKind.PLAINTEXT and not sql:
         return {**target, "plain": True, "request": base64.b64encode(console_request(probe, plan)).decode()}
-    login: HandshakeTarget = {**target, "startup": {"user": probe.user, "database": LOGIN_DATABASE}}
+    login: HandshakeTarget = {**target, "startup": {"user": probe.user, "database": ADMIN_DATABASE}}
     if probe.attempt is LoginKind.PLAINTEXT:
         return {**login, "plain": True, "upgrade": False}
     if probe.attempt is LoginKind.FOREIGN_NODE:
         return _with_certificate(_as_inter_node(target, plan), credentials.forged_node)
-    if probe.port is DatabasePort.RPC:
-        return _with_key_files(_as_inter_node(target, plan), credentials)
     if probe.attempt is LoginKind.FOREIGN_CERTIFICATE:
         return _with_certificate(login, credentials.forged_user)
     if probe.attempt is LoginKind.PUBLISHED_PASSWORD:
         return {**login, "password": PUBLISHED_PASSWORD}
-    if probe.attempt is LoginKind.AUTHORIZED and credentials.key_files is None:
-        # Send the real password only to a verified server.
-        return {**login, "password": credentials.password, "ca": credentials.ca_pem}
-    return _with_key_files(login, credentials) if probe.attempt is LoginKind.AUTHORIZED else login
+    return login
 
 
 def _with_certificate(target: HandshakeTarget, credential: ClientCredential) -> HandshakeTarget:
     return {**target, "certificate": credential.certificate, "key": credential.key}
-
-
-def _with_key_files(target: HandshakeTarget, credentials: LoginCredentials) -> HandshakeTarget:
-    return {**target, "key_files": credentials.key_files} if credentials.key_files else target
 
 
 def _as_inter_node(target: HandshakeTarget, plan: DatabasePlan) -> HandshakeTarget:

@@ -95,6 +95,7 @@ class _NodeResult:
     settings: tuple[KernelSetting, ...] = ()
     clock: ClockOffset | None = None
     gaps: tuple[Gap, ...] = ()
+    pod_port_probes: tuple[UnderlayPortProbe, ...] = ()
 
 
 @observer("underlay")
@@ -127,10 +128,14 @@ def observe_underlay(clusters: Clusters, probe_set: ProbeSet) -> Underlay:
         clocks=tuple(result.clock for result in results if result.clock is not None),
         gaps=(
             *inventory.gaps,
-            *(replace(gap, parts=("traces", "port_probes", "settings", "clocks")) for gap in node_gaps),
+            *(
+                replace(gap, parts=("traces", "port_probes", "pod_port_probes", "settings", "clocks"))
+                for gap in node_gaps
+            ),
             *outside_gaps,
         ),
         node_sample=sample,
+        pod_port_probes=tuple(probe for result in results for probe in result.pod_port_probes),
     )
 
 
@@ -158,7 +163,7 @@ def _probe_from_nodes(
     planned: Sequence[PortProbeSpec],
     sample: NodeSample | None,
 ) -> list[_NodeResult]:
-    """Run the agent on every node. Without a host-network pod, only the clock is measured."""
+    """Run the agent on every node. Without a host-network pod, only the clock and the mesh control plane are probed."""
     hosts = probe_set.on_hosts()
     covered = {(pod.region, pod.node) for pod in hosts}
     fallbacks = {(pod.region, pod.node): pod for pod in probe_set.on_pods() if (pod.region, pod.node) not in covered}
@@ -169,7 +174,9 @@ def _probe_from_nodes(
     traced = remote_targets(port_plan.endpoints, sample or NodeSample(clusters.run_id, MAX_TRACE_TARGETS))
 
     def probe_node(cluster: Cluster, pod: ProbePod) -> _NodeResult:
-        specs = specs_by_node.get((pod.region, pod.node), []) if pod.on_host else []
+        specs = specs_by_node.get((pod.region, pod.node), [])
+        if not pod.on_host:  # to keep pods from the other ports is common hardening, and to try them raises alerts
+            specs = [spec for spec in specs if spec.role is PortRole.MESH_CONTROL_PLANE]
         targets = traced.get((pod.region, pod.node), []) if pod.on_host else []
         agent_run = run_probe(
             cluster, pod, _operations(specs, targets, clusters.fleet.plan.budgets.clock_offset), within=AGENT_TIMEOUT
@@ -227,7 +234,7 @@ def read_run(
     port_probes: tuple[UnderlayPortProbe, ...] = ()
     if "error" not in files and pod.on_host:
         settings = tuple(read_settings(pod, ops.read.result(files)["contents"]))
-    if "error" not in probes and pod.on_host:
+    if "error" not in probes:
         *by_ttl, connects = ops.probe.result(probes)["batches"]
         traces = tuple(
             read_trace(pod.endpoint, target, [_hop_result(batch, index) for batch in by_ttl])
@@ -240,6 +247,8 @@ def read_run(
             )
         )
     offset = None if "error" in clock else read_clock(pod, ops.clock.result(clock)["rounds"])
+    if not pod.on_host:
+        return _NodeResult(clock=offset, gaps=tuple(gaps), pod_port_probes=port_probes)
     return _NodeResult(traces, port_probes, settings, offset, tuple(gaps))
 
 

@@ -134,6 +134,7 @@ NET-UNDR-007 test_paths_between_regions_are_private: {examined: 24, underlay: '*
 NET-UNDR-010 test_host_policy_allows_tunnel: {}
 NET-UNDR-010 test_security_groups_allow_tunnel: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-UNDR-010 test_underlay_carries_tunnel_packets: {examined: 30, encapsulation: '* crafted', inventory: none}
+NET-UNDR-011 test_pods_reach_the_mesh_control_plane: {}
 NET-UNDR-011 test_required_ports_are_unfiltered: {examined: 39, configuration: none, inventory: all, routing: none, underlay: none}
 NET-UNDR-011 test_security_groups_allow_required_ports: {examined: 15, inventory: all, networks: '* instances security_groups', routing: none}
 NET-UNDR-012 test_administrator_reaches_ssh_and_api: {examined: 9, underlay: none}

@@ -1,5 +1,6 @@
 """The predicted coverage of the sample files. tests/lab/two_regions/test_whole_runs.py compares one with a run."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -148,3 +149,17 @@ def test_reasons_for_not_testing_do_not_depend_on_the_order_of_the_checks(sample
     expected = reasons()
     monkeypatch.setattr(coverage, "all_checks", lambda: reversed(checks))
     assert reasons() == expected
+
+
+@pytest.mark.parametrize(("sample", "column"), [("aws-calico", 2), ("azure-cilium", 3)])
+def test_the_manual_lists_what_needs_a_higher_tier(sample, column):
+    section = (ROOT / "docs/reference/security.md").read_text().split("## What only a higher tier finds")[1]
+    lines = section.partition("\n## ")[0].splitlines()
+    rows = [
+        [cell.strip(" `") for cell in line.split("|")[1:]] for line in lines if re.match(r"\| [A-Z]+-[A-Z]+ ", line)
+    ]
+    listed = {f"{row[0]}-{number}": row[1] for row in rows for number in re.findall(r"\d{3}", row[column])}
+    fleet = fleet_of(sample)
+    enabled = {Capability.DATABASE, Capability.FEDERATION, Capability.PACKET_CAPTURE, Capability.OUTSIDE}
+    added = tier_coverage(replace(fleet, capabilities=fleet.capabilities | enabled))
+    assert listed == {each: str(tier) for tier in (Tier.NODE_ACCESS, Tier.SECRETS) for each in added[tier]}

@@ -19,6 +19,7 @@ from meshproof.probes.database import session
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls import authentication
+from meshproof.probes.observers.tls.control_logins import ControlClient
 from meshproof.probes.observers.tls.observer import observe_tls
 from meshproof.suites.tls import test_authentication as logins
 from meshproof.suites.tls import test_certificates as checks
@@ -94,18 +95,19 @@ LOGIN_CHECKS = (
 
 
 def fake_tunnels(monkeypatch, users=(), error=""):
-    """Replace the runner's own connections, and return the list that receives the targets of its logins."""
+    """Replace the runner's own connections, and return the list that receives the parameters of its logins."""
     targets = []
 
-    def attempt_login(target, *_limits):
-        targets.append(target)
-        return {"outcome": "open", "closed": True} if error else {"outcome": "open", "ready": True}
+    def open_connection(parameters, *_destination):
+        targets.append(parameters)
+        if error:
+            raise DatabaseError("server closed the connection unexpectedly")
 
     tunnels = Mock(forward=lambda *_: ("127.0.0.1", 1), last_error=lambda *_: error)
     query = Mock(side_effect=users) if isinstance(users, Exception) else lambda *_, **__: [(each,) for each in users]
     monkeypatch.setattr(authentication, "Tunnels", lambda *_: tunnels)
-    monkeypatch.setattr(authentication, "attempt_login", attempt_login)
-    monkeypatch.setattr(session, "open_connection", Mock())
+    monkeypatch.setattr(ControlClient, "_start_http2", Mock())
+    monkeypatch.setattr(session, "open_connection", open_connection)
     monkeypatch.setattr(session, "SqlSession", lambda _: Mock(query=query))
     return targets
 
@@ -134,8 +136,8 @@ def outcomes(tls):
 @pytest.mark.parametrize("tier", [Tier.PROBES, Tier.SECRETS])
 def test_only_the_runner_uses_the_credentials(monkeypatch, tier):
     tls, sent, controls = observe(monkeypatch, tier=tier)
-    assert not {key for targets in sent.values() for target in targets for key in target} & {"key_files", "password"}
-    assert {target["key_files"] for target in controls} == {("root.crt", "root.key")}
+    assert not any("password" in target for targets in sent.values() for target in targets)
+    assert {each["sslkey"] for each in controls} == {"root.key"}, "the file does not exist, so nothing else read it"
     assert outcomes(tls) == ["met"] * 4
 
 

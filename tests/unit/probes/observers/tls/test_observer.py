@@ -2,15 +2,22 @@
 
 import base64
 import os
+import socket
+import ssl
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from ipaddress import IPv4Address
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.lab.database import standin
 from meshproof.model.facts import COCKROACHDB, DatabasePort, LoginKind
+from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
+from meshproof.probes.database import session
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.tls.authentication import (
     REPLICATOR,
@@ -28,6 +35,7 @@ from meshproof.probes.observers.tls.certificates import (
     key_fingerprint,
     load_certificates,
 )
+from meshproof.probes.observers.tls.control_logins import ControlClient
 from meshproof.probes.observers.tls.observer import mark_ca_keys
 from meshproof.probes.observers.tls.secrets import FILES_SCRIPT, parse_files, read_secrets
 from tests.unit.probes.certificate_authority import CertificateAuthority
@@ -38,8 +46,6 @@ NODE = CA.issue("node", names=("db.east", "*.db.east"))
 MEMBER = MemberPod("east", "east", "cockroachdb-0", "cockroachdb-0.east", IPv4Address("192.168.0.5"), ("/certs",))
 CREDENTIALS = LoginCredentials(
     "root",
-    ("client.root.crt", "client.root.key"),
-    "",
     forged_credential(CA.certificate, "root"),
     forged_credential(CA.certificate, "node"),
     "",
@@ -156,19 +162,13 @@ def entry(attempt, port=DatabasePort.SQL, user="root"):
     return LoginProbe(MEMBER, port, attempt, user)
 
 
-def test_only_control_login_uses_real_key():
-    for attempt in LoginKind:
-        target = build_target(entry(attempt), PLAN, CREDENTIALS)
-        assert ("key_files" in target) is (attempt is LoginKind.AUTHORIZED)
-
-
-def test_password_requires_server_verification():
-    credentials = LoginCredentials("app", None, "secret", CREDENTIALS.forged_user, CREDENTIALS.forged_node, CA.pem)
-    for attempt in LoginKind:
-        target = build_target(entry(attempt), PLAN, credentials)
-        if target.get("password") == "secret":
-            assert attempt is LoginKind.AUTHORIZED
-            assert target["ca"] == CA.pem
+def test_password_requires_server_verification(monkeypatch, tmp_path):
+    (tmp_path / "password").write_text("secret-of-the-control")
+    monkeypatch.setattr(session, "open_connection", opened := Mock())
+    access = DatabaseAccess("app", "ca.crt", password=str(tmp_path / "password"))
+    ControlClient(Mock(), PLAN, access).log_in([("west", MEMBER)])
+    parameters, host, *_ = opened.call_args.args
+    assert (parameters["sslmode"], parameters["sslrootcert"], host) == ("verify-full", "ca.crt", MEMBER.fqdn)
 
 
 def test_inter_node_protocol_follows_engine():
@@ -226,6 +226,29 @@ def test_finds_hidden_large_and_single_file_keys(tmp_path):
     assert gap.subject.endswith("/large")
 
 
-@pytest.mark.parametrize("attempt", [LoginKind.FOREIGN_NODE, LoginKind.AUTHORIZED])
-def test_inter_node_probe_and_control_use_rpc_port(attempt):
-    assert build_target(entry(attempt, DatabasePort.RPC), DatabasePlan(ports=(1, 2, 3)), CREDENTIALS)["port"] == 3
+def test_inter_node_probe_uses_rpc_port():
+    probe = entry(LoginKind.FOREIGN_NODE, DatabasePort.RPC)
+    assert build_target(probe, DatabasePlan(ports=(1, 2, 3)), CREDENTIALS)["port"] == 3
+
+
+@pytest.mark.parametrize(("issuer", "accepted"), [(CA, True), (CertificateAuthority(), False)])
+def test_inter_node_control_presents_the_certificate_on_the_rpc_port(monkeypatch, tmp_path, issuer, accepted):
+    for name, credential in (("node", NODE), ("root", issuer.issue("root"))):
+        (tmp_path / name).write_text(credential.certificate + credential.key)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cadata=CA.pem)
+    context.verify_mode, context.verify_flags = ssl.CERT_REQUIRED, ssl.VERIFY_DEFAULT
+    context.load_cert_chain(tmp_path / "node")
+
+    def serve():
+        with suppress(OSError), context.wrap_socket(listener.accept()[0], server_side=True) as client:
+            client.recv(64)
+            client.sendall(bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
+
+    monkeypatch.setattr(session, "open_connection", Mock())
+    access = DatabaseAccess("root", "ca.crt", str(tmp_path / "root"), str(tmp_path / "root"))
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        pool.submit(serve)
+        dialer = Mock(forward=Mock(return_value=listener.getsockname()), last_error=lambda *_: "")
+        logins = ControlClient(dialer, DatabasePlan(ports=(1, 2, 3)), access).log_in([("west", MEMBER)])
+    assert [each.accepted for each in logins["west", MEMBER]] == [True, accepted]
+    dialer.forward.assert_called_with("west", "192.168.0.5", 3)

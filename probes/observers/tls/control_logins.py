@@ -1,0 +1,104 @@
+"""Log in with `database.access`, as the control for the logins that must fail.
+
+The runner makes these connections through a tunnel, because whoever may exec into a probe pod could read credentials
+there. TLS ends at the runner, so the pod relays only encrypted bytes.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING, TypeAlias
+
+from meshproof.concurrency import map_concurrently
+from meshproof.model.facts import COCKROACHDB, DatabasePort, Login, LoginKind
+from meshproof.model.fleet import DatabaseAccess
+from meshproof.model.plan import DatabasePlan
+from meshproof.probes.database.interface import DatabaseError, Dialer
+from meshproof.probes.database.workload import ADMIN_DATABASE
+from meshproof.probes.observers.database_pods import MemberPod
+from meshproof.probes.observers.tls.certificates import HTTP2_PREFACE, HTTP2_SETTINGS
+
+if TYPE_CHECKING:
+    from meshproof.probes.database.session import SqlSession
+
+TIMEOUT = timedelta(seconds=10)
+
+FIND_USERS = "SELECT rolname FROM pg_catalog.pg_roles WHERE rolname IN ({})"
+"""The view needs no privilege in PostgreSQL, and CockroachDB has it too."""
+
+Route: TypeAlias = tuple[str, MemberPod]
+"""The region of a client, and the pod at which it logs in."""
+
+
+@dataclass(frozen=True)
+class ControlClient:
+    """The declared SQL user, as a client in any region."""
+
+    dialer: Dialer
+    plan: DatabasePlan
+    access: DatabaseAccess
+
+    def log_in(self, routes: Sequence[Route]) -> dict[Route, list[Login]]:
+        """Log in on all routes concurrently. The first login of a route is that on the SQL port."""
+        ports = [DatabasePort.SQL]
+        if self.plan.engine == COCKROACHDB and self.access.certificate:
+            ports.append(DatabasePort.RPC)  # TLS on that port accepts any certificate of the CA
+        return dict(map_concurrently(lambda route: [self._attempt(route, port) for port in ports], routes))
+
+    def find_users(self, routes: Sequence[Route], names: Sequence[str]) -> tuple[str, ...]:
+        """Return those of the users that exist, from the first pod that answers. Raises DatabaseError or OSError."""
+        statement = FIND_USERS.format(", ".join("%s" for _ in names))
+        failure = DatabaseError("no control login succeeded")
+        for route in routes:
+            try:
+                with closing(self._open_session(*route)) as session:
+                    return tuple(sorted(name for (name,) in session.query(statement, tuple(names), within=TIMEOUT)))
+            except DatabaseError as error:
+                failure = error
+        raise failure
+
+    def _attempt(self, route: Route, port: DatabasePort) -> Login:
+        source, member = route
+        accepted, detail = True, "logged in"
+        try:
+            if port is DatabasePort.SQL:
+                self._open_session(source, member).close()
+            else:
+                self._start_http2(source, member)
+        except (DatabaseError, OSError) as error:
+            # Of a connection that failed in the pod, the runner sees only that the tunnel closed it.
+            number = self.plan.sql_port if port is DatabasePort.SQL else self.plan.rpc_port
+            accepted, detail = False, self.dialer.last_error(source, str(member.address), number) or str(error)
+        return Login(source, member.region, member.name, port, LoginKind.AUTHORIZED, self.access.user, accepted, detail)
+
+    def _open_session(self, source: str, member: MemberPod) -> SqlSession:
+        from meshproof.probes.database import session  # psycopg is slow to load, and every process imports observers
+
+        parameters = session.login_parameters(self.access) | {"dbname": ADMIN_DATABASE}
+        if "password" not in parameters:  # nothing secret is sent, and other requirements judge the certificate
+            del parameters["sslrootcert"]
+            parameters["sslmode"] = "require"
+        endpoint = self.dialer.forward(source, str(member.address), self.plan.sql_port)
+        deadline = time.monotonic() + TIMEOUT.total_seconds()
+        return session.SqlSession(session.open_connection(parameters, member.fqdn, endpoint, deadline))
+
+    def _start_http2(self, source: str, member: MemberPod) -> None:
+        """Raise OSError unless the RPC port answers the connection preface with its SETTINGS frame."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.set_alpn_protocols(["h2"])
+        context.load_cert_chain(str(self.access.certificate), self.access.key, password=lambda: b"")  # never prompt
+        endpoint = self.dialer.forward(source, str(member.address), self.plan.rpc_port)
+        with (
+            socket.create_connection(endpoint, TIMEOUT.total_seconds()) as plain,
+            context.wrap_socket(plain, server_hostname=member.fqdn) as secured,
+        ):
+            secured.sendall(HTTP2_PREFACE)
+            if secured.recv(64)[3:4] != bytes([HTTP2_SETTINGS]):
+                raise ConnectionError("no HTTP/2 response")
