@@ -251,9 +251,7 @@ requirements:
         pod resolves the local name, but not the new one after `budgets.convergence`.
       inconclusive: A probe or its control failed, the Service could not be created, or a node sent no query.
     remedy: >-
-      For stale records, restore the pod's access to the API server, and restart it.
-      If another node or pod is named, check its filters and Service rules. Otherwise check
-      `dns.external_name`, `regions[].dns_address` and `service_cidr` in the environment file. If the file is
+      Check `dns.external_name`, `regions[].dns_address` and `service_cidr` in the environment file. If the file is
       correct, check `kubernetes` and `forward` in the root server block, and egress from the DNS pods.
     layer: dns
     symptom_of: [dns-failure]

@@ -99,9 +99,8 @@ requirements:
         has moved or needs a login (3xx, 4xx).
     remedy: >-
       Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
-      correct, run `kubectl describe pod` and read the log of the database container. If a pod responds to other pods
-      but is not Ready, find the host firewall rule or host policy that blocks the kubelet. If it does not respond,
-      check DNS, network policy and TLS on the console port (SEC-TLS-002).
+      correct, run `kubectl describe pod` and read the log of the database container. Then check DNS, network policy and
+      TLS on the console port (SEC-TLS-002).
     layer: sql  # policy if only the kubelet gets no response
     symptom_of: [database-degraded]
     causes: [database-outage]

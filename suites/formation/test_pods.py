@@ -165,11 +165,17 @@ def _readiness_finding(
     unready = [pod for pod in pods if not pod.ready]
     waiting = format_list(f"{pod.name} is {pod.phase}" for pod in unready)
     observed = f"{ready} of {total} Ready" if pods or stateful_sets else "not found"
-    cause, layer = "the StatefulSet was scaled" if stateful_sets and total != planned else None, None
-    if total == planned and unready and all(healthy.get((region, pod.name)) for pod in unready):
-        cause, layer = "the health endpoints respond to other pods: a host firewall blocks the kubelet", Layer.POLICY
-    observed = "; ".join(filter(None, (observed, waiting)))
-    return Finding(subject, f"{planned} of {planned} pods Ready", observed, cause, layer)
+    finding = Finding(subject, f"{planned} of {planned} pods Ready", "; ".join(filter(None, (observed, waiting))))
+    if total != planned:
+        return replace(finding, cause="the StatefulSet was scaled" if stateful_sets else None)
+    if unready and all(healthy.get((region, pod.name)) for pod in unready):
+        return replace(
+            finding,
+            cause="the health endpoints respond to other pods: a host firewall blocks the kubelet",
+            layer=Layer.POLICY,
+            remedy="Allow the kubelet to reach the pod's console port, in the node's firewall and in host policy.",
+        )
+    return finding
 
 
 @requirement("DB-FORM-015")

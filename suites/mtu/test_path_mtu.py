@@ -41,6 +41,9 @@ from meshproof.model.subjects import Place
 from meshproof.model.verdict import Finding, Verdict, conclude
 from meshproof.suites import skips
 
+MAX_SEGMENT = 9000
+"""Bytes, with jumbo frames."""
+
 FLUSH_PMTU = "run `ip route flush cache` there, or wait for net.ipv4.route.mtu_expires (600 s by default)"
 
 CLOUD_PMTU = {"aws": 8500, "azure": 1500}
@@ -481,12 +484,13 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
     has_stalled = transfer.longest_stall > budget
     if transfer.changed:
         yield corruption_finding(subject, changed=transfer.changed, compared=transfer.sent)
-    elif has_stalled and transfer.sent >= transfer.requested and transfer.changed is None:
-        # The receiver reports its count when it gets the FIN.
+    elif has_stalled and _lacks_only_the_fin(transfer):
+        missing = transfer.requested - transfer.sent
+        exception = f", except for {missing} bytes in the segment with the FIN" if missing > 0 else ""
         yield Finding(
             subject,
             "the connection to close",
-            f"all {format_megabytes(transfer.requested)} arrived, but the connection did not close "
+            f"all {format_megabytes(transfer.requested)} arrived{exception}, but the connection did not close "
             f"within {transfer.longest_stall:.1f} s",
             "a packet filter or a middlebox drops segments with the flag FIN",
             remedy="Look for rules that match TCP flags or the conntrack state, on both nodes and between them.",
@@ -506,6 +510,11 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
             "throughput is too low",
             remedy="Check the path for packet loss and bandwidth limits (`tc -s qdisc`).",
         )
+
+
+def _lacks_only_the_fin(transfer: BulkTransfer) -> bool:
+    """The receiver reports when it gets the FIN, which the sender may have put in its last segment of data."""
+    return transfer.changed is None and transfer.requested - transfer.sent < MAX_SEGMENT
 
 
 def _cross_region_paths(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:

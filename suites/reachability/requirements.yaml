@@ -109,8 +109,7 @@ requirements:
         A probe or its control failed, the Service could not be created, a region sent no query or, without routed
         services, the responding cluster is unknown.
     remedy: >-
-      For stale Service rules, read the log of kube-proxy or its replacement on that node, and restart it. Otherwise
-      check `cni.services_routed` and `regions[].dns_address` in the environment file. If the file is correct, check the
+      Check `cni.services_routed` and `regions[].dns_address` in the environment file. If the file is correct, check the
       routes to the service CIDRs, kube-proxy or its replacement, and the endpoints of kube-dns.
     layer: service
     end_to_end: true
@@ -249,10 +248,7 @@ requirements:
         flows in a UDP tunnel were delayed on Linux before 5.18.
     remedy: >-
       Check the error and drop counters of the reported node or link (`ip -s link`, `tc -s qdisc`, `conntrack -S`), and
-      the cloud's packet and connection allowances. If single flows fail, run `traceroute --sport=PORT` between the
-      nodes with many ports to find the hop, and take that member out of its ECMP group or link aggregation. A reported
-      port selects the same path only without a UDP tunnel. For a range of source ports, allow all of
-      `net.ipv4.ip_local_port_range` in the stateless filters of both directions.
+      the cloud's packet and connection allowances.
     layer: encapsulation  # underlay if the nodes lose packets too
     end_to_end: true
     per_path: true
@@ -398,8 +394,7 @@ requirements:
         a full-size segment, as one without TLS may; or an agent failed.
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
-      pod (`nft list ruleset`, `tc filter show`, `ip link`). Remove a reported annotation from the pod template, unless
-      its limit suffices for the recovery of a node.
+      pod (`nft list ruleset`, `tc filter show`, `ip link`).
     layer: policy  # mtu if only full-size segments are lost
     end_to_end: true
     per_path: true

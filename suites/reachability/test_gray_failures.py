@@ -172,6 +172,8 @@ def _dead_path_findings(loss: PacketLoss, samples: Sequence[LossSample], dead: s
             f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}",
             "one member of an ECMP group or link aggregation drops its flows",
             path_layer(in_underlay(place, hosts, 0)),
+            remedy="Run `traceroute --sport=PORT` between the nodes with many ports to find the hop, and take that "
+            "member out of its group. A reported port selects the same path only without a UDP tunnel.",
         )
 
 
@@ -236,6 +238,7 @@ def _blocked_source_ports(samples: Sequence[LossSample]) -> Iterator[Finding]:
             f"connections from the source ports {ports} fail ({share:.0%} of those tried); other ports work",
             "a stateless filter, such as a network ACL, allows only a part of the ephemeral ports",
             path_layer(in_underlay(place, cells, 0)),
+            remedy="Allow all of `net.ipv4.ip_local_port_range` in the stateless filters of both directions.",
         )
 
 
@@ -449,6 +452,7 @@ def _limited_pods(database_ports: DatabasePorts) -> Iterator[Finding]:
             "a CNI that supports the annotation also applies it to replication and recovery",
             effects=(),
             advisory=True,
+            remedy="Remove the annotation from the pod template, unless its limit suffices for the recovery of a node.",
         )
 
 

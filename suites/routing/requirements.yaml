@@ -216,8 +216,7 @@ requirements:
         A node's routes, or a cluster's inventory, IPAM blocks or VPC, could not be read; or a device, next hop or owner
         is unknown.
     remedy: >-
-      For a missing route, trace it from the CNI agent on the owning node to the affected node, and check the filters on
-      the way. For a wrong one, remove static or stale routes (`ip route show table all`).
+      Check the routes of the reported node (`ip route show table all`), and remove any that is static or stale.
     cni_remedy:
       calico: Check the encapsulation of the remote CIDR's IPPool, and `keepOriginalNextHop`.
       cilium: Check `routing-mode` and `tunnel-protocol`.

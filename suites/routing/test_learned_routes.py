@@ -10,7 +10,13 @@ from ipaddress import IPv4Address, IPv4Network
 from meshproof import NodeRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.probed_routes import ProbedAddresses, probe_gaps, probed_addresses
 from meshproof.analysis.routing.expected import RemoteBlock, planned_nodes, prefix_table, remote_blocks, remote_filter
-from meshproof.analysis.routing.settings import RouteSettings, not_learned_cause, unadvertised_services
+from meshproof.analysis.routing.settings import (
+    MISSING_ROUTE_REMEDY,
+    STATIC_ROUTE_REMEDY,
+    RouteSettings,
+    not_learned_cause,
+    unadvertised_services,
+)
 from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.facts import Addressing, Inventory, MeshConfiguration, ReachabilityMatrix, RibRoute, Routing
 from meshproof.model.facts.findings import describe_nodes, gap_findings, missing_node_gaps
@@ -20,6 +26,7 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import Destination
 from meshproof.model.verdict import Finding, GapReason, Setting, Verdict, conclude
 from meshproof.suites import skips
 
@@ -35,6 +42,7 @@ class _Problem:
     text: str
     layer: Layer
     cause: str | None = None
+    remedy: str = MISSING_ROUTE_REMEDY
 
 
 _NO_ROUTE = _Problem("no route", Layer.RIB)
@@ -152,10 +160,14 @@ def _find_problem(block: RemoteBlock, probed: ProbedAddresses, rib: _Rib) -> _Pr
             continue
         cause = "the route was added to the node's kernel, and overrides the one from BGP"
         if route.kind != "unicast":
-            return _Problem(f"the kernel has the route `{route.kind} {route.prefix}`", Layer.FIB, cause)
+            return _Problem(
+                f"the kernel has the route `{route.kind} {route.prefix}`", Layer.FIB, cause, STATIC_ROUTE_REMEDY
+            )
         if _has_any(route.prefix, probed.failed):
             path = f"via {route.gateway} dev {route.device}" if route.gateway else f"dev {route.device}"
-            return _Problem(f"probes fail on the kernel route `{route.prefix} {path}`", Layer.FIB, cause)
+            return _Problem(
+                f"probes fail on the kernel route `{route.prefix} {path}`", Layer.FIB, cause, STATIC_ROUTE_REMEDY
+            )
     if probed.reached or rib.covers(block.cidr):
         return None
     return _NO_ROUTE
@@ -170,7 +182,8 @@ def _wrong_routes(routes: _BlockRoutes, settings: RouteSettings) -> Iterator[Fin
     for nodes, details in group_by_location(routes.wrong):
         groups = grouped(((block.region, problem), block) for block, problem in details)
         for (region, problem), blocks in groups.items():
-            subject = PathRef(describe_nodes(nodes, settings.inventory), _describe_blocks(blocks))
+            path = PathRef(describe_nodes(nodes, settings.inventory), _describe_blocks(blocks))
+            subject = Subject(path, path, *(Destination(block.cidr) for block in blocks))
             cause, setting = problem.cause, None
             if problem is _NO_ROUTE:
                 reached = {holder for holder, _ in settings.holders(blocks[0].cidr)} - {region}
@@ -178,7 +191,9 @@ def _wrong_routes(routes: _BlockRoutes, settings: RouteSettings) -> Iterator[Fin
                 setting = settings.withholding(nodes, blocks[0].cidr, region)
             if problem in (_NO_ROUTE, _NOT_INSTALLED):
                 setting = setting or routes.left_to_felix.get(min(nodes)[0])
-            yield Finding(subject, "a unicast route", problem.text, cause, problem.layer, setting=setting)
+            yield Finding(
+                subject, "a unicast route", problem.text, cause, problem.layer, setting=setting, remedy=problem.remedy
+            )
 
 
 def _undecided_routes(routes: _BlockRoutes, inventory: Inventory) -> Iterator[Finding]:

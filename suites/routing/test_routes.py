@@ -18,6 +18,8 @@ from meshproof.analysis.routing.expected import (
     remote_filter,
 )
 from meshproof.analysis.routing.settings import (
+    MISSING_ROUTE_REMEDY,
+    STATIC_ROUTE_REMEDY,
     RouteSettings,
     not_learned_cause,
     pool_without_tunnel,
@@ -97,7 +99,9 @@ def test_nodes_have_routes_to_all_remote_blocks(
         routes.examined += len(nodes)
         if covering is None and not block.vacated:
             setting = fib.missing_route_setting(nodes, block.cidr, block.region)
-            routes.missing += product(nodes, [(block, _Problem("no route", setting=setting))])
+            routes.missing += product(
+                nodes, [(block, _Problem("no route", setting=setting, remedy=MISSING_ROUTE_REMEDY))]
+            )
         for route in filter(None, (covering, *more_specific)):
             if route.kind != "unicast":
                 routes.missing += product(nodes, [(block, _Problem(_describe_kind(route), kind=route.kind))])
@@ -426,6 +430,7 @@ class _Problem:
     hops: tuple[IPv4Address, ...] = field(default=(), compare=False)
     more_specific: bool = False
     setting: Setting | None = None
+    remedy: str = ""
 
 
 _Deviation = tuple[NodeKey, tuple[RemoteBlock, _Problem]]
@@ -600,7 +605,7 @@ class _Fib:
                 route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
                 if text := self._unrouted_address(nodes[0], each, route):
                     setting = self.settings.withholding(nodes, each.cidr, each.region)
-                    yield from product(nodes, [(each, _Problem(text, setting=setting))])
+                    yield from product(nodes, [(each, _Problem(text, setting=setting, remedy=MISSING_ROUTE_REMEDY))])
 
     def _unrouted_address(self, node: NodeKey, address: RemoteBlock, route: FibRoute | None) -> str:
         """Describe how a node's best route to a borrowed address is wrong; "" if it is not."""
@@ -626,7 +631,7 @@ class _Fib:
                     continue  # a pod keeps its address when the block loses its affinity
                 block = RemoteBlock(region, route.prefix, ("no node",), frozenset())
                 names = format_list(map(self.describe_host, hops)) or "unknown"
-                yield from product(nodes, [(block, _Problem(f"next hop {names}"))])
+                yield from product(nodes, [(block, _Problem(f"next hop {names}", remedy=STATIC_ROUTE_REMEDY))])
 
     @property
     def gaps(self) -> list[Finding]:
@@ -680,6 +685,7 @@ class _Fib:
                         explain(nodes, blocks, problem),
                         layers.pop() if len(layers) == 1 else None,
                         setting=problem.setting,
+                        remedy=problem.remedy,
                     )
                 )
         return findings

@@ -1,6 +1,7 @@
 """Name the nodes or DNS servers that did not learn a new Service."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from meshproof.model.facts import ServicePropagation
 from meshproof.model.formatting import grouped
@@ -11,6 +12,10 @@ from meshproof.model.verdict import Finding
 _STALE_NODE = "kube-proxy or its replacement has stopped following the API on this node"
 _STALE_SERVER = "it has stopped following the API, and will keep the old address of the next database pod that restarts"
 _STALE_CLUSTER = "none of them follows the API, or kube-controller-manager no longer writes EndpointSlices"
+
+_RESTORE_NODE = "Read the log of kube-proxy or its replacement on that node, and restart it."
+_RESTORE_SERVER = "Restore the pod's access to the API server, and restart it."
+_RESTORE_CLUSTER = "Read the log of one of them, and that of kube-controller-manager."
 
 _STALE_RECORDS = ("NET-DNS-006", "NET-DNS-007", "NET-DNS-009", "NET-DNS-011")
 """A stale server still responds, so it can explain only wrong records."""
@@ -24,12 +29,13 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
         stale = [each for each in regional if each.failure and not each.control_failure]
         if len(stale) == len(regional) > 1:
             subject = ObjectRef(region, "all DNS pods" if stale[0].pod else "all nodes")
-            findings.append(Finding(subject, expected, _describe(stale[0]), _STALE_CLUSTER))
+            findings.append(Finding(subject, expected, _describe(stale[0]), _STALE_CLUSTER, remedy=_RESTORE_CLUSTER))
             continue
         for each in stale:
-            cause = _STALE_SERVER if each.pod else _STALE_NODE
-            effects = _STALE_RECORDS if each.pod else None
-            findings.append(Finding(_subject(each), expected, _describe(each), cause, effects=effects))
+            finding = Finding(_subject(each), expected, _describe(each), _STALE_NODE, remedy=_RESTORE_NODE)
+            if each.pod:
+                finding = replace(finding, cause=_STALE_SERVER, effects=_STALE_RECORDS, remedy=_RESTORE_SERVER)
+            findings.append(finding)
     return findings
 
 

@@ -19,6 +19,12 @@ from meshproof.model.formatting import NodeKey, format_list, grouped
 from meshproof.model.plan import RegionPlan
 from meshproof.model.verdict import Setting
 
+MISSING_ROUTE_REMEDY = (
+    "Follow the route from the CNI's agent on the owning node to that on the affected node, and correct the filter or "
+    "restart the agent at which it stops."
+)
+STATIC_ROUTE_REMEDY = "Remove that route from the node (`ip route show table all`), and whatever adds it."
+
 
 def calico_setting(region: str, kind: str, name: str, *, path: str, effect: str, remedy: str) -> Setting:
     """Return a setting of a Calico object, which is in either of two API groups."""

@@ -292,11 +292,12 @@ def test_complete_transfers_are_met():
     assert test_bulk_transfers_do_not_stall(TWO_REGIONS, mtu_facts()).outcome is Outcome.MET
 
 
-def test_a_transfer_that_only_fails_to_close_lost_no_data():
-    (finding,) = test_bulk_transfers_do_not_stall(
-        TWO_REGIONS, with_transfer(longest_stall=4.5, changed=None)
-    ).violations
-    assert "arrived, but the connection did not close" in finding.observed
+@pytest.mark.parametrize(("sent", "exception"), [(10_000_000, ""), (9_998_857, ", except for 1143 bytes in the")])
+def test_a_transfer_that_lacks_only_the_fin_is_no_black_hole(sent, exception):
+    facts = with_transfer(requested=10_000_000, sent=sent, longest_stall=2.5, changed=None)
+    (finding,) = test_bulk_transfers_do_not_stall(TWO_REGIONS, facts).violations
+    assert finding.observed.startswith(f"all 10 MB arrived{exception}")
+    assert finding.observed.endswith("but the connection did not close within 2.5 s")
     assert all(place.node for place in (*locate(finding.subject).places, *locate(finding.subject).targets))
 
 
