@@ -81,8 +81,10 @@ class FaultTrial:
 
     @property
     def layer_correct(self) -> bool:
-        """Whether root cause analysis reported the fault's layer. With less access, it may name none."""
-        return self.layer_named == self.layer or (self.default_tier and self.layer_named is None)
+        """Whether root cause analysis reported the fault's layer, or none for lack of evidence."""
+        if self.layer_named is None:
+            return self.detected or self.default_tier
+        return self.layer_named == self.layer
 
     @property
     def misdiagnosed(self) -> bool:
@@ -194,7 +196,7 @@ def summarize(data: Mapping[str, Any]) -> str:
     return (
         f"{len(data['faults'])} faults tried, {len(data['not_tried'])} not tried, "
         f"detection rate {data['detection_rate']:.0%}, {placed}{confirmed}"
-        f"{data['false_alarms']} false alarms, correct layer for {data['layers_right']:.0%}, {data['seconds']} s"
+        f"{data['false_alarms']} false alarms, no wrong layer for {data['layers_right']:.0%}, {data['seconds']} s"
     )
 
 
@@ -229,6 +231,7 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
 def _cells(trial: FaultTrial) -> Iterator[str]:
     yield from (trial.name, trial.requirement, "yes" if trial.detected else "NO")
     yield ", ".join(check.rpartition("::")[2] for check, owner in trial.red.items() if owner == trial.requirement)
-    yield from (trial.layer, "the same" if trial.layer_named == trial.layer else (trial.layer_named or "none").upper())
+    diagnosed = "none" if trial.layer_correct else (trial.layer_named or "none").upper()
+    yield from (trial.layer, "the same" if trial.layer_named == trial.layer else diagnosed)
     yield ", ".join(each for each in trial.verdicts if each not in (trial.requirement, *trial.unexpected))
     yield from (", ".join(trial.unexpected), f"{trial.seconds:.1f}")

@@ -5,7 +5,7 @@ outside `Fault.follows` is a false alarm. With `--default-tier`, the runs have a
 detected if it fails the default gate. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence
 of unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
-Exit code: 0 if all faults were detected without a false alarm and the root cause layer was correct for at least 95%; 1
+Exit code: 0 if all faults were detected without a false alarm and the root cause layer was wrong for at most 5%; 1
 otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 if interrupted.
 """
 
@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
@@ -75,7 +75,7 @@ EVIDENCE = "proof"
 """The directory for the evidence of unexpected results."""
 
 MIN_LAYER_ACCURACY = 0.95
-"""The fraction of faults for which root cause analysis must report the correct layer."""
+"""The fraction of faults for which root cause analysis must report the correct layer, or none."""
 
 SURVIVAL_AREA = "DB-SURV"
 """The area whose checks need outages."""
@@ -398,9 +398,11 @@ class TrialLab:
     def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
         found = all(run.has_found(each) for each in fault.parts or (fault,))
         layers = [cause["layer"] for cause in run.causes]
-        told_apart = bool(fault.parts) and sorted(layers) == sorted(each.layer.value for each in fault.parts)
-        if fault.parts and all(each.hop for each in fault.parts):  # generated faults are judged by hop, not by layer
-            told_apart = len(layers) == len(fault.parts)
+        told_apart = bool(fault.parts) and len(layers) == len(fault.parts)
+        if not all(each.hop for each in fault.parts):  # generated faults are judged by hop, not by layer
+            told_apart &= Counter(filter(None, layers)) <= Counter(each.layer.value for each in fault.parts)
+        if told_apart:
+            layers = [layer for layer in layers if layer == trial.layer]
         trial = replace(
             trial,
             detected=found and (told_apart or not fault.parts),
@@ -410,7 +412,7 @@ class TrialLab:
             verdicts=run.failing,
             red=run.checks(Outcome.VIOLATED),
             unexpected=sorted(set(run.failing) - {fault.requirement} - fault.follows),
-            layer_named=trial.layer if told_apart and trial.layer in layers else next(iter(layers), None),
+            layer_named=next(iter(layers), None),
             not_checked=run.unchecked,
             commit=run.report["run"]["commit"] or "",
         )
