@@ -36,7 +36,7 @@ def recorded(profile):
 
 def without(facts, region):
     """Remove a region's facts, except DNS responses: other clusters still query its records."""
-    names = {field.name for field in fields(facts)} - {"responses", "gaps"}
+    names = {field.name for field in fields(facts)} - {"responses", "gaps", "configured_only"}
     remaining = {
         name: tuple(item for item in getattr(facts, name) if getattr(item, "region", "") != region) for name in names
     }
