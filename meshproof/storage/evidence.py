@@ -17,6 +17,7 @@ MEDIA_TYPES = {
     ".log": "text/plain",
     ".md": "text/markdown",
     ".pcap": "application/vnd.tcpdump.pcap",
+    ".pcapng": "application/x-pcapng",
     ".png": "image/png",
     ".svg": "image/svg+xml",
     ".txt": "text/plain",

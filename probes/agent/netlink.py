@@ -288,10 +288,7 @@ def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]
     for kind, number in ((28, source_port), (29, port)):  # RTA_SPORT, RTA_DPORT
         selectors += struct.pack("=HH", 6, kind) + struct.pack("!H2x", number)
     try:
-        if origin:  # RTA_SRC, RTA_IIF
-            hops = lookup_route(sock, origin)["hops"]
-            selectors += struct.pack("=HH4sHHI", 8, 2, socket.inet_aton(origin), 8, 3, hops[0][1] if hops else 0)
-        route = lookup_route(sock, address, selectors, 32 if origin else 0)
+        route = lookup_forwarded(sock, origin, address, selectors) if origin else lookup_route(sock, address, selectors)
     except OSError as error:
         if error.errno not in DISCARDING_ROUTES and error.errno != errno.EXDEV:
             raise
@@ -301,6 +298,30 @@ def select_route(sock: socket.socket, flow: FiveTuple) -> tuple[str, int | None]
         for gateway, index, _onlink in route["hops"]
     ]
     return ", ".join(next_hops) or route["kind"], route["table"]
+
+
+def lookup_forwarded(sock: socket.socket, origin: str, address: str, selectors: bytes) -> Route:
+    """Return the FIB entry for a packet that arrives on the device that leads back to `origin`. Raises OSError.
+
+    A pod on a second NIC has a rule for its address, so its traffic uses another device than the node's own. Strict
+    rp_filter refuses it on the latter: with EXDEV or, in newer kernels, with the EINVAL of a blackhole route.
+    """
+
+    def lookup(source: str, destination: str, way_back: Route, attributes: bytes = b"") -> Route:
+        device = way_back["hops"][0][1] if way_back["hops"] else 0
+        attributes += struct.pack("=HH4sHHI", 8, 2, socket.inet_aton(source), 8, 3, device)  # RTA_SRC, RTA_IIF
+        return lookup_route(sock, destination, attributes, 32)
+
+    own_route = lookup_route(sock, origin)
+    try:
+        return lookup(origin, address, own_route, selectors)
+    except OSError as error:
+        if error.errno not in (errno.EXDEV, errno.EINVAL):
+            raise
+        try:
+            return lookup(origin, address, lookup(address, origin, lookup_route(sock, address)), selectors)
+        except OSError:
+            raise error from None
 
 
 def lookup_route(sock: socket.socket, address: str, selectors: bytes = b"", source_length: int = 0) -> Route:

@@ -1,5 +1,6 @@
 """Traces of a flow between two pods, with a fault at each hop."""
 
+import sys
 from base64 import b64decode
 from dataclasses import replace
 from datetime import timedelta
@@ -13,6 +14,7 @@ from meshproof.lab.faults.model import NftFilter
 from meshproof.lab.faults.steps.node import chain, ip_add
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
+from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
 from meshproof.probes.observers.trace import tracer
@@ -109,7 +111,43 @@ def test_flow_is_followed_through_snat_without_payload(trace, protocol):
     assert [len(point.packets) for point in result.points] == [len(facts.attempts)] * 8
     changes = {(each.field, *each.hops) for each in result.changes if not each.reply}
     assert changes == {("source address", Hop.SOURCE_NODE), ("source port", Hop.SOURCE_NODE)}
-    assert {packet.lastlayer().name for packet in rdpcap(BytesIO(b64decode(facts.pcap)))} == {protocol.name}
+    packets = rdpcap(BytesIO(b64decode(facts.pcap)))
+    assert {packet.lastlayer().name for packet in packets} == {protocol.name}
+    assert sum(packet.sniffed_on == f"{B.name} eth0 in" for packet in packets) == len(facts.attempts)
+
+
+@pytest.mark.parametrize(
+    ("snat", "hops"), [(False, [Hop.TARGET_NODE]), (True, [Hop.NETWORK, Hop.TARGET_NODE, Hop.TARGET_POD])]
+)
+def test_other_clients_of_the_port(trace, mesh, monkeypatch, snat, hops):
+    send, script = tracer._send, f"for _ in range(2000): socket.socket(type=2).sendto(b'', ('{TARGET}', 8080))"
+
+    def send_among_others(cluster, sender):
+        if len(sender.probes) == tracer.ATTEMPTS:
+            mesh.run(B.netns, [sys.executable, "-c", f"import socket\n{script}"])
+        return send(cluster, sender)
+
+    monkeypatch.setattr(tracer, "_send", send_among_others)
+    translate = [rule(A.netns, "tcp dport 8080 masquerade", "postrouting", kind="nat")] * snat
+    assert list(where(trace(rule(B.netns, "tcp dport 8080 drop"), *translate)).hops) == hops
+
+
+def test_pod_on_a_second_interface_has_a_route(trace, mesh):
+    """As with the VPC CNI, a rule for the pod's address selects another device than the node's own route."""
+    strict = "net.ipv4.conf.all.rp_filter"
+    steps = (
+        ip_add(B.netns, "route", f"{SOURCE} via {A.address} dev tunl0 onlink table 2"),
+        ip_add(B.netns, "rule", f"from {TARGET} lookup 2"),
+        ip_add(B.netns, "route", f"{SOURCE} via {SECOND.gateway}"),
+        rule(B.netns, f"{REQUEST} drop"),
+    )
+    mesh.run(B.netns, ["sysctl", f"{strict}=1"])
+    try:
+        facts = trace(*steps)
+    finally:
+        mesh.run(B.netns, ["sysctl", f"{strict}=0"])
+    assert [each.route for each in facts.routes if (each.node, each.reply) == (B.name, False)] == ["dev cali0"]
+    assert analyse_trace(facts).loss == Loss(DROPPED, (Hop.TARGET_NODE,), reply=False, layer=Layer.POLICY)
 
 
 @pytest.mark.parametrize(

@@ -140,7 +140,7 @@ class Trace:
     Attributes:
         controls: flows of the probe pods on the same nodes. They show what is observable.
         tunnelled: the plan has a tunnel between the two nodes.
-        pcap: the packets of `attempts` on all interfaces, as a base64-encoded file.
+        pcap: the packets of `attempts` on all interfaces, as a base64-encoded pcapng file; pcap in older facts.
         gaps: the nodes whose capture failed or was incomplete. None of their packets is included.
         policy: the decision of network policy, with its rules; "" if it is unknown.
         requirements: the violated requirements in whose facts the flow failed.

@@ -64,7 +64,9 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
         result.start, result.stop = result.start + position, result.stop + position  # Allure numbers tests by start
         for record in evidence.get(result.fullName, ()):
             path = run.folder / record.path
-            limit = MAX_FIGURE_OR_CAPTURE_BYTES if path.suffix in (".svg", ".png", ".pcap") else MAX_TEXT_BYTES
+            limit = (
+                MAX_FIGURE_OR_CAPTURE_BYTES if path.suffix in (".svg", ".png", ".pcap", ".pcapng") else MAX_TEXT_BYTES
+            )
             if not record.path.startswith(("facts/", "fleet.json")) and path.stat().st_size <= limit:
                 # A copy per test: Allure 3 shows a shared file in only one of them.
                 prefix = f"{PREFIX}{uuid5(NAMESPACE_URL, result.uuid + record.path)}"

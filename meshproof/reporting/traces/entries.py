@@ -13,6 +13,8 @@ from meshproof.reporting.traces.text import format_trace, name_hop
 from meshproof.storage.evidence import Evidence
 from meshproof.storage.run_folder import Run
 
+_PCAPNG_MAGIC = b"\n\r\r\n"
+
 
 def write_traces(run: Run, facts: Traces, violated: Collection[str]) -> list[TraceEntry]:
     """Write the evidence of the traces that concern violated requirements. One that cannot be written is left out."""
@@ -30,8 +32,8 @@ def _write_trace(run: Run, name: str, trace: Trace) -> TraceEntry:
     summary, *lines = format_trace(trace)
     evidence.data(f"{name}.svg", draw_trace(trace, result).encode())
     evidence.text(f"{name}.txt", "\n".join((title, summary, *lines, "")))
-    if trace.pcap:
-        evidence.data(f"{name}.pcap", b64decode(trace.pcap))
+    if capture := b64decode(trace.pcap):
+        evidence.data(f"{name}.{'pcapng' if capture.startswith(_PCAPNG_MAGIC) else 'pcap'}", capture)
     return TraceEntry(
         flow=flow,
         title=title,

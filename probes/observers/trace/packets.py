@@ -1,17 +1,20 @@
 """Decode captured headers, and find those of one connection among them, also after NAT."""
 
-from collections.abc import Sequence
+import struct
+from base64 import b64encode
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any, TypeAlias
 
 from meshproof.model.facts.trace import CapturePoint, TracedPacket
 from meshproof.model.plan import Encapsulation
-from meshproof.probes.observers.mtu.capture import parse_tunnel
+from meshproof.probes.observers.mtu.capture import LINKTYPE_IPV4, parse_tunnel
 from meshproof.probes.observers.mtu.crafted_packets import IP_IN_IP, UDP
 
 SocketAddress: TypeAlias = tuple[str, int]
 
+_SECTION_HEADER, _INTERFACE, _PACKET, _IF_NAME = 0x0A0D0D0A, 1, 6, 2  # draft-ietf-opsawg-pcapng
 _OPTIONS_WITH_VALUE = {"MSS": "MSS", "WScale": "window scale"}
 _OTHER_OPTIONS = {"SAckOK": "SACK option", "Timestamp": "timestamp option"}
 
@@ -42,7 +45,9 @@ class Frame:
 
     seconds: float
     data: bytes
+    node: str
     interface: str
+    outgoing: bool
     point: CapturePoint | None
     headers: Headers
 
@@ -102,6 +107,31 @@ def _tcp_fields(segment: Any) -> dict[str, object]:
         **{name: options[key] for key, name in _OPTIONS_WITH_VALUE.items() if key in options},
         **{name: "present" for key, name in _OTHER_OPTIONS.items() if key in options},
     }
+
+
+def encode_pcapng(frames: Iterable[Frame]) -> str:
+    """Return a base64-encoded pcapng file. Each interface is named after its node, device and direction."""
+    interfaces: dict[str, int] = {}
+    blocks = [_block(_SECTION_HEADER, struct.pack("<IHHq", 0x1A2B3C4D, 1, 0, -1))]  # byte order, version, no length
+    for frame in sorted(frames, key=lambda each: each.seconds):
+        name = f"{frame.node} {frame.interface} {'out' if frame.outgoing else 'in'}"
+        if name not in interfaces:
+            interfaces[name] = len(interfaces)
+            option = struct.pack("<HH", _IF_NAME, len(name.encode())) + _padded(name.encode())
+            blocks.append(_block(_INTERFACE, struct.pack("<HHI", LINKTYPE_IPV4, 0, 0) + option + bytes(4)))
+        microseconds = divmod(round(frame.seconds * 1e6), 1 << 32)
+        lengths = len(frame.data), max(len(frame.data), int.from_bytes(frame.data[2:4]))
+        blocks.append(_block(_PACKET, struct.pack("<5I", interfaces[name], *microseconds, *lengths) + frame.data))
+    return b64encode(b"".join(blocks)).decode("ascii")
+
+
+def _block(kind: int, body: bytes) -> bytes:
+    length = struct.pack("<I", 12 + len(_padded(body)))
+    return struct.pack("<I", kind) + length + _padded(body) + length
+
+
+def _padded(data: bytes) -> bytes:
+    return data + bytes(-len(data) % 4)
 
 
 def find_exchange(frames: Sequence[Frame], client: SocketAddress) -> tuple[list[Frame], list[Frame]]:

@@ -18,12 +18,13 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import CapturePoint, Trace, TraceAttempt, TracedFlow, TracedRoute
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.subjects import NodeRef
 from meshproof.probes.messages import BatchSpec, CaptureState, FlowRoutesResult, Target
-from meshproof.probes.observers.mtu.capture import encode_pcap, header_filter
+from meshproof.probes.observers.mtu.capture import header_filter
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.policy.flows import ONE_SYN_S
 from meshproof.probes.observers.trace.flows import SOURCE_PORTS, is_tunnelled, probe_of
-from meshproof.probes.observers.trace.packets import Frame, decode, find_exchange
+from meshproof.probes.observers.trace.packets import Frame, decode, encode_pcapng, find_exchange
 from meshproof.probes.observers.trace.ttl import trace_with_ttl
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_probe, run_without_control
@@ -107,7 +108,7 @@ class _Tracer:
                 if route
             ),
             tunnelled=is_tunnelled(self._plan, self._flow),
-            pcap=encode_pcap(sorted((each.seconds, each.data) for _, own in attempts for each in own)),
+            pcap=encode_pcapng(each for _, own in attempts for each in own),
             gaps=tuple(self._gaps),
         )
 
@@ -123,7 +124,8 @@ class _Tracer:
             yield _Sender(pod, self._source.ports.stop + number * len(probes), probes, other_path)
 
     def _start_captures(self) -> dict[ProbePod, FlowRoutesResult]:
-        hosts = {pod.node_key: pod for pod in self._probe_set.on_hosts() if pod.node_key in self._nodes}
+        on_hosts = {pod.node_key: pod for pod in self._probe_set.on_hosts()}
+        hosts = {node: on_hosts[node] for node in self._nodes if node in on_hosts}
         self._gaps += (Gap.of_node(*node, "capture", "no probe pod") for node in self._nodes if node not in hosts)
         results = self._clusters.each(hosts.values(), lambda host: host.region, self._start_capture)
         return dict(node_results(results, self._gaps, "capture"))
@@ -140,28 +142,50 @@ class _Tracer:
         )
         # After SNAT, only the target's address and port remain to recognize a probe by.
         sockets = [(IPv4Address(sender.pod.address), sender.ports) for sender in self._senders]
-        capture = ops.capture(
-            name=self._name,
-            lifetime=CAPTURE_LIFETIME.total_seconds(),
-            toward=[],
-            all_interfaces=True,
-            filter=header_filter([*sockets, (flow.target_address, range(flow.port, flow.port + 1))]),
-            max_packets=MAX_PACKETS,
+        filters = (
+            header_filter([*sockets, (flow.target_address, range(flow.port, flow.port + 1))]),
+            header_filter(sockets),
         )
-        responses = run_probe(cluster, host, [routes, capture]).operations
-        ops.capture.result(responses[1])
-        return ops.flow_routes.result(responses[0])
+        lifetime = CAPTURE_LIFETIME.total_seconds()
+        captures = [
+            ops.capture(
+                name=name, lifetime=lifetime, toward=[], all_interfaces=True, filter=each, max_packets=MAX_PACKETS
+            )
+            for name, each in zip(self._capture_names(host), filters, strict=False)
+        ]
+        first, *others = run_probe(cluster, host, [routes, *captures]).operations
+        for response in others:
+            ops.capture.result(response)
+        return ops.flow_routes.result(first)
+
+    def _capture_names(self, host: ProbePod) -> list[str]:
+        """The target's other clients can fill the buffer, so its node makes a second capture, of only our sockets."""
+        is_source = host.node_key == (self._flow.source.region, self._flow.source.node)
+        return [self._name] if is_source else [self._name, f"{self._name}-senders"]
 
     def _stop_captures(self, started: dict[ProbePod, FlowRoutesResult]) -> list[Frame]:
-        def stop(cluster: Cluster, host: ProbePod) -> CaptureState:
-            state = run_without_control(cluster, host, ops.stop_capture(name=self._name))
-            if state["lost"]:
-                raise ProbeError(f"{state['lost']} packets dropped: capture buffer full")
-            return state
+        """Return the frames of the complete captures. The source's node comes first in `started`."""
 
+        def stop(cluster: Cluster, host: ProbePod) -> list[CaptureState]:
+            names = self._capture_names(host)
+            return [run_without_control(cluster, host, ops.stop_capture(name=name)) for name in names]
+
+        frames: list[Frame] = []
         results = node_results(self._clusters.each(started, lambda host: host.region, stop), self._gaps, "capture")
-        with _DECODING:
-            return [frame for host, state in results for frame in _frames(host, state, started[host])]
+        for host, states in results:
+            usable = states if self._leaves_untranslated(frames) else states[:1]
+            if complete := next((each for each in usable if not each["lost"]), None):
+                with _DECODING:
+                    frames += _frames(host, complete, started[host])
+            else:
+                error = f"{states[0]['lost']} packets dropped: capture buffer full"
+                self._gaps.append(Gap.of_node(*host.node_key, "capture", error))
+        return frames
+
+    def _leaves_untranslated(self, frames: Sequence[Frame]) -> bool:
+        """Return whether a probe was captured on an uplink with its own source address and port."""
+        clients = {(str(self._source.pod.address), port) for port in self._source.ports}
+        return any(each.point and each.point.uplink and each.headers.source in clients for each in frames)
 
 
 def _send(cluster: Cluster, sender: _Sender) -> list[ProbeOutcome]:
@@ -179,7 +203,9 @@ def _frames(host: ProbePod, state: CaptureState, devices: FlowRoutesResult) -> I
         if headers := decode(data := b64decode(encoded)):
             point = CapturePoint(*host.node_key, uplink=interface in devices["uplinks"], outgoing=outgoing)
             at_edge = point.uplink or interface in devices["pod_interfaces"]
-            yield Frame(seconds, data, interface, point if at_edge else None, headers)
+            yield Frame(
+                seconds, data, NodeRef(*host.node_key), interface, outgoing, point if at_edge else None, headers
+            )
 
 
 def _attempts(
