@@ -115,7 +115,7 @@ HARM_SHOWN_BY = {
     "NET-POD-022": """
         large-packets-to-sql-port large-packets-from-sql-port medium-packets-to-sql-port large-client-hello-dropped
         database-veth-too-small loss-on-http-port sql-port-blocked-on-one-client-node sql-service-dropped-on-one-node
-        sql-service-backend-dead-on-one-node first-syn-to-services-dropped
+        sql-service-backend-dead-on-one-node first-syn-to-services-dropped loss-from-one-database-pod
     """,
     "NET-POL-005": "policy-impossible-selector policy-selector-contradicts-itself",
     "NET-ROUTE-003": "reflector-unlabelled",

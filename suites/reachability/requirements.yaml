@@ -379,7 +379,8 @@ requirements:
         opens to clients. Without logging in, it sends 64 small packets and 9 kB more: a padded TLS ClientHello, or a
         StartupMessage for PostgreSQL. After a stall, the same exchange with an MSS of 536 is the positive control.
         It also connects 24 times to the ClusterIP of `database.public_service`, and times a TLS handshake with a
-        ClientHello as large as Go's, for which a small one is the control.
+        ClientHello as large as Go's, for which a small one is the control. With `probes.workload_access`, each database
+        pod also makes three such exchanges with the SQL port of up to three peers in each region, to count their loss.
       met: Every exchange completes. A response that does not fill a segment, and PMTU discovery, produce a warning.
       violated: >-
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although

@@ -416,6 +416,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         found = (*_port_violations(plan, port, exchanges), *_failed_dials(port, database_ports.exchanges))
         violations += (replace(each, subject=each.subject + Subject("", Traffic("TCP", port))) for each in found)
     violations += _small_veths(database_ports.exchanges)
+    violations += _loss_between_members(plan, database_ports.between_members)
     delays, unconfirmed_delays = _delays(plan.budgets, database_ports.exchanges)
     violations += delays
     failing, warnings = check_samples(plan, database_ports.samples)
@@ -425,11 +426,12 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         violations += (replace(each, symptom_of=_CONNECTIONS) for each in failing)
     violations += _limited_pods(database_ports)
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
+    between_members = _describe_member_loss(database_ports.between_members)
     return conclude(
         expected=expected,
         examined=len(answered),
         what="connections",
-        measured=f"{_describe_payloads(answered)}; {_describe_dials(database_ports.exchanges)}",
+        measured=f"{_describe_payloads(answered)}{between_members}; {_describe_dials(database_ports.exchanges)}",
         violations=(each if each.layer is Layer.MTU else replace(each, refutes=("pods",)) for each in violations),
         gaps=[
             *gap_findings(database_ports.gaps),
@@ -439,6 +441,28 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         ],
         warnings=warnings,
     )
+
+
+def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
+    """A connection that fails altogether is the subject of other requirements."""
+    attempts = ((each.pair, attempt) for each in exchanges for attempt in each.attempts)
+    return count_cells((pair, each.lost, each.sent) for pair, each in attempts if each.outcome == "answered")
+
+
+def _loss_between_members(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    for place in localize(_member_loss(exchanges), plan.budgets.loss):
+        yield Finding(
+            place.name + Subject("", Traffic("TCP", exchanges[0].port)),
+            f"at most {plan.budgets.loss:.2%} loss",
+            f"{place.failures} of {place.trials} segments between the database's pods lost",
+            "a policer or filter for the sending pod, or a faulty link",
+        )
+
+
+def _describe_member_loss(exchanges: Sequence[PayloadExchange]) -> str:
+    cells = _member_loss(exchanges).values()
+    lost, sent = sum(cell[0] for cell in cells), sum(cell[1] for cell in cells)
+    return f", and {lost} of {sent} between the database's pods" if sent else ""
 
 
 def _limited_pods(database_ports: DatabasePorts) -> Iterator[Finding]:

@@ -410,6 +410,16 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             database=True,
             place=client.ref,
         )
+    yield Fault(
+        name="loss-from-one-database-pod",
+        summary=f"{a.ref} drops 10% of the packets from its database pod to {third.name}",
+        layer=Layer.POLICY,
+        requirement="NET-POD-022",
+        steps=(DropFromDatabasePod(a, f"ip daddr {third.plan.pod_cidr} {_percent(10)}"),),
+        follows=DATABASE_POD_DOWN,
+        database=True,
+        place=f"{a.ref} -> {b.ref}",
+    )
     tunnel = tunnel_of(lab).device
     yield Fault(
         name="delay-on-sql-port",
@@ -420,6 +430,22 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
         database=True,
         place=f"any node -> {b.ref}",
     )
+
+
+@dataclass(frozen=True)
+class DropFromDatabasePod:
+    """Drop the matching packets of a region's first database pod, on its node."""
+
+    node: LabNode
+    match: str
+
+    def apply(self, control: Control) -> None:
+        """Load the rule."""
+        drop_on_node(self.node, f"ip saddr {pod_address(control, self.node.region)} {self.match}").apply(control)
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the rule."""
+        drop_on_node(self.node, self.match).heal(control, saved)
 
 
 @dataclass(frozen=True)

@@ -367,6 +367,7 @@ class DatabasePorts(FactFamily):
 
     Attributes:
         traffic_limits: (region, pod, "KEY: VALUE") of each annotation that limits the traffic of a database pod.
+        between_members: exchanges that database pods themselves began, with `probes.workload_access`.
     """
 
     EXTRA_PARTS = ("database ports",)
@@ -376,6 +377,7 @@ class DatabasePorts(FactFamily):
     gaps: tuple[Gap, ...] = ()
     samples: tuple[ServiceSample, ...] = ()
     traffic_limits: tuple[tuple[str, str, str], ...] = ()
+    between_members: tuple[PayloadExchange, ...] = ()
 
 
 def forwards(route: str) -> bool:

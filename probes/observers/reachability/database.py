@@ -31,6 +31,7 @@ from meshproof.model.facts import (
     SampleKind,
     ServiceSample,
 )
+from meshproof.model.fleet import Capability
 from meshproof.model.formatting import grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import CLIENT, DATABASE, Budgets, DatabasePlan, Plan
@@ -53,6 +54,9 @@ DIAL_BYTES = 5000
 EXCHANGE_BYTES = 2 * REQUEST_BYTES + 140 * PACKET_BYTES + DIAL_BYTES
 MAX_PODS = 3
 """The database pods of each region that one node is checked against."""
+
+MEMBER_CONNECTIONS = 3
+"""From a database pod to each peer. Their 192 small packets show a loss of 8% with a probability of about 99%."""
 
 LATER_HANDSHAKES, HANDSHAKE_SPACING_S = 3, 0.3
 """For a connection whose RTT was over its limit."""
@@ -83,13 +87,49 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
 
     exchanges = _exchange_from_nodes(clusters, prober, targets)
     exchanges = confirm_delays(plan.budgets, exchanges, partial(_time_handshakes, clusters, prober, members))
-    sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
+    prober.spend("database ports", EXCHANGE_BYTES * len(exchanges))
+    between = _exchange_between_members(clusters, probe_set, prober, members)
+    attempts = (attempt for each in (*exchanges, *between) for attempt in each.attempts)
+    sent = sum(each.acked + each.received + 2 * each.sent * PACKET_BYTES for each in attempts)
     sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
     samples, gaps = sample_services(
         clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober, members)
     )
     limits = tuple((pod.region, pod.name, limit) for pod in members for limit in pod.traffic_limits)
-    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples, traffic_limits=limits)
+    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples, limits, tuple(between))
+
+
+def _exchange_between_members(
+    clusters: Clusters, probe_set: ProbeSet, prober: PairProber, members: Sequence[MemberPod]
+) -> list[PayloadExchange]:
+    """Connect from the database pods to their peers, if the run may enter them. Errors become gaps of the prober."""
+    if Capability.WORKLOAD_PROBES not in clusters.fleet.effective_capabilities:
+        return []
+    database = database_of(clusters.fleet.plan)
+    sources = [pod for pod in members if not pod.host_network]
+    assigned = _assign(list(dict.fromkeys((pod.region, pod.node) for pod in sources)), list(members), MAX_PODS)
+
+    def targets(pod: MemberPod) -> list[tuple[MemberPod, int]]:
+        node = pod.region, pod.node
+        peers = (each for each in assigned[node] if (node, (each.region, each.node)) not in clusters.dead_paths)
+        return [(peer, database.sql_port) for peer in peers if peer != pod] * MEMBER_CONNECTIONS
+
+    def exchange(cluster: Cluster, pod: MemberPod) -> tuple[PayloadExchange, ...]:
+        host = probe_set.entering(pod.region, pod.node)
+        if host is None or pod.address is None:
+            raise ProbeError(f"no probe pod on node {pod.node} may enter it")
+        return exchange_payloads(cluster, host.inside(pod.name, pod.address), database, targets(pod))
+
+    if sum(len(targets(pod)) for pod in sources) > prober.affordable("database ports", EXCHANGE_BYTES):
+        prober.gaps.append(Gap("", "database ports", "traffic_limit is too low to cover the database's own paths"))
+        return []
+    exchanges: list[PayloadExchange] = []
+    for pod, result in clusters.each(sources, lambda pod: pod.region, exchange):
+        if isinstance(result, ProbeError):
+            prober.gaps.append(Gap.of(pod.region, f"loss from {pod.name}", result, ("database ports",), node=pod.node))
+        else:
+            exchanges += result
+    return exchanges
 
 
 def _exchange_from_nodes(

@@ -396,6 +396,18 @@ ANSWERED = PayloadAttempt("answered", acked=9700, received=9700, mss=1448, route
 
 
 @pytest.mark.parametrize(
+    ("outcome", "lost", "expected"), [("answered", 5, VIOLATED), ("answered", 0, MET), ("stalled", 5, MET)]
+)
+def test_loss_between_the_pods_of_the_database(outcome, lost, expected):
+    facts = database_ports(lambda p: False)
+    attempt = replace(ANSWERED, outcome=outcome, sent=64 + lost, lost=lost)
+    between = (replace(facts.exchanges[0], attempts=(attempt,)),) * 3
+    verdict = test_database_ports_carry_full_size_segments(PLAN, replace(facts, between_members=between))
+    assert verdict.outcome is expected
+    assert expected is MET or "15 of 207 segments between the database's pods lost" in verdict.observed
+
+
+@pytest.mark.parametrize(
     ("outcomes", "control_seconds", "expected"),
     [
         ("timeout completed completed", 0.1, MET),
