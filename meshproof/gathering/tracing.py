@@ -76,7 +76,8 @@ def choose_flows(flows: Iterable[TracedFlow]) -> list[TracedFlow]:
 
     def features(flow: TracedFlow) -> tuple[object, ...]:
         nodes = (flow.source.region, flow.source.node), (flow.target.region, flow.target.node)
-        return *nodes, flow.source_address, flow.target_address, flow.protocol, flow.port
+        regions = frozenset((flow.source.region, flow.target.region))
+        return regions, *nodes, flow.source_address, flow.target_address, flow.protocol, flow.port
 
     remaining, used, chosen = {flow: features(flow) for flow in flows}, Counter[object](), list[TracedFlow]()
     while remaining and len(chosen) < MAX_TRACES:

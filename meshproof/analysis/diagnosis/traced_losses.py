@@ -5,7 +5,8 @@ from dataclasses import dataclass, replace
 
 from meshproof.analysis.diagnosis.overlap import End, Extent
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, places_of
-from meshproof.model.facts.trace import Trace, TracedFlow
+from meshproof.model.facts import ProbeOutcome
+from meshproof.model.facts.trace import ProbeRole, Trace, TracedFlow
 from meshproof.model.subjects import Traffic
 
 _SERVER_PORT = {("destination port", False), ("source port", True)}
@@ -14,18 +15,25 @@ _SERVER_PORT = {("destination port", False), ("source port", True)}
 
 @dataclass(frozen=True)
 class TracedLoss:
-    """Where a flow is lost, and the violated requirements in whose facts it failed."""
+    """Where a flow is lost, and the violated requirements in whose facts it failed.
+
+    Attributes:
+        all_traffic: the other protocols are lost too. No connection between the two pods then works, from either end.
+    """
 
     flow: TracedFlow
     loss: Loss
     requirements: tuple[str, ...]
+    all_traffic: bool = False
 
     def is_on(self, extent: Extent) -> bool:
         """Return whether a finding concerns the flow: its traffic, and its path or one of its nodes."""
-        if not extent.shares_traffic(Extent(traffic=(Traffic(self.flow.protocol.name, self.flow.port),))):
+        traffic = () if self.all_traffic else (Traffic(self.flow.protocol.name, self.flow.port),)
+        if not extent.shares_traffic(Extent(traffic=traffic)):
             return False
         if len(extent.ends) == 2 and not extent.is_link:
-            return all(map(End.overlaps, extent.ends, self._ends))
+            directions = [self._ends, self._ends[::-1]] if self.all_traffic else [self._ends]
+            return any(all(map(End.overlaps, extent.ends, ends)) for ends in directions)
         return bool(extent.ends) and all(any(map(end.overlaps, self._ends)) for end in extent.ends)
 
     def may_be_same_fault(self, other: "TracedLoss") -> bool:
@@ -58,5 +66,13 @@ def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
         result = analyse_trace(trace)
         if loss := result.loss:
             rewrites = (each.hops for each in result.changes if (each.field, each.reply) in _SERVER_PORT)
-            losses.append(TracedLoss(trace.flow, replace(loss, hops=next(rewrites, loss.hops)), trace.requirements))
+            loss = replace(loss, hops=next(rewrites, loss.hops))
+            losses.append(TracedLoss(trace.flow, loss, trace.requirements, _loses_all_traffic(trace)))
     return losses
+
+
+def _loses_all_traffic(trace: Trace) -> bool:
+    """Only a probe pod is known to answer the controls."""
+    if trace.ttl is None or trace.ttl.arrived is None:
+        return False
+    return not any(each.outcome is ProbeOutcome.OPEN for each in trace.ttl.requests if each.role is not ProbeRole.PEER)

@@ -5,10 +5,12 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from meshproof.analysis.diagnosis.overlap import End, Extent
+from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.trace import analyse_trace
 from meshproof.model.facts import IcmpMessage, ProbeOutcome
 from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TtlProbe, TtlProbes
-from meshproof.model.subjects import Place
+from meshproof.model.subjects import Place, Traffic
 from meshproof.reporting.traces.figure import draw_trace
 from meshproof.reporting.traces.text import format_trace
 from tests.unit.analysis.test_trace import FLOW
@@ -96,6 +98,13 @@ def test_other_pods_may_be_at_fault():
     facts = trace("../++/++ ../aa", arrived=None)
     facts = replace(facts, ttl=replace(facts.ttl, from_probe_pod=False))
     assert analyse_trace(facts).loss.hops == ("source-pod", "source-node")
+
+
+@pytest.mark.parametrize(("controls", "expected"), [("..", True), ("++", False)])
+def test_loss_of_all_traffic_also_explains_connections_from_the_other_end(controls, expected):
+    (loss,) = traced_losses([trace(f"../{controls}/++ aa")])
+    ends = End("r", frozenset("b")), End("r", frozenset("a"))
+    assert loss.is_on(Extent(ends, (Traffic("UDP"),))) is expected
 
 
 def test_one_lost_packet_is_no_loss():
