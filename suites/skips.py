@@ -51,6 +51,13 @@ def native_routing_without_node_probes(fleet: Fleet) -> Verdict | None:
     return None
 
 
+def agents_are_queried(fleet: Fleet) -> Verdict | None:
+    """Skip a check whose evidence is weaker than the state of the CNI's agents."""
+    if Capability.CNI_AGENTS in fleet.effective_capabilities:
+        return not_applicable("", "another check queries the agents")
+    return None
+
+
 def stand_in_without(feature: str) -> SkipRule:
     """Return the rule for a feature of CockroachDB that the lab's stand-in lacks."""
     return not_applicable_if(

@@ -8,8 +8,9 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import Question
+from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list, pluralize
-from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.verdict import Finding, Outcome, Status
 from meshproof.reporting.aggregation import RequirementResult, RunResults
 from meshproof.reporting.gate import count_advisories
@@ -22,17 +23,67 @@ _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tun
 
 
 def answer_questions(
-    results: RunResults, plan: Plan, *, stand_ins: Collection[str] = (), outages: Sequence[OutageEntry] = ()
+    results: RunResults,
+    plan: Plan,
+    *,
+    access: Collection[Capability] | None = None,
+    stand_ins: Collection[str] = (),
+    outages: Sequence[OutageEntry] = (),
 ) -> tuple[AnswerEntry, ...]:
     """Return the answer to each question of `results`, in catalogue order.
 
     Args:
         results: the verdicts and the questions.
         plan: the environment file.
+        access: the run's effective capabilities. With them, each answer says what it rests on.
         stand_ins: the components that the environment simulates.
         outages: those of the run, for the worst RTO and the regions that were lost.
     """
-    return tuple(_answer(question, results, plan, stand_ins, outages) for question in results.questions)
+    evidence = _describe_evidence(results, plan, access) if access is not None and results.questions else {}
+    return tuple(
+        _answer(question, results, plan, stand_ins, outages, evidence=evidence.get(question.name, ""))
+        for question in results.questions
+    )
+
+
+def _describe_evidence(results: RunResults, plan: Plan, access: Collection[Capability]) -> dict[str, str]:
+    """Say by question where the evidence is from, and what a reader might wrongly take to be part of it."""
+    enters_pods = Capability.WORKLOAD_PROBES in access
+    senders = "the database's pods" if enters_pods else "test pods"
+    return {
+        "routes": _route_evidence(results, plan, access),
+        "pods": _pod_evidence(plan, from_database=enters_pods and _is_decided(results, "NET-POL-005")),
+        "mtu": "from probe pods and captures"
+        if Capability.PACKET_CAPTURE in access
+        else "from probe pods; not captured",
+        "dns": _pod_evidence(plan, from_database=_is_decided(results, "NET-DNS-007")),
+        SURVIVAL: "" if Capability.DISRUPTION in access else "from the placement of replicas; no outage",
+        "ports": f"from the policies and {senders}; other nodes and egress sampled",
+    }
+
+
+def _route_evidence(results: RunResults, plan: Plan, access: Collection[Capability]) -> str:
+    if Capability.CNI_AGENTS in access and Capability.NODE_PROBES in access:
+        return "from the routing tables of the nodes"
+    if not _is_decided(results, "NET-ROUTE-006"):
+        sources = "probe pods"
+    elif Capability.CNI_AGENTS in access:
+        sources = "probe pods and the CNI's agents"
+    elif plan.cni is Cni.CALICO_BGP:
+        sources = "probe pods and CalicoNodeStatus"
+    else:
+        sources = "probe pods and a new global Service"
+    return f"from {sources}; kernel routes not read"
+
+
+def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
+    if from_database:
+        return "from probe pods and the database's pods"
+    return "from probe pods, not the database's pods" if plan.database else "from probe pods"
+
+
+def _is_decided(results: RunResults, requirement: str) -> bool:
+    return results.row(requirement).verdict in (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
 
 
 @dataclass(frozen=True)
@@ -97,7 +148,13 @@ class _Basis:
 
 
 def _answer(
-    question: Question, results: RunResults, plan: Plan, stand_ins: Collection[str], outages: Sequence[OutageEntry]
+    question: Question,
+    results: RunResults,
+    plan: Plan,
+    stand_ins: Collection[str],
+    outages: Sequence[OutageEntry],
+    *,
+    evidence: str,
 ) -> AnswerEntry:
     basis = _Basis.of(question, results)
     steps = [basis.next_step(results)]
@@ -106,6 +163,8 @@ def _answer(
         steps += coverage_remarks(plan)
     shown = next(iter((*basis.refuting, *basis.waived, *basis.met)), None)
     notes: list[str] = []
+    if evidence and basis.answer in (Answer.YES, Answer.PARTLY):
+        notes.append(evidence)
     if shown and question.name == SURVIVAL:
         notes += _survival_scope(plan, outages)
     notes += basis.counts()

@@ -162,7 +162,11 @@ def _data(report: Report) -> dict[str, Any]:
     return {
         "schema_version": 1,
         "summary": report.headline,
-        "answers": answer_questions(gate.results, fleet.plan, stand_ins=stand_ins, outages=outages) if fleet else (),
+        "answers": answer_questions(
+            gate.results, fleet.plan, access=fleet.effective_capabilities, stand_ins=stand_ins, outages=outages
+        )
+        if fleet
+        else (),
         "run": {
             "id": run.id,
             "start": run.started.isoformat(timespec="seconds"),

@@ -185,7 +185,8 @@ class AnswerEntry(_Model):
     answer: Answer
     figure: str = Field(description="A statement with the key figure. Empty if nothing was decided.")
     notes: tuple[str, ...] = Field(
-        default=(), description="The lost regions, exempt data, related violations and advisories, and stand-ins."
+        default=(),
+        description="The evidence, lost regions, exempt data, related violations and advisories, and stand-ins.",
     )
     step: str = Field(description="The next step, if there is one.")
     requirement: str | None = Field(description="The source of the figure, or else the first undecided requirement.")

@@ -152,6 +152,7 @@ def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:
     yield RbacRule("list", "discovery.k8s.io", "endpointslices", None, purpose)
     if scope.cni is Cni.CILIUM_CLUSTERMESH:
         yield RbacRule("get", "", "configmaps", scope.cni_namespace, "to read Cilium's settings", CILIUM_CONFIG)
+        yield RbacRule("list", CILIUM_GROUP, "ciliumnodes", None, "to read the addresses that the cluster publishes")
     if scope.cni is Cni.CALICO_BGP:
         yield RbacRule("watch", "discovery.k8s.io", "endpointslices", None, purpose, optional=True)
         yield RbacRule("create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters")

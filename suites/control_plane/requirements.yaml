@@ -320,7 +320,8 @@ requirements:
         mesh or are the target of a flow. Creates a temporary one backed by probe pods
         and connects to it from every region, ignoring clusters that are disconnected or not directly
         reachable. Finally deletes one region's only backend. With Cilium below the tier `node-access`, the backends are
-        those of the EndpointSlices, every cluster counts as connected, and no backend is deleted.
+        those of the EndpointSlices, up to 32 nodes of each cluster connect, every cluster counts as connected, and no
+        backend is deleted.
       met: >-
         Existing Services have backends in at least two clusters, all of them planned, and in every cluster that shares
         some. They are outside the database namespaces and, with Cilium, global in every cluster that has them.

@@ -139,7 +139,8 @@ requirements:
       observation: >-
         Calico: runs `birdcl show protocols all` on every route reflector. Cilium: reads the remote cluster status of
         every agent, and of KVStoreMesh if agents use its cache, and opens new connections as MESH-CP-002 does. Below the
-        tier `node-access`, Calico's sessions are read as for NET-ROUTE-005, and their ASNs from the BGPPeers.
+        tier `node-access`, Calico's sessions are read as for NET-ROUTE-005, and their ASNs from the BGPPeers. On
+        Cilium, each node must then use the backends of a new global Service in every cluster, within the budget.
       met: >-
         Every route reflector has an Established session, with the planned ASN, to at least one route reflector of each
         remote cluster. With Cilium, every connection is up, ready and synchronized, and reports no unplanned cluster
@@ -432,7 +433,8 @@ requirements:
     method:
       observation: >-
         Compares `cilium-dbg node list` on every node with the nodes and pod CIDRs of all clusters. With multi-pool, ENI
-        or Azure IPAM, only names and addresses are compared.
+        or Azure IPAM, only names and addresses are compared. Below the tier `node-access`, compares the address in each
+        CiliumNode with that of its Node, and takes an answered probe as evidence that an agent knows a remote node.
       met: Every remote node is listed under its cluster name, with its InternalIP and all its pod CIDRs.
       violated: >-
         A node or pod CIDR is missing, an address differs, or an entry refers to a deleted node or an unplanned cluster.

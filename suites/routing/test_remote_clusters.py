@@ -164,7 +164,7 @@ def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Compon
     )
 
 
-@requirement("NET-ROUTE-006", needs=["cilium", "cilium-agents"])
+@requirement("NET-ROUTE-006", needs=["cilium", "cilium-agents"], supplementary=True)
 def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent is connected to and synchronized with every remote cluster (NET-ROUTE-006).
 

@@ -31,7 +31,7 @@ _LAYERS: dict[str | None, Layer] = {_MOVED: Layer.ADDRESSING}
 _NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
 
 
-@requirement("NET-ROUTE-019", needs=["cilium-agents"])
+@requirement("NET-ROUTE-019", needs=["cilium-agents"], supplementary=True)
 def test_remote_nodes_are_synchronized(
     plan: Plan, inventory: Inventory, addressing: Addressing, federation: Federation
 ) -> Verdict:

@@ -57,8 +57,9 @@ NET-ROUTE-004 test_clustermesh_apiserver_is_redundant: needs cilium
 NET-ROUTE-004 test_reflectors_are_redundant: needs bgp
 NET-ROUTE-005 test_agents_are_healthy: needs cilium
 NET-ROUTE-005 test_ibgp_sessions_are_established: needs bgp
-NET-ROUTE-006 test_agents_are_connected_to_remote_clusters: needs cilium, needs cilium-agents
+NET-ROUTE-006 test_agents_are_connected_to_remote_clusters: supplementary, needs cilium, needs cilium-agents
 NET-ROUTE-006 test_ebgp_sessions_are_established: needs bgp
+NET-ROUTE-006 test_nodes_receive_updates_of_remote_clusters: needs cilium
 NET-ROUTE-007 test_peer_ips_are_current: needs bgp
 NET-ROUTE-007 test_remote_endpoints_are_current: needs cilium, needs cilium-agents
 NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: supplementary, needs node-probes
@@ -72,7 +73,7 @@ NET-ROUTE-017 test_drained_node_stays_reachable: disruptive, needs node-disrupti
 NET-ROUTE-017 test_ipcache_converges_within_budget: disruptive, needs cilium
 NET-ROUTE-017 test_routes_converge_within_budget: disruptive, needs bgp
 NET-ROUTE-018 test_best_paths_are_direct: needs cni-agents
-NET-ROUTE-019 test_remote_nodes_are_synchronized: needs cilium-agents
+NET-ROUTE-019 test_remote_nodes_are_synchronized: supplementary, needs cilium-agents
 NET-ROUTE-020 test_identities_are_synchronized: needs cilium, needs cilium-agents
 NET-ROUTE-021 test_routes_recover_after_agent_restart: disruptive, needs cni-disruption
 NET-UNDR-006 test_security_groups_allow_ping: supplementary, needs cloud-network

@@ -3,7 +3,7 @@
 import json
 import shlex
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
@@ -104,7 +104,7 @@ def doctor(
     if local := list(_check_file(environment, fleet, gate)):
         diagnostics[str(file)] = local
     failed = _has_error(diagnostics)
-    answers = predict_answers(results, fleet.plan)
+    answers = predict_answers(results, fleet.plan, fleet.effective_capabilities)
     if as_json:
         added = [{"name": str(tier), "grants": tier.grants, "adds": ids} for tier, ids in tiers.items()]
         data = _as_data(diagnostics, gate, answers) | {"tier": str(fleet.tier), "tiers": added}
@@ -223,13 +223,15 @@ def _prediction(row: RequirementResult) -> tuple[str, str]:
     return "not-applicable" if row.verdict is Outcome.NOT_APPLICABLE else "not-tested", row.reason
 
 
-def predict_answers(results: RunResults, plan: Plan) -> tuple[AnswerEntry, ...]:
+def predict_answers(
+    results: RunResults, plan: Plan, access: Collection[Capability] | None = None
+) -> tuple[AnswerEntry, ...]:
     """Return the answers of a run without a violation. What depends on its observations is not promised."""
     rows = tuple(
         replace(row, verdict=Outcome.NOT_TESTED, reason="; ".join(row.remarks)) if row.remarks else row
         for row in results.rows
     )
-    return answer_questions(replace(results, rows=rows), plan)
+    return answer_questions(replace(results, rows=rows), plan, access=access)
 
 
 def _format_answers(answers: Sequence[AnswerEntry]) -> Iterator[str]:

@@ -189,6 +189,15 @@ class KnownNode:
 
 
 @dataclass(frozen=True)
+class PublishedNode:
+    """A CiliumNode, which its cluster publishes to the others. `addresses` are its IPv4 InternalIPs."""
+
+    region: str
+    name: str
+    addresses: tuple[IPv4Address, ...]
+
+
+@dataclass(frozen=True)
 class IdentityCount:
     """The number of a cluster's security identities that the agent on `region`/`node` lists.
 
@@ -273,7 +282,8 @@ class Federation(FactFamily):
         health_age: the age in seconds of the oldest successful probe in `health`; None if unknown.
         health_denials: (cluster, policy) that denies the probes of health endpoints, which `health` then omits.
         without_agents: the tier allows no exec into Cilium's agents. There are then only `services`, with the backends
-            that the clusters offer, and `balance`, without `known`.
+            that the clusters offer; `published_nodes`; `balance` for each node or a sample, without `known`, and with
+            `served_by` summed over all rounds; and `connects` from a probe pod of each region that lacks backends.
     """
 
     EXTRA_PARTS = ("reconnects",)
@@ -293,3 +303,4 @@ class Federation(FactFamily):
     health_age: float | None = None
     health_denials: tuple[tuple[str, str], ...] = ()
     without_agents: bool = False
+    published_nodes: tuple[PublishedNode, ...] = ()

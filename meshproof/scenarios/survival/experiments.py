@@ -196,6 +196,20 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
     return not_tested("", f"needs {step}", opt_in=True)
 
 
+def unselected_outage_verdict(requirement: str, fleet: Fleet) -> Verdict:
+    """Return the not-tested verdict of a run whose `--outage` or `--region` selects no experiment for it."""
+    modes = fleet.outage_modes.union(PARTITION_MODES)
+    default, extended = (plan_experiments(fleet.plan, modes, all_outages=each) for each in (False, True))
+    candidates = experiments_for(requirement, (*default, *extended))
+    if not candidates:
+        return not_tested("", "needs an outage mode that this environment lacks", opt_in=True)
+    experiment = next((each for each in candidates if each.mode in fleet.outage_modes), candidates[0])
+    steps = [f"--outage {experiment.name} in the same run"]
+    if experiment.mode not in fleet.outage_modes:
+        steps.insert(0, "outages.partition_image")
+    return replace(not_tested("", f"needs {' and '.join(steps)}", opt_in=True), prerequisites=len(steps))
+
+
 def failed_outage(experiment: Experiment, plan: Plan, version: str, error: object) -> Outage:
     """Return a record with only a gap for an experiment that failed, so that the others can still be evaluated."""
     assert plan.database is not None

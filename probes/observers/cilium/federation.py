@@ -64,6 +64,7 @@ from meshproof.probes.observers.cilium.settings import (
     read_settings,
     troubleshoot,
 )
+from meshproof.probes.observers.cilium.updates import observe_updates
 from meshproof.probes.observers.control_plane.global_service import (
     GlobalTestService,
     create_global_service,
@@ -142,9 +143,8 @@ def observe_federation(clusters: Clusters, probe_set: ProbeSet) -> Federation:
 
 def _observe_without_agents(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:
     services, service_gaps = observe_offered_services(clusters)
-    balance, balance_gaps = probe_global_service(clusters, probe_set, test_service, probe_set.on_pods(), ())
-    gaps = (*service_gaps, *balance_gaps)
-    return Federation(services=tuple(services), balance=tuple(balance), gaps=gaps, without_agents=True)
+    updates = observe_updates(clusters, probe_set, test_service)
+    return replace(updates, services=tuple(services), gaps=(*service_gaps, *updates.gaps))
 
 
 def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:

@@ -14,7 +14,6 @@ from meshproof.analysis.cni_state import ready_remotes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
-from meshproof.model.fleet import Capability
 from meshproof.model.plan import Cni, mesh_name
 from meshproof.polling import poll
 from meshproof.probes.messages import BatchResult, BatchSpec
@@ -139,8 +138,7 @@ def probe_global_service(
 ) -> tuple[list[LoadBalancingTrial], list[Gap]]:
     """Connect to the test Service from the first of `sources` in each region.
 
-    Each source first waits for the backends of those `remotes` that are ready on its node. If the tier does not allow
-    reading a node's backends, it tries for `budgets.convergence` to reach every cluster.
+    Each source first waits for the backends of those `remotes` that are ready on its node.
     """
     plan = clusters.fleet.plan
     names = {region: mesh_name(plan.region(region)) for region in service.objects}
@@ -169,27 +167,17 @@ def probe_global_service(
             )
         # Connection timeouts can make the first sample outlast the deadline, so allow a second one.
         return poll(
-            partial(_connect, cluster, pod, service, backends, known),
+            partial(connect_to_service, cluster, pod, service, backends, known),
             until=reaches_all,
             within=DATAPATH_TIMEOUT,
             wait=POLL_BACKOFF,
             min_attempts=2,
         )
 
-    def connect_without_agent(cluster: Cluster, pod: ProbePod) -> LoadBalancingTrial:
-        return poll(
-            partial(_connect, cluster, pod, service, backends, ()),
-            until=lambda trial: dict(trial.served_by).keys() >= set(trial.direct),
-            within=plan.budgets.convergence,
-            wait=POLL_BACKOFF,
-            min_attempts=2,
-        )
-
-    work = connect if Capability.CILIUM_AGENTS in clusters.fleet.effective_capabilities else connect_without_agent
     trials: list[LoadBalancingTrial] = []
     gaps = list(service.gaps)
     clients = first_pods(pod for pod in sources if pod.region in service.objects)
-    for pod, result in clusters.each(clients, lambda pod: pod.region, work):
+    for pod, result in clusters.each(clients, lambda pod: pod.region, connect):
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, "connections to the global test Service", result, (PART,)))
         else:
@@ -197,7 +185,7 @@ def probe_global_service(
     return trials, gaps
 
 
-def _connect(
+def connect_to_service(
     cluster: Cluster, source: ProbePod, service: GlobalTestService, backends: Sequence[ProbePod], known: tuple[str, ...]
 ) -> LoadBalancingTrial:
     """Connect to the Service and, as a control, directly to one backend per region. Raises ProbeError."""

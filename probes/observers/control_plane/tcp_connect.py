@@ -13,7 +13,7 @@ from meshproof.model.sampling import (
     choose_sample,
     select_pairs,
 )
-from meshproof.probes.messages import BatchSpec, ProbeResult
+from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
@@ -60,25 +60,22 @@ def probe_datastores(
         uncovered = [region for region in endpoints if endpoints[region] and region not in covered]
         gaps += (Gap(region, "connections from its nodes", "no host-network probe pod", PARTS) for region in uncovered)
 
-    def connect(cluster: Cluster, pod: ProbePod) -> ProbeResult:
-        targets = [(str(target.address), target.port, "") for target in chosen[pod.region, pod.node]]
-        batch = BatchSpec(kind="connect", targets=targets, timeout=CONNECT_TIMEOUT_S)
-        return run_operation(cluster, pod, ops.probe(batches=[batch]))
+    def connect(cluster: Cluster, pod: ProbePod) -> list[DatastoreProbe]:
+        return connect_from(cluster, pod, chosen[pod.region, pod.node])
 
     results = clusters.each(hosts, lambda pod: pod.region, connect)
-    for pod, run in node_results(results, gaps, "connections to other clusters", PARTS):
-        batch = run["batches"][0]
-        rows = zip(chosen[pod.region, pod.node], column(batch, "outcome"), column(batch, "detail"), strict=True)
-        probes += (
-            DatastoreProbe(
-                region=pod.region,
-                node=pod.node,
-                remote=target.remote,
-                address=target.address,
-                port=target.port,
-                outcome=ProbeOutcome(outcome),
-                detail=detail or "",
-            )
-            for target, outcome, detail in rows
-        )
+    for _, result in node_results(results, gaps, "connections to other clusters", PARTS):
+        probes += result
     return tuple(probes), tuple(gaps)
+
+
+def connect_from(cluster: Cluster, pod: ProbePod, endpoints: Sequence[DatastoreEndpoint]) -> list[DatastoreProbe]:
+    """Open a TCP connection from a probe pod to each endpoint. Raises ProbeError."""
+    targets = [(str(each.address), each.port, "") for each in endpoints]
+    operation = ops.probe(batches=[BatchSpec(kind="connect", targets=targets, timeout=CONNECT_TIMEOUT_S)])
+    batch = run_operation(cluster, pod, operation)["batches"][0]
+    rows = zip(endpoints, column(batch, "outcome"), column(batch, "detail"), strict=True)
+    return [
+        DatastoreProbe(pod.region, pod.node, each.remote, each.address, each.port, ProbeOutcome(outcome), detail or "")
+        for each, outcome, detail in rows
+    ]

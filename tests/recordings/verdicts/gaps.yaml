@@ -109,6 +109,7 @@ NET-ROUTE-005 test_agents_are_healthy: {examined: 6, components: none, inventory
 NET-ROUTE-005 test_ibgp_sessions_are_established: {examined: 3, configuration: none, inventory: all, routing: none}
 NET-ROUTE-006 test_agents_are_connected_to_remote_clusters: {examined: 12, federation: '* reconnects remotes', inventory: all}
 NET-ROUTE-006 test_ebgp_sessions_are_established: {examined: 12, configuration: none, inventory: all, routing: none}
+NET-ROUTE-006 test_nodes_receive_updates_of_remote_clusters: {}
 NET-ROUTE-007 test_peer_ips_are_current: {examined: 12, configuration: all, inventory: all}
 NET-ROUTE-007 test_remote_endpoints_are_current: {examined: 6, federation: '* connects settings', inventory: all}
 NET-ROUTE-008 test_nodes_have_routes_to_all_remote_blocks: {examined: 24, addressing: all, configuration: none, forwarding: none, inventory: all, routing: none}
@@ -123,6 +124,7 @@ NET-ROUTE-015 test_tunnel_peers_are_in_node_subnets: {examined: 24, federation: 
 NET-ROUTE-015 test_tunnels_are_accepted_from_remote_nodes_only: {examined: 9, configuration: all, forwarding: none, inventory: all}
 NET-ROUTE-016 test_only_planned_prefixes_are_exchanged: {examined: 972, addressing: all, configuration: none, inventory: all, routing: none}
 NET-ROUTE-018 test_best_paths_are_direct: {examined: 36, addressing: all, inventory: all, routing: none}
+NET-ROUTE-019 test_published_nodes_are_current_and_reached: {}
 NET-ROUTE-019 test_remote_nodes_are_synchronized: {examined: 24, addressing: all, federation: none, inventory: all}
 NET-ROUTE-020 test_identities_are_synchronized: {examined: 18, federation: identities, inventory: all}
 NET-UNDR-002 test_node_subnets_route_to_internet: {examined: 3, inventory: none, networks: '* gateways instances nat_gateways route_tables'}

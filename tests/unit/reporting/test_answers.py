@@ -10,6 +10,7 @@ import pytest
 from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands.doctor import predict_answers
 from meshproof.model.catalogue import Level, load_catalogue
+from meshproof.model.fleet import Capability
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
@@ -176,3 +177,26 @@ def test_every_report_has_the_answers_before_the_root_cause(tmp_path):
         lead = report[: report.index("Root cause")]
         assert [each.title for each in run.compliance.answers if each.title not in lead] == []
         assert "fix NET-DNS-006" in lead
+
+
+NODE_ACCESS = {Capability.CNI_AGENTS, Capability.NODE_PROBES}
+
+
+@pytest.mark.parametrize(
+    ("name", "access", "untested", "evidence"),
+    [
+        ("routes", (), (), "from probe pods and CalicoNodeStatus; kernel routes not read"),
+        ("routes", (), ("NET-ROUTE-006",), "from probe pods; kernel routes not read"),
+        ("routes", NODE_ACCESS, (), "from the routing tables of the nodes"),
+        ("pods", NODE_ACCESS, (), "from probe pods, not the database's pods"),
+        ("pods", {Capability.WORKLOAD_PROBES}, (), "from probe pods and the database's pods"),
+        ("mtu", (), (), "from probe pods; not captured"),
+        ("dns", (), ("NET-DNS-007",), "from probe pods, not the database's pods"),
+        ("survival", (), ("DB-SURV-001",), "from the placement of replicas; no outage"),
+        ("ports", (), (), "from the policies and test pods; other nodes and egress sampled"),
+    ],
+)
+def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
+    run = results(*(row(each, Outcome.NOT_TESTED) for each in untested))
+    notes = {each.question: each.notes for each in answer_questions(run, PLAN, access=access)}
+    assert notes[name][0] == evidence

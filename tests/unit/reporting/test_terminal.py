@@ -54,14 +54,16 @@ def test_says_what_decided_the_gate_if_the_root_cause_did_not(tmp_path, result, 
 
 def test_the_answers_come_first(tmp_path):
     compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
-    assert format_summary(compliance, "report", "", 120, plain)[:8] == [
+    assert format_summary(compliance, "report", "", 120, plain)[:9] == [
         "",
-        "Route exchange         yes  fine; Calico stand-in",
-        "Pod reachability       yes  fine; Calico stand-in",
-        "MTU and encapsulation  yes  fine; Calico and tunnel stand-ins",
+        "Route exchange         yes  fine; from the routing tables of the nodes; Calico stand-in",
+        "Pod reachability       yes  fine; from probe pods and the database's pods; Calico stand-in",
+        "MTU and encapsulation  yes  fine; from probe pods and captures; Calico and tunnel stand-ins",
         "Cross-cluster DNS      no   a database name does not resolve correctly (NXDOMAIN); fix NET-DNS-006",
         "Quorum and survival    yes  fine; PostgreSQL stand-in; your tables are not measured without database.canaries",
-        "Only 26257/8080        yes  fine; Calico stand-in",
+        "Only 26257/8080        yes  fine; from the policies and the database's pods; other nodes and egress sampled; "
+        "Calico",
+        "                            stand-in",
         "",
     ]
 

@@ -19,6 +19,7 @@ from meshproof.scenarios.survival.experiments import (
     TargetRegions,
     experiments_for,
     plan_experiments,
+    unselected_outage_verdict,
 )
 from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
@@ -171,3 +172,15 @@ def test_one_outage_or_region_runs_alone(selection, names):
 def test_unknown_outage_or_region_is_an_error(selection):
     with pytest.raises(ProvisionError, match=f"(?s)no such.*{WEST}"):
         selection.experiments(FLEET)
+
+
+@pytest.mark.parametrize(
+    ("modes", "reason"),
+    [
+        ({OutageMode.PODS}, "needs outages.partition_image and --outage isolation-primary in the same run"),
+        ({OutageMode.PODS, OutageMode.ISOLATION}, "needs --outage isolation-primary in the same run"),
+    ],
+)
+def test_a_narrow_run_names_the_missing_outage(modes, reason):
+    fleet = Fleet(PLAN, "attach", (), frozenset(), outage_modes=frozenset(modes))
+    assert unselected_outage_verdict("DB-SURV-002", fleet).observed == reason

@@ -616,7 +616,7 @@ def test_resamples_until_datapath_is_ready(cilium_mesh, probe_cluster, monkeypat
     early, later = (LoadBalancingTrial(EAST, "e1", (EAST,), (EAST,), outputs) for outputs in ((), ((EAST, 1),)))
     samples = iter((early, later))
     monkeypatch.setattr(global_service, "DATAPATH_TIMEOUT", timedelta(0))  # expires during the first sample
-    monkeypatch.setattr(global_service, "_connect", lambda *_: next(samples))
+    monkeypatch.setattr(global_service, "connect_to_service", lambda *_: next(samples))
     assert probe_global_service(mesh, probe_set, service, [pod], ()) == ([later], [])
 
 
@@ -627,8 +627,8 @@ def test_skips_region_where_service_was_not_created(cilium_mesh, probe_cluster, 
     service = create_global_service(mesh, replace(NO_PROBES, pods=(pod,)), kind)
     spec = service.objects[EAST][0]["spec"]
     spec["clusterIP"], spec["ports"][0]["port"] = str(pod.address), pod.tcp_port
-    targets, connect = [], global_service._connect
-    monkeypatch.setattr(global_service, "_connect", lambda *args: targets.append(args[3]) or connect(*args))
+    targets, connect = [], global_service.connect_to_service
+    monkeypatch.setattr(global_service, "connect_to_service", lambda *args: targets.append(args[3]) or connect(*args))
     probe_global_service(mesh, replace(NO_PROBES, pods=(pod, replace(pod, region="other"))), service, [pod], ())
     assert targets == [[pod]]
 

@@ -1,0 +1,150 @@
+"""Test without exec that Cilium's agents receive the updates of the other clusters.
+
+A global Service that is created now reaches a node only through the remote clustermesh-apiserver, KVStoreMesh and the
+node's agent. Traffic between pods shows none of these, and their own status lags a lost connection by minutes.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from hashlib import blake2b
+
+from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.errors import ProbeError
+from meshproof.model.cidr import parse_ipv4
+from meshproof.model.facts import DatastoreProbe, Federation, Gap, LoadBalancingTrial, PublishedNode
+from meshproof.model.formatting import grouped
+from meshproof.model.plan import mesh_name
+from meshproof.polling import poll
+from meshproof.probes.observers.cilium.api import cilium_objects
+from meshproof.probes.observers.cilium.settings import SELECTOR, host_aliases
+from meshproof.probes.observers.control_plane.global_service import (
+    DATAPATH_TIMEOUT,
+    PART,
+    POLL_BACKOFF,
+    GlobalTestService,
+    connect_to_service,
+    first_pods,
+)
+from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, connect_from
+from meshproof.probes.observers.observer import node_results
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, cilium_namespace
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+
+MAX_NODES = 32
+"""In each cluster. Each run draws another sample."""
+
+KVSTORE = "clustermesh-apiserver"
+
+
+def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTestService) -> Federation:
+    """Read the CiliumNodes, and connect to the new global Service from each node."""
+    gaps = list(service.gaps)
+    published = clusters.observe_regions(_published_nodes, gaps, "CiliumNodes", ("published_nodes",))
+    clients = _Clients(clusters, service, [pod for pod in probe_set.on_pods() if pod.region in service.objects])
+    clients.run(_sample([pod for pod in first_on_each_node(probe_set) if pod.region in service.objects], clusters))
+    return Federation(
+        balance=tuple(clients.trials.values()),
+        connects=_probe_kvstores(clusters, clients.pending),
+        published_nodes=tuple(node for nodes in published.values() for node in nodes),
+        gaps=(*gaps, *clients.gaps),
+        without_agents=True,
+    )
+
+
+def _published_nodes(cluster: Cluster) -> list[PublishedNode]:
+    nodes = []
+    for item in cilium_objects(cluster, "ciliumnodes"):
+        listed = (item.get("spec") or {}).get("addresses") or ()
+        addresses = (parse_ipv4(each.get("ip")) for each in listed if each.get("type") == "InternalIP")
+        nodes.append(PublishedNode(cluster.region, item["metadata"]["name"], tuple(filter(None, addresses))))
+    return nodes
+
+
+def _sample(pods: Sequence[ProbePod], clusters: Clusters) -> list[ProbePod]:
+    shuffled = sorted(pods, key=lambda pod: blake2b(f"{clusters.run_id}/{pod.node}".encode()).digest())
+    chosen = {pod for group in grouped((pod.region, pod) for pod in shuffled).values() for pod in group[:MAX_NODES]}
+    return [pod for pod in pods if pod in chosen]
+
+
+@dataclass
+class _Clients:
+    """The pods that connect to the Service. Those that a backend of some cluster has yet to serve are `pending`."""
+
+    clusters: Clusters
+    service: GlobalTestService
+    backends: Sequence[ProbePod]
+    pending: list[ProbePod] = field(default_factory=list)
+    trials: dict[ProbePod, LoadBalancingTrial] = field(default_factory=dict)
+    gaps: list[Gap] = field(default_factory=list)
+
+    def run(self, pods: Sequence[ProbePod]) -> None:
+        """Connect until all clusters have answered. The budget starts once the nodes have programmed the Service."""
+        self.pending = list(pods)
+        budget = self.clusters.fleet.plan.budgets.convergence
+        poll(self._connect, until=lambda _: self._all_served(), within=DATAPATH_TIMEOUT, wait=POLL_BACKOFF)
+        if self.pending:
+            poll(self._connect, until=lambda _: not self.pending, within=budget, wait=POLL_BACKOFF, min_attempts=2)
+
+    def _all_served(self) -> bool:
+        return all(self.trials[pod].served_by for pod in self.pending)
+
+    def _connect(self) -> None:
+        def connect(cluster: Cluster, pod: ProbePod) -> LoadBalancingTrial:
+            return connect_to_service(cluster, pod, self.service, self.backends, ())
+
+        results = self.clusters.each(self.pending, lambda pod: pod.region, connect)
+        earlier = {pod: self.trials.pop(pod) for pod in self.pending if pod in self.trials}
+        self.pending = []
+        for pod, trial in node_results(results, self.gaps, "connections to the global test Service", (PART,)):
+            served = Counter(dict(trial.served_by))
+            served.update(dict(earlier[pod].served_by) if pod in earlier else {})
+            self.trials[pod] = replace(trial, served_by=tuple(sorted(served.items())))
+            if not self._is_final(self.trials[pod]):
+                self.pending.append(pod)
+
+    def _is_final(self, trial: LoadBalancingTrial) -> bool:
+        """A cluster whose pods are unreachable will serve no connection, whether or not the node has its backends."""
+        missing = self.service.objects.keys() - dict(trial.served_by).keys()
+        return not missing or bool(trial.served_by and trial.failed and missing.isdisjoint(trial.direct))
+
+
+def _probe_kvstores(clusters: Clusters, pods: Sequence[ProbePod]) -> tuple[DatastoreProbe, ...]:
+    """Connect to the other clusters' kvstores from one of these pods in each region. This only explains a failure."""
+    if not pods:
+        return ()
+    ports = clusters.observe_regions(_node_port, [], "the kvstore's port")
+    names = {mesh_name(clusters.fleet.plan.region(region)): port for region, port in ports.items() if port}
+
+    def connect(cluster: Cluster, pod: ProbePod) -> list[DatastoreProbe]:
+        # The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents.
+        clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
+        aliases = next(filter(None, map(host_aliases, clients)), {})
+        endpoints = [
+            DatastoreEndpoint(name, address, port)
+            for host, addresses in aliases.items()
+            for name, port in names.items()
+            if host.startswith(f"{name}.")
+            for address in addresses[:MAX_NODES]
+        ]
+        return connect_from(cluster, pod, endpoints) if endpoints else []
+
+    results = clusters.each(first_pods(pods), lambda pod: pod.region, connect)
+    return tuple(probe for _, probes in results if not isinstance(probes, ProbeError) for probe in probes)
+
+
+def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
+    namespace = cilium_namespace(cluster)
+    pods = cluster.items("/api/v1/pods", labelSelector=selector)
+    return [pod for pod in pods if pod["metadata"]["namespace"] == namespace]
+
+
+def _node_port(cluster: Cluster) -> int | None:
+    """A load balancer is left out, because the policy of the probe pods need not allow its address."""
+    namespace = cilium_namespace(cluster)
+    for service in cluster.items("/api/v1/services"):
+        is_kvstore = (service["metadata"]["namespace"], service["metadata"]["name"]) == (namespace, KVSTORE)
+        if is_kvstore and service["spec"].get("type") == "NodePort":
+            return int(service["spec"]["ports"][0]["nodePort"])
+    return None
