@@ -39,7 +39,7 @@ def answer_questions(
         stand_ins: the components that the environment simulates.
         outages: those of the run, for the worst RTO and the regions that were lost.
     """
-    evidence = _describe_evidence(results, plan, access) if access is not None and results.questions else {}
+    evidence = _describe_evidence(results, plan, access) if access is not None else {}
     return tuple(
         _answer(question, results, plan, stand_ins, outages, evidence=evidence.get(question.name, ""))
         for question in results.questions
@@ -83,7 +83,8 @@ def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
 
 
 def _is_decided(results: RunResults, requirement: str) -> bool:
-    return results.row(requirement).verdict in (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
+    decided = (row for row in results.rows if row.verdict in (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED))
+    return any(row.requirement.id == requirement for row in decided)
 
 
 @dataclass(frozen=True)
