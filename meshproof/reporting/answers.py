@@ -53,10 +53,8 @@ def _describe_evidence(results: RunResults, plan: Plan, access: Collection[Capab
     return {
         "routes": _route_evidence(results, plan, access),
         "pods": _pod_evidence(plan, from_database=enters_pods and _is_decided(results, "NET-POL-005")),
-        "mtu": "from probe pods and captures"
-        if Capability.PACKET_CAPTURE in access
-        else "from probe pods; not captured",
-        "dns": _pod_evidence(plan, from_database=_is_decided(results, "NET-DNS-007")),
+        "mtu": _tunnel_evidence(results, access),
+        "dns": _pod_evidence(plan, from_database=Capability.SECRETS in access and _is_decided(results, "NET-DNS-007")),
         SURVIVAL: "" if Capability.DISRUPTION in access else "from the placement of replicas; no outage",
         "ports": f"from the policies and {senders}; other nodes and egress sampled",
     }
@@ -74,6 +72,14 @@ def _route_evidence(results: RunResults, plan: Plan, access: Collection[Capabili
     else:
         sources = "probe pods and a new global Service"
     return f"from {sources}; kernel routes not read"
+
+
+def _tunnel_evidence(results: RunResults, access: Collection[Capability]) -> str:
+    if Capability.PACKET_CAPTURE in access:
+        return "from probe pods and captures"
+    if _is_decided(results, "NET-MTU-004"):
+        return "from configuration, path MTU and hop count; not captured"
+    return "from probe pods; not captured"
 
 
 def _pod_evidence(plan: Plan, *, from_database: bool) -> str:

@@ -15,7 +15,6 @@ from meshproof.model.facts import IcmpMessage, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TracedFlow, TtlProbe, TtlProbes
 from meshproof.model.plan import Cni
 from meshproof.model.subjects import Place
-from meshproof.probes.agent.listeners import MARK_PREFIX, TRACE_PREFIX
 from meshproof.probes.messages import BatchResult, BatchSpec, Target
 from meshproof.probes.observers.cilium.api import cilium_objects
 from meshproof.probes.observers.policy.flows import ONE_SYN_S
@@ -24,6 +23,9 @@ from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_agent, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+
+MARK_PREFIX, TRACE_PREFIX = b"mark ", b"trace"
+"""As in `meshproof.probes.agent.listeners`. The runner does not import the agent, which needs Linux."""
 
 MANY, FEW = 16, 2
 """Probes with one TTL: enough to locate the loss of every second packet, and enough to show that a hop answers."""
