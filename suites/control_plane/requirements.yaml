@@ -229,6 +229,7 @@ requirements:
       Allow the datastore's port from the remote node CIDRs in security groups and host firewalls. If connections are
       refused, verify that the datastore is running and that the configured port is current.
     layer: control
+    end_to_end: true
     symptom_of: [session-loss]
     causes: [session-loss]
 

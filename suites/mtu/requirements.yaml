@@ -102,7 +102,7 @@ requirements:
     symptom_of: [pod-traffic-loss]
     causes: [database-outage]
     # Fragmentation and loss of large packets slow traffic down.
-    explains: [slow-pod-traffic]
+    explains: [slow-pod-traffic, NET-MTU-010]
 
   NET-MTU-004:
     title: Pod traffic is encapsulated as planned, with node addresses in the outer header.

@@ -217,6 +217,7 @@ requirements:
       the role in every cluster that has database pods.
     layer: policy
     end_to_end: true
+    per_path: true
     symptom_of: [cross-region-flows-denied]
     causes: [sql-errors, DB-FORM-018, DB-SURV-014]
 

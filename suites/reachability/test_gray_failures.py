@@ -46,7 +46,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Budgets, Cni, Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
-from meshproof.model.subjects import Subject, Traffic
+from meshproof.model.subjects import Subject, Traffic, locate
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
 CONFIDENCE = 0.99
@@ -422,8 +422,10 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     failing, warnings = check_samples(plan, database_ports.samples)
     warnings += _learned_mtus(database_ports.exchanges)
     warnings += _small_responses(database_ports.exchanges)
-    if all(each.advisory for each in violations):  # a fault on the path to a pod also shows through the Service
-        violations += (replace(each, symptom_of=_CONNECTIONS) for each in failing)
+    to_pods = [each for each in violations if not each.advisory]
+    for finding in failing:
+        if not any(_may_share_client(finding, other) for other in to_pods):
+            violations.append(replace(finding, symptom_of=_CONNECTIONS))
     violations += _limited_pods(database_ports)
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
     between_members = _describe_member_loss(database_ports.between_members)
@@ -463,6 +465,14 @@ def _describe_member_loss(exchanges: Sequence[PayloadExchange]) -> str:
     cells = _member_loss(exchanges).values()
     lost, sent = sum(cell[0] for cell in cells), sum(cell[1] for cell in cells)
     return f", and {lost} of {sent} between the database's pods" if sent else ""
+
+
+def _may_share_client(to_service: Finding, to_pod: Finding) -> bool:
+    """A fault on the path from a node to a pod also shows when that node uses the Service."""
+    (client,), others = locate(to_service.subject).places, locate(to_pod.subject).places
+    if not (client.node and others):
+        return True
+    return any(each.region == client.region and each.node in ("", client.node) for each in others)
 
 
 def _limited_pods(database_ports: DatabasePorts) -> Iterator[Finding]:

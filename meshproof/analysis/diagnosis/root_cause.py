@@ -16,7 +16,7 @@ that affects service, then to the lowest layer, then to one that names a setting
 A measurement from end to end has a place in that order, but its failure shows no layer: see `Violation.shown_layer`.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, product
 
@@ -144,9 +144,15 @@ def divide_findings(
     groups: list[list[Violation]] = []
     for requirement, findings in violated.items():
         parts = (part for each in findings for part in _parts(requirement, each, topology, losses))
-        groups += grouped(((part.setting, part.effects, part.symptom_of), part) for part in parts).values()
+        groups += grouped((_kind_of(part), part) for part in parts).values()
     candidates = list(map(_join, groups))
     return [_join(fault) for parts in groups for same in _by_cause(parts, candidates) for fault in _by_hop(same)]
+
+
+def _kind_of(part: Violation) -> Hashable:
+    """Probes blame a node as a whole only if no path accounts for its failures, so the two can be different faults."""
+    is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
+    return part.setting, part.effects, part.symptom_of, is_path
 
 
 def locate_violation(
@@ -172,7 +178,7 @@ def _parts(
             setting=root,
             effects=finding.effects,
             symptom_of=finding.symptom_of,
-            losses=frozenset(loss for loss in losses if requirement.id in loss.requirements and loss.is_on(extent)),
+            losses=frozenset(loss for loss in losses if loss.is_evidence_for(requirement, extent)),
             findings=(located,),
         )
 
@@ -215,7 +221,9 @@ def _by_hop(parts: list[Violation]) -> list[list[Violation]]:
 
 
 def _is_lost_alike(one: Violation, other: Violation) -> bool:
-    return _may_share_hop(one, other) and any(a.shares_traffic(b) for a, b in product(one.extents, other.extents))
+    if not _may_share_hop(one, other):
+        return False
+    return any(a.ends == b.ends or a.shares_traffic(b) for a, b in product(one.extents, other.extents))
 
 
 def _may_share_hop(one: Violation, other: Violation) -> bool:

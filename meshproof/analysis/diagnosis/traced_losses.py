@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from meshproof.analysis.diagnosis.overlap import End, Extent
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, places_of
+from meshproof.model.catalogue import Requirement
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import ProbeRole, Trace, TracedFlow
 from meshproof.model.subjects import Traffic
@@ -25,6 +26,16 @@ class TracedLoss:
     loss: Loss
     requirements: tuple[str, ...]
     all_traffic: bool = False
+
+    def is_evidence_for(self, requirement: Requirement, extent: Extent) -> bool:
+        """Return whether the flow failed in a finding. It is traced once, even if several checks have sent it."""
+        if not self.is_on(extent):
+            return False
+        if requirement.id in self.requirements:
+            return True
+        names_both_nodes = len([end for end in extent.ends if end.nodes]) == 2
+        names_port = any(each.port for each in extent.traffic)
+        return requirement.end_to_end and names_both_nodes and names_port
 
     def is_on(self, extent: Extent) -> bool:
         """Return whether a finding concerns the flow: its traffic, and its path or one of its nodes."""

@@ -174,6 +174,13 @@ def test_a_failed_probe_has_only_the_layer_that_all_its_traces_show(traced, laye
     assert cause.layer is layer
 
 
+def test_a_node_and_a_path_elsewhere_are_two_causes():
+    assert len(causes([("NET-POD-022", A1), ("NET-POD-022", path(B2, A2))])) == 2
+    assert len(causes([("NET-POD-022", A2), ("NET-POD-022", path(B2, A2))])) == 1
+    clients = "NET-POL-012", path(B, PodRef("a", "db"))
+    assert len(causes([("NET-POD-022", A1), ("NET-POD-022", path(B2, A2)), clients])) == 2
+
+
 def test_a_delay_does_not_explain_the_placement_of_voters():
     assert causes([("NET-POD-022", LinkRef(A2, B)), ("DB-FORM-014", A)]) == ["DB-FORM-014", "NET-POD-022"]
     assert causes([("NET-POD-022", LinkRef(A2, B)), ("DB-FORM-010", A), ("DB-FORM-014", A)]) == ["NET-POD-022"]

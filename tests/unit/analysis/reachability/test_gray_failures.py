@@ -29,6 +29,8 @@ from meshproof.model.facts import (
     RegionPairPerformance,
     RouteLookup,
     RttSample,
+    SampleKind,
+    ServiceSample,
     TcpEnd,
     ThroughputSample,
 )
@@ -473,3 +475,18 @@ def test_only_a_written_budget_fails_the_gate(key, check, facts):
     for written in ((), (key,)):
         verdict = check(replace(PLAN, budgets=Budgets(written_defaults=written)), facts)
         assert {each.advisory for each in verdict.violations} == {not written}
+
+
+@pytest.mark.parametrize(("client", "findings"), [(X, 1), ((A, f"{A}-n3"), 2)])
+def test_a_service_fails_for_a_reason_of_its_own_unless_its_client_reaches_no_pod(client, findings):
+    exchanges = tuple(
+        PayloadExchange(p, "db-0", 26257, (PayloadAttempt("unreachable" if p.source == X else "answered"),))
+        for p in PAIRS
+        if p.target == Y
+    )
+    samples = (
+        ServiceSample(client, SampleKind.DATABASE, "Service db", rounds=((4, 4), (8, 8)), error="dropped"),
+        ServiceSample((A, f"{A}-n2"), SampleKind.DATABASE, "Service db", rounds=((0, 24),)),
+    )
+    verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts(exchanges, samples=samples))
+    assert len(verdict.violations) == findings
