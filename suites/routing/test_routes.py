@@ -128,6 +128,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
                 fib.unrouted_addresses() if has_owners else (),
                 "a route to the node that hosts the address",
                 lambda *_: "the address is outside its node's blocks, and its /32 is not advertised or is filtered",
+                fib.missing_route_layer,
             ),
             *fib.findings(
                 fib.stale_routes() if has_owners else (),

@@ -70,6 +70,7 @@ DB-FORM-017 on cockroachdb:
 - violated: workloads.pods {cpu=4001, memory=0}
 DB-FORM-018 on cockroachdb:
 - violated: database.gateways[0] {node=''}
+- violated: database.gateways[0] {node=''}; plan.regions[0] {pod_cidrs=[192.168.0.0/18, 100.64.0.0/18]}
 - met: database.gateways[0] copied {endpoint=other, node=''}
 - met: database.gateways {endpoint=other}
 DB-FORM-020 on cockroachdb:

@@ -360,7 +360,7 @@ class PolicyPredictor:
         if self._unlisted(flow):
             return (
                 "a network set or ipBlock lists pods by address and did not list the probe pod, so the result does not "
-                "apply to the listed pods: maintain the list with a controller that follows pod labels"
+                f"apply to the listed pods: {self._listing_advice(flow)}"
             )
         if test_pods and (difference := self._compare(flow, test_pods[0])):
             return f"{difference}; {USE_REAL_PODS}"
@@ -371,6 +371,14 @@ class PolicyPredictor:
                 f"label in {namespace}: set {key} to the role's namespaces"
             )
         return ""
+
+    def _listing_advice(self, flow: ObservedFlow) -> str:
+        """A controller that lists pods may know only the pod CIDR that the cluster had at first."""
+        further = [cidr for region in self.plan.regions for cidr in region.pod_cidrs[1:]]
+        for cidr, end in product(further, (flow.source, flow.target)):
+            if end.kind is PeerKind.ROLE and end.address in cidr:
+                return f"the controller that maintains the list, if there is one, must also list the pods in {cidr}"
+        return "maintain the list with a controller that follows pod labels"
 
     def difference(self, participant: Participant) -> str:
         """Return how policy treats a database test pod differently from the real pods; "" if alike, or if it is none.
