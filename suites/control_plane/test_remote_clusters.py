@@ -372,6 +372,8 @@ def _unreached_region(trial: LoadBalancingTrial, region: str, cause: str) -> Fin
 
 
 def _unreached_cause(federation: Federation, trial: LoadBalancingTrial, region: RegionPlan) -> str:
+    if federation.without_agents and trial.failed:
+        return "connections fail, so the node has remote backends, but the packets that it forwards to them are lost"
     if federation.without_agents:
         return f"{trial.region} is not connected to {region.name}, or the node does not forward to remote backends"
     if mesh_name(region) in trial.known:

@@ -315,7 +315,7 @@ def test_only_planned_prefixes_are_exchanged(
         measured=format_values((route.prefix for route, _ in learned), "AS paths not read; prefixes")
         if routing.from_node_status
         else format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
-        violations=_unplanned_prefix_findings(inventory, routing, deviations, sources),
+        violations=_unplanned_prefix_findings(inventory, routing, prefixes, deviations, sources),
         gaps=missing_node_gaps(
             routing.sampled(inventory.nodes), reporting_nodes(routing.routes), "the RIB", routing.gaps
         ),
@@ -326,6 +326,7 @@ def test_only_planned_prefixes_are_exchanged(
 def _unplanned_prefix_findings(
     inventory: Inventory,
     routing: Routing,
+    prefixes: "_PlannedPrefixes",
     deviations: Iterable[tuple[NodeKey, tuple[IPv4Network, str, str]]],
     sources: Mapping[IPv4Network, set[IPv4Address]],
 ) -> Iterator[Finding]:
@@ -345,7 +346,9 @@ def _unplanned_prefix_findings(
                 yield Finding(subject, "not advertised", observed, cause, Layer.FIB)
             else:
                 cause = "an export filter is missing, or a node advertises a prefix that it does not own"
-                yield Finding(subject, "not advertised", observed, cause)
+                # A lost session can leave a planned prefix stale, but only a wrong service CIDR adds a foreign one.
+                symptom_of = "NET-ADDR-007" if prefixes.is_external(prefix) else ""
+                yield Finding(subject, "not advertised", observed, cause, symptom_of=symptom_of)
 
 
 def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:

@@ -283,7 +283,8 @@ class Federation(FactFamily):
         health_denials: (cluster, policy) that denies the probes of health endpoints, which `health` then omits.
         without_agents: the tier allows no exec into Cilium's agents. There are then only `services`, with the backends
             that the clusters offer; `published_nodes`; `balance` for each node or a sample, without `known`, and with
-            `served_by` summed over all rounds; and `connects` from a probe pod of each region that lacks backends.
+            `served_by` from the last round that each cluster answered; and
+            `connects` from a probe pod of each region that lacks backends.
     """
 
     EXTRA_PARTS = ("reconnects",)

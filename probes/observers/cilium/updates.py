@@ -4,7 +4,6 @@ A global Service that is created now reaches a node only through the remote clus
 node's agent. Traffic between pods shows none of these, and their own status lags a lost connection by minutes.
 """
 
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
@@ -98,8 +97,7 @@ class _Clients:
         earlier = {pod: self.trials.pop(pod) for pod in self.pending if pod in self.trials}
         self.pending = []
         for pod, trial in node_results(results, self.gaps, "connections to the global test Service", (PART,)):
-            served = Counter(dict(trial.served_by))
-            served.update(dict(earlier[pod].served_by) if pod in earlier else {})
+            served = dict(earlier.get(pod, trial).served_by) | dict(trial.served_by)
             self.trials[pod] = replace(trial, served_by=tuple(sorted(served.items())))
             if not self._is_final(self.trials[pod]):
                 self.pending.append(pod)

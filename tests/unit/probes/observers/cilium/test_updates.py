@@ -46,7 +46,7 @@ def test_a_late_backend_counts(observe):
 
 def test_a_missing_backend_is_waited_for(observe):
     facts, rounds = observe(trial(LOCAL))
-    assert facts.balance[0].served_by == ((LOCAL, rounds),)
+    assert facts.balance[0].served_by == ((LOCAL, 1),)
     assert rounds > 10
 
 
