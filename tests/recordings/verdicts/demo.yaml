@@ -42,7 +42,7 @@ MESH-CP-012: met
 MESH-CP-014: met
 MESH-CP-015: met
 MESH-CP-017: met
-MESH-CP-018: not-tested
+MESH-CP-018: met
 MESH-CP-019: not-applicable
 NET-ADDR-001: met
 NET-ADDR-002: met
