@@ -215,8 +215,10 @@ commands:
     - "{kubectl_cilium} get networkpolicies,ciliumnetworkpolicies,ciliumclusterwidenetworkpolicies -o yaml -A"
     - "{kubectl} get networkpolicies -o yaml -A"
   corefile: ["{kubectl_dns} get configmap {dns_config_maps} --ignore-not-found -o yaml"]
-  dns-logs: ["{kubectl_dns} logs -l k8s-app=kube-dns --prefix --tail 50"]
-  dns-pods: ["{kubectl_dns} get pods -l k8s-app=kube-dns -o wide"]
+  dns-servers:
+    - >-
+      {kubectl_dns} get configmap {dns_config_maps} --ignore-not-found -o yaml
+      && {kubectl_dns} get pods -l k8s-app=kube-dns
   database-services: ["{kubectl_database} get services,endpointslices -o yaml"]
   database-pods: ["{kubectl_database} get pods -o wide --show-labels"]
   database-labels:

@@ -65,7 +65,7 @@ requirements:
     title: The DNS configuration parses, and the DNS servers are Ready and log no CoreDNS configuration error.
     severity: critical
     ground: proven
-    confirm: dns-logs
+    confirm: dns-servers
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Validates it
