@@ -1,4 +1,4 @@
-"""Trace a few of the failed flows of a run. No verdict depends on the result."""
+"""Trace a few of the failed flows after the checks of a failed run. No verdict depends on the result."""
 
 import threading
 from collections import Counter
@@ -47,14 +47,8 @@ class ViolatedCheck:
         return {place.region for each in self.locations for place in (*each.places, *each.targets)}
 
 
-def trace_failures(
-    run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck], *, early: bool = False
-) -> Traces:
-    """Write and return the traces that finish within `TIME_LIMIT`. Raises OSError.
-
-    If any does not finish, `clusters` is cancelled, unless the call is `early`: while facts are still being gathered.
-    A later call keeps the traces of flows that still fail, and traces only the flows of further requirements.
-    """
+def trace_failures(run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]) -> None:
+    """Write the traces that finish within `TIME_LIMIT`, and cancel `clusters` if any does not. Raises OSError."""
     tracing = _Tracing(run, clusters, probe_set, checks)
     thread = threading.Thread(target=tracing.run, name=TRACES, daemon=True)
     thread.start()
@@ -63,12 +57,10 @@ def trace_failures(
     finally:
         if thread.is_alive():
             tracing.add_gap(f"tracing took more than {TIME_LIMIT.total_seconds():g} s")
-            if not early:
-                clusters.cancel()
-    facts = Traces(tuple(filter(None, list(tracing.traces.values()))), tuple(tracing.gaps))
-    if facts.traces or facts.gaps or facts_file(run.facts, TRACES).exists():
-        write_facts(facts_file(run.facts, TRACES), facts)
-    return facts
+            clusters.cancel()
+    traces = tuple(filter(None, tracing.traces.values()))
+    if traces or tracing.gaps:
+        write_facts(facts_file(run.facts, TRACES), Traces(traces, tuple(tracing.gaps)))
 
 
 def choose_flows(flows: Iterable[TracedFlow]) -> list[TracedFlow]:
@@ -101,9 +93,8 @@ class _Tracing:
         """Find the failed flows, choose some, and trace those concurrently."""
         with contain_errors("tracing"), timed("trace failed flows"):
             self._find_failures()
-            traced = self._keep_earlier_traces()
-            if flows := [flow for flow in self._failures if traced.isdisjoint(self._requirements[flow])]:
-                self._trace_some(flows)
+            if self._failures:
+                self._trace_some()
 
     def add_gap(self, error: object) -> None:
         """Record why flows are not traced."""
@@ -121,33 +112,18 @@ class _Tracing:
                     self._failures.setdefault(each.flow, each)
                     self._requirements.setdefault(each.flow, set()).update(requirements)
 
-    def _keep_earlier_traces(self) -> set[str]:
-        """Return the requirements for which they were made."""
-        path = facts_file(self._run.facts, TRACES)
-        earlier = read_facts(path, Traces) if path.exists() else Traces()
-        kept = [each for each in earlier.traces if each.flow in self._failures]
-        for trace in kept:
-            self._store(trace)
-        return {requirement for trace in kept for requirement in trace.requirements}
-
-    def _store(self, trace: Trace) -> None:
-        """An early trace lacks the later requirements, and perhaps the policies."""
-        policy, requirements = self._failures[trace.flow].policy(), sorted(self._requirements[trace.flow])
-        self.traces[trace.flow] = replace(trace, policy=policy, requirements=tuple(requirements))
-
-    def _trace_some(self, flows: Sequence[TracedFlow]) -> None:
-        senders = {flow: pod for flow in flows if self._has_target(flow) and (pod := self._sender(flow))}
-        if not senders and not self.traces:
+    def _trace_some(self) -> None:
+        senders = {flow: pod for flow in self._failures if self._has_target(flow) and (pod := self._sender(flow))}
+        if not senders:
             self.add_gap("the pods of the failed flows no longer exist; `meshproof probe` starts new ones")
 
         def trace(_cluster: Cluster, flow: TracedFlow) -> None:
             traced = trace_flow(self._clusters, self._probe_set, flow, senders[flow])
-            with lock:  # the policy evaluators have caches
-                self._store(traced)
+            self.traces[flow] = replace(traced, policy=policy[flow], requirements=(*sorted(self._requirements[flow]),))
 
-        chosen, lock = choose_flows(senders), threading.Lock()
-        self.traces |= dict.fromkeys(chosen)
-        for _, error in self._clusters.each(chosen, lambda flow: flow.source.region, trace):
+        policy = {flow: self._failures[flow].policy() for flow in choose_flows(senders)}
+        self.traces = dict.fromkeys(policy)
+        for _, error in self._clusters.each(policy, lambda flow: flow.source.region, trace):
             if error:
                 self.add_gap(error)
 

@@ -34,7 +34,7 @@ def facts(tmp_path):
 
 @pytest.fixture
 def trace_with(facts, monkeypatch):
-    def run(tracer, *, family="reachability", requirements=("NET-POD-002",), cancel=None, early=False):
+    def run(tracer, *, family="reachability", cancel=None):
         clusters = Clusters(read_facts(RECORDING / "fleet.json", Fleet), "run")
         clusters.cluster, clusters.cancel = lambda _region: None, cancel
         clusters.policies = lambda: read_facts(facts_file(facts, "policies"), Policies)
@@ -42,10 +42,8 @@ def trace_with(facts, monkeypatch):
         pods = tuple(ProbePod(end.region, end.node, "", end.name, end.on_host, end.address) for end in ends)
         monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source: tracer(flow))
         monkeypatch.setattr(tracing, "TIME_LIMIT", timedelta(minutes=0 if cancel else 5))
-        checks = [tracing.ViolatedCheck(each, [family], ()) for each in requirements]
-        tracing.trace_failures(
-            SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks, early=early
-        )
+        checks = [tracing.ViolatedCheck("NET-POD-002", [family], ())]
+        tracing.trace_failures(SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks)
         return read_optional(facts_file(facts, TRACES), Traces)
 
     return run
@@ -74,26 +72,6 @@ def test_a_stuck_trace_is_cancelled(trace_with, monkeypatch):
 
 def test_other_violations_are_not_traced(trace_with):
     assert trace_with(lambda flow: Trace(flow, ()), family="tls") is None
-
-
-def test_a_stuck_early_trace_lets_the_run_go_on(trace_with, monkeypatch):
-    ended, cancelled = threading.Event(), threading.Event()
-    monkeypatch.setattr(tracing._Tracing, "run", lambda _self: ended.wait())
-    assert "took more than" in trace_with(None, cancel=cancelled.set, early=True).gaps[0].error
-    ended.set()
-    assert not cancelled.is_set()
-
-
-def test_early_traces_are_not_repeated(trace_with):
-    early = trace_with(lambda flow: Trace(flow, ()), early=True)
-    final = trace_with(None, requirements=("NET-POD-002", "NET-POD-003"))
-    assert final.traces == tuple(replace(each, requirements=("NET-POD-002", "NET-POD-003")) for each in early.traces)
-    assert len(final.traces) == tracing.MAX_TRACES
-
-
-def test_early_traces_of_flows_that_no_longer_fail_are_discarded(trace_with):
-    trace_with(lambda flow: Trace(flow, ()), early=True)
-    assert trace_with(None, family="tls") == Traces()
 
 
 @pytest.mark.usefixtures("fast_python")
