@@ -176,7 +176,7 @@ def test_ibgp_sessions_are_established(
     """Verify the iBGP sessions of each node with its route reflectors, or in the full mesh (NET-ROUTE-005)."""
     peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     expected = f"every node has an Established iBGP session with each {peer} of its cluster"
-    index = _SessionIndex(routing, configuration)
+    index = _SessionIndex(plan, routing, configuration)
     sessions = [each for each in expected_ibgp_sessions(plan, inventory) if index.sampled(each.node, each.peer)]
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
@@ -208,7 +208,7 @@ def test_ebgp_sessions_are_established(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify that every route reflector, or one node of a full mesh, peers with each remote cluster (NET-ROUTE-006)."""
-    index = _SessionIndex(routing, configuration)
+    index = _SessionIndex(plan, routing, configuration)
     peerings = list(_cluster_peerings(plan, inventory, index))
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
@@ -323,7 +323,8 @@ class _SessionFault:
 class _SessionIndex:
     """Observed BGP sessions, indexed by node."""
 
-    def __init__(self, routing: Routing, configuration: MeshConfiguration) -> None:
+    def __init__(self, plan: Plan, routing: Routing, configuration: MeshConfiguration) -> None:
+        self._plan = plan
         self._peerings = configuration.peerings
         self._sessions = grouped(((session.region, session.node), session) for session in routing.sessions)
         self._with_routes = reporting_nodes(routing.routes)
@@ -365,10 +366,7 @@ class _SessionIndex:
             session = replace(session, peer_as=self._configured_as(node, peer))
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
             observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
-            cause = f"the peer ASN is {session.peer_as}, but {planned.peer_as} is planned"
-            peerings = (each for each in self._peerings if each.as_number == session.peer_as)
-            if names := [each.name for each in peerings if peer_covers(each, node, peer)]:
-                cause += f": see spec.asNumber of the BGPPeer {format_list(names)} in {node.region}"
+            cause = self._wrong_as(node, peer, session.peer_as, planned.peer_as)
             return _SessionFault(node, peer, expected, observed, cause, misconfigured=True)
         if session.restarts >= FLAPPING_RESTARTS:
             observed = f"flapping: it had just restarted, and did so {pluralize(session.restarts, 'more time')}"
@@ -377,8 +375,23 @@ class _SessionIndex:
             )
             return _SessionFault(node, peer, f"{expected} that stays up", observed, cause)
         if not session.established:
-            return _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
+            return _SessionFault(node, peer, expected, describe_state(session), self._down_cause(planned, session))
         return None
+
+    def _down_cause(self, planned: ExpectedSession, session: BgpSession) -> str | None:
+        """The other end is not reported itself while it has a session with another reflector of this cluster."""
+        node, peer = planned.node, planned.peer
+        own_as, configured = self._plan.region(node.region).as_number, self._configured_as(peer, node)
+        if own_as and configured and configured != own_as:
+            return self._wrong_as(peer, node, configured, own_as)
+        return down_cause(session)
+
+    def _wrong_as(self, node: Node, peer: Node, configured: int | None, planned: int) -> str:
+        cause = f"the peer ASN is {configured}, but {planned} is planned"
+        peerings = (each for each in self._peerings if each.as_number == configured)
+        if names := [each.name for each in peerings if peer_covers(each, node, peer)]:
+            cause += f": see spec.asNumber of the BGPPeer {format_list(names)} in {node.region}"
+        return cause
 
     def _missing(self, node: Node, peer: Node, expected: str) -> _SessionFault:
         observed = "session not configured"
