@@ -176,7 +176,11 @@ commands:
     - "{cilium} cilium-dbg troubleshoot clustermesh"
   sessions:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols all"
-    - "{cilium} cilium-dbg status --all-clusters"
+    # An agent's status stays ready for minutes. With KVStoreMesh, it connects only to its own cluster's kvstore.
+    - &troubleshoot-kvstores >-
+      {kubectl_cilium} -n {cilium_namespace} exec deployment/clustermesh-apiserver -c kvstoremesh
+      -- /usr/bin/clustermesh-apiserver kvstoremesh-dbg troubleshoot
+      || {cilium} cilium-dbg troubleshoot clustermesh
   rib:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show route all"
     - "{cilium} cilium-dbg node list"
@@ -196,12 +200,7 @@ commands:
     - "{ssh} ip rule show && {ssh} ip route show"
   remote-clusters: ["{cilium} cilium-dbg troubleshoot clustermesh"]
   identities: ["{cilium} cilium-dbg identity list"]
-  # With KVStoreMesh, an agent connects only to its own cluster's kvstore.
-  kvstore:
-    - >-
-      {kubectl_cilium} -n {cilium_namespace} exec deployment/clustermesh-apiserver -c kvstoremesh
-      -- /usr/bin/clustermesh-apiserver kvstoremesh-dbg troubleshoot
-      || {cilium} cilium-dbg troubleshoot clustermesh
+  kvstore: [*troubleshoot-kvstores]
   cni-health:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols"
     - "{cilium} cilium-health status"

@@ -4,6 +4,7 @@ With that access, `test_remote_clusters.py` and `test_sync.py` verify the same r
 """
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from meshproof import NodeRef, PathRef, requirement
 from meshproof.analysis.probed_routes import probe_gaps, probed_addresses
@@ -22,6 +23,14 @@ _KVSTORE = "clustermesh-apiserver"
 _PROBES_FAILED = "needs the tier node-access, because the probes failed"
 _NOT_SHARED = "needs the tier node-access, because no cluster used the remote backends of a global Service"
 _UNKNOWN_CAUSE = "the remote cluster's name, address, port or certificates are wrong, or its kvstore is unreachable"
+
+
+class _Explanation(NamedTuple):
+    """Why a cluster receives no updates. All fields are empty if the facts do not show it."""
+
+    cause: str = ""
+    layer: Layer | None = None
+    remedy: str = ""
 
 
 @requirement("NET-ROUTE-006", needs=["cilium"], skip_if=[skips.agents_are_queried])
@@ -43,12 +52,13 @@ def test_nodes_receive_updates_of_remote_clusters(
     violations: list[Finding] = []
     gaps = [_unsupported(path, _PROBES_FAILED) for path, _, _ in _paths(plan, inventory, undecided)]
     for path, local, remote in _paths(plan, inventory, lacking):
-        cause, layer = _explain(plan, inventory, federation, local, remote)
+        cause, layer, remedy = _explain(plan, inventory, federation, local, remote)
         if not (is_shared or cause):  # nothing shows that global Services work in this mesh at all
             gaps.append(_unsupported(path, _NOT_SHARED))
             continue
         observed = f"receives no updates: after {budget:g} s, it lacks that cluster's backends of a new global Service"
-        violations.append(Finding(path, "connected and synchronized", observed, cause or _UNKNOWN_CAUSE, layer))
+        cause = cause or _UNKNOWN_CAUSE
+        violations.append(Finding(path, "connected and synchronized", observed, cause, layer, remedy=remedy))
     unsampled = len(planned_nodes(plan, inventory)) - len(trials)
     return conclude(
         expected=f"every node receives the updates of all {len(plan.regions) - 1} remote clusters",
@@ -85,23 +95,25 @@ def _unsupported(subject: str, reason: str) -> Finding:
     return Finding(subject, "to be observed", reason, reason=GapReason.UNSUPPORTED)
 
 
-def _explain(
-    plan: Plan, inventory: Inventory, federation: Federation, local: str, remote: str
-) -> tuple[str, Layer | None]:
-    """Return why `local` cannot read the kvstore of `remote`, and the layer; "" if the facts do not show it."""
+def _explain(plan: Plan, inventory: Inventory, federation: Federation, local: str, remote: str) -> _Explanation:
+    """Return why `local` cannot read the kvstore of `remote`."""
     ready = {pod.region for pod in inventory.pods if ("k8s-app", _KVSTORE) in pod.labels and pod.ready}
     if ready and not inventory.gaps:  # otherwise the mesh may use external kvstores
         for region in (remote, local):  # with KVStoreMesh, the agents read the local one
             if region not in ready:
-                return f"no replica of {_KVSTORE} is Ready in {region}", Layer.CONTROL
+                remedy = f"Restore the Deployment {_KVSTORE} in {region}: check its replicas, and its pods' events."
+                return _Explanation(f"no replica of {_KVSTORE} is Ready in {region}", Layer.CONTROL, remedy)
     name = mesh_name(plan.region(remote))
     probes = [each for each in federation.connects if (each.region, each.remote) == (local, name)]
     if not probes or not all(each.outcome in OUTCOME_TEXT for each in probes):
-        return "", None
+        return _Explanation()
     endpoints = format_list(f"{each.address}:{each.port} ({OUTCOME_TEXT[each.outcome]})" for each in probes)
     is_dropped = all(each.outcome is ProbeOutcome.DROPPED for each in probes)
     cause = f"a pod on {probes[0].node} cannot connect to the Service {_KVSTORE} of {remote} at {endpoints}"
-    return cause, Layer.UNDERLAY if is_dropped else None
+    if is_dropped:
+        remedy = f"Allow that port from the nodes of {local}, in security groups and host firewalls."
+        return _Explanation(cause, Layer.UNDERLAY, remedy)
+    return _Explanation(cause)
 
 
 @requirement("NET-ROUTE-019", skip_if=[skips.agents_are_queried])
