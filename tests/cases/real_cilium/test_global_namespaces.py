@@ -10,6 +10,7 @@ from unittest.mock import MagicMock, patch
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.model.fleet import Capability
 from meshproof.probes.observers.cilium import federation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod
@@ -53,7 +54,8 @@ def judge(objects, not_exported, api=RecordedApi):
 
     plan = replace(facts.plan, budgets=replace(facts.plan.budgets, convergence=timedelta(0)))
     clusters = {each.name: api(facts.policies, each.name, {"objects": objects}) for each in plan.regions}
-    mesh = Clusters(SimpleNamespace(plan=plan, clusters=list(clusters.values())), "cases")
+    fleet = SimpleNamespace(plan=plan, clusters=list(clusters.values()), effective_capabilities={Capability.CNI_AGENTS})
+    mesh = Clusters(fleet, "cases")
     mesh.cluster = clusters.__getitem__
     agents = [AgentPod(each.region, each.name, {"spec": {}}) for each in facts.inventory.nodes]
     with patch.multiple(

@@ -117,6 +117,7 @@ OWN_WRITES = {
     "meshproof/scenarios/pod_churn.py": {"stop", "start"},
     "probes/database/tunnel.py": {"_exec_in_next_pod"},
     "probes/observers/calico/federation.py": {"_is_allowed"},
+    "probes/observers/calico/node_status.py": {"_request"},
     "probes/observers/control_plane/global_service.py": {"create_global_service", "delete_global_service"},
     "probes/observers/new_services.py": {"_create_service"},
     "probes/observers/policy/kinds.py": {"_dry_run"},
