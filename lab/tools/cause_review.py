@@ -4,6 +4,7 @@ import re
 import shlex
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Collection, Iterable
 
 from meshproof.lab.faults.control import COMMAND_TIMEOUT
@@ -71,9 +72,15 @@ def judge_confirm(with_fault: CommandOutput | None, without_fault: CommandOutput
     """Return `SHOWS_FAULT` if two results of `run_confirm` differ in more than times, counters and order."""
     if with_fault is None or without_fault is None:
         return OUTSIDE_LAB
-    return SAME_RESULT if _stable_part(with_fault) == _stable_part(without_fault) else SHOWS_FAULT
+    return SHOWS_FAULT if stable_difference(without_fault, with_fault) else SAME_RESULT
 
 
-def _stable_part(output: CommandOutput) -> tuple[int, list[list[str]]]:
+def stable_difference(before: CommandOutput, after: CommandOutput) -> list[str]:
+    """Return the lines of only one result, with "-" or "+" as in a diff, and without their times and counters."""
+    old, new = _stable_lines(before), _stable_lines(after)
+    return [*(f"- {line}" for line in old - new), *(f"+ {line}" for line in new - old)]
+
+
+def _stable_lines(output: CommandOutput) -> Counter[str]:
     lines = _VOLATILE.sub("", output.out + output.err).splitlines()
-    return output.code, sorted(line.split() for line in lines)
+    return Counter([f"exit code {output.code}", *(" ".join(line.split()) for line in lines)])

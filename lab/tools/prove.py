@@ -32,6 +32,7 @@ from zlib import crc32
 
 import yaml
 
+from meshproof.kube.labels import OWNED
 from meshproof.lab import launcher, state
 from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
@@ -42,13 +43,13 @@ from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
 from meshproof.lab.runtime.stages import Stage
-from meshproof.lab.tools.cause_review import judge_confirm, run_confirm, wrong_places
+from meshproof.lab.tools.cause_review import judge_confirm, run_confirm, stable_difference, wrong_places
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
 from meshproof.lab.tools.placement import judge_placement
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
 from meshproof.lab.tools.trial_batches import one_per_requirement, suits_default_tier, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
-from meshproof.lab.topology import TOPOLOGIES
+from meshproof.lab.topology import TOPOLOGIES, LabRegion
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.decision import Context, decide_verdict
 from meshproof.model.fleet import OutageMode
@@ -370,8 +371,7 @@ class TrialLab:
             with self._events(fault.name):
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._declare_flows(fault))
             if self.access:
-                commands = filter(None, (cause["confirm"] for cause in run.blocking_causes))
-                self._confirm_results = {command: run_confirm(command) for command in commands}
+                self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
             error = str(failure)
         try:
@@ -381,6 +381,18 @@ class TrialLab:
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         return run, error
+
+    def _run_confirms(self, run: SuiteRun) -> dict[str, CommandOutput | None]:
+        """Wait for the end of the run's pods first: their routes and addresses would differ without any fault."""
+
+        def has_probe_pods(region: LabRegion) -> bool:
+            pods = self.control.get(region.name, f"/api/v1/pods?labelSelector={OWNED}%3Dtrue")
+            return bool(pods and pods["items"])
+
+        commands = [cause["confirm"] for cause in run.blocking_causes if cause["confirm"]]
+        if commands:
+            wait_for(lambda: not any(map(has_probe_pods, self._topology.regions)), HEAL_TIMEOUT, "the probes to end")
+        return {command: run_confirm(command) for command in commands}
 
     def _declare_flows(self, fault: Fault) -> tuple[str, ...]:
         """Return pytest arguments for a copy of the environment file with the fault's flows, if it has any."""
@@ -438,11 +450,18 @@ class TrialLab:
             unexpected=[] if is_generated else [each for each in trial.unexpected if each in run.blocking],
             layer_named=next(iter(other_layers), trial.layer if layers else None),
             wrong_places=[] if trial.placement else wrong_places(fault, self._topology, texts),
-            confirms={
-                command: judge_confirm(with_fault, run_confirm(command))
-                for command, with_fault in self._confirm_results.items()
-            },
+            confirms=dict(self._compare_confirms(fault)),
         )
+
+    def _compare_confirms(self, fault: Fault) -> Iterator[tuple[str, str]]:
+        """Run each command again, without the fault. Keep the difference, which a reader may find to be incidental."""
+        for number, (command, with_fault) in enumerate(self._confirm_results.items(), start=1):
+            without_fault = run_confirm(command)
+            if with_fault and without_fault:
+                file = self._evidence / self.profile / f"{fault.name}.confirm-{number}.diff"
+                file.parent.mkdir(parents=True, exist_ok=True)
+                file.write_text("\n".join([command, *stable_difference(without_fault, with_fault), ""]))
+            yield command, judge_confirm(with_fault, without_fault)
 
     def _selection(self, fault: Fault) -> tuple[str, ...]:
         """Return pytest arguments that select the non-disruptive checks and those of the fault's requirement.

@@ -1,9 +1,12 @@
 """Delete the probe pods of a run that was killed. Its Services and policies are garbage-collected with them."""
 
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import ClassVar
 
+from meshproof.kube.errors import suppress_status
 from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
+from meshproof.kube.node_statuses import delete_abandoned
 from meshproof.kube.owners import delete_owner
 from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.connection import connected
@@ -23,7 +26,7 @@ class DeleteProbePods:
     run: str
 
     def apply(self) -> str:
-        """Delete the pods. Raises OutageError."""
+        """Delete the pods, and any CalicoNodeStatus that a killed run has left. Raises OutageError."""
         with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
             candidates = (pod["metadata"] for pod in api.items("/api/v1/pods", labelSelector=f"{OWNED}=true,{ROLE}"))
             pods = [
@@ -33,6 +36,8 @@ class DeleteProbePods:
                 api.delete(f"{pods_path(pod['namespace'])}/{pod['name']}")
             for namespace in {pod["namespace"] for pod in pods}:
                 delete_owner(api, namespace, self.run)
+            with suppress_status(HTTPStatus.FORBIDDEN):  # an account that may not list them has created none
+                delete_abandoned(api)
         return f"{self.region}: {len(pods)} probe pods deleted"
 
     def _covers(self, run: str) -> bool:
