@@ -146,16 +146,27 @@ class _Direction:
     def _rejection(self) -> Segment | None:
         """Return the sender of "destination unreachable". A route rejects all protocols, but sends few errors."""
         controls = [each for each in self._controls if each.ttl == FULL_TTL]
-        no_route = [each for each in controls if each.icmp and each.icmp.unreachable]
+        no_route = [each for each in controls if self._may_be_from_route(each)]
         for probe in self._flow if any(map(_is_delivered, controls)) else (*self._flow, *no_route):
             if probe.outcome is ProbeOutcome.PROHIBITED and not probe.expired and self._position(probe) is not None:
                 return replace(self._at(probe), layer=self._layer_of(probe), error=probe)
         return None
 
+    def _may_be_from_route(self, error: TtlProbe) -> bool:
+        """A filter sends the code of a `prohibit` route too. But with that route, no packet expires at the node."""
+        if error.icmp is None:
+            return False
+        if error.icmp.filtered and error.icmp.code == _PROHIBIT_ROUTE:
+            return not self._expires_at(error.sender)
+        return error.icmp.unreachable
+
+    def _expires_at(self, sender: IPv4Address | None) -> bool:
+        return any(each.expired and each.sender == sender for each in self._flow)
+
     def _layer_of(self, error: TtlProbe) -> Layer | None:
         """Routes and filters can send the same codes. A route does so before the TTL is checked, and a filter after."""
         assert error.icmp is not None
-        if any(each.expired and each.sender == error.sender for each in self._flow):
+        if self._expires_at(error.sender):
             return None if error.icmp.unreachable else Layer.POLICY  # or a neighbour does not answer ARP
         if error.icmp.unreachable:
             return Layer.FIB

@@ -1,6 +1,7 @@
 """Traces without capture. tests/unit/analysis/test_ttl.py has the datapaths that these namespaces lack."""
 
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
@@ -10,6 +11,7 @@ from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import Place
+from meshproof.polling import poll
 from meshproof.probes.observers.trace.tracer import trace_flow
 from meshproof.reporting.traces.text import format_trace
 from tests.namespaces.mesh import LAB
@@ -39,6 +41,10 @@ def trace(mesh):
             probes = replace(probes, pods=tuple(pod for pod in probes.on_pods() if pod.region != without))
             return trace_flow(clusters, probes, TracedFlow(*ends, protocol, target.tcp_port), source)
 
+        # The reset of a repeated SYN-ACK of the last trace would use up the one error per second that a route sends.
+        assert poll(
+            lambda: not mesh.run(target.name, ["ss", "-Htn", "state", "syn-recv"]).out, within=timedelta(minutes=2)
+        )
         with mesh.applied(*steps):
             return mesh.observe(observer, LAB.plan, capabilities=())
 

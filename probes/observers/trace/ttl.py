@@ -2,7 +2,7 @@
 
 import secrets
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
@@ -33,11 +33,13 @@ MANY, FEW = 16, 2
 MAX_HOPS, MAX_TUNNELLED_HOPS = 8, 4
 """A tunnel hides the routers, but a route reflector at each end may forward the packet."""
 
-ONE_WAY_TIMEOUT_S = 0.3
-"""A round trip between distant regions."""
+ONE_WAY_TIMEOUT_S, ONE_WAY_TRIES = 1.3, 13
+"""Covers the second for which an earlier error can keep a route from sending another, and a long round trip."""
 
 UNUSED_PORT = 33434
 """That of traceroute."""
+
+_Results = list[tuple[TtlProbe, BatchSpec]]
 
 
 def trace_with_ttl(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> Trace:
@@ -74,10 +76,11 @@ class _TtlTracer:
     def run(self) -> Trace:
         """Send the probes, ask the target which of them have arrived, and name the senders of the errors."""
         senders = [*self._senders(reply=False), *(self._senders(reply=True) if self._target else ())]
+        errors = self._send_all(senders, _send_one_way)
         with ThreadPoolExecutor(1) as pool:
             # After a second, the target repeats its SYN-ACK. If that one passes, a reset ends the connection.
             meanwhile = pool.submit(self._half_open, delay=ONE_SYN_S / 2)
-            results = self._send_all(senders)
+            results = {sender: errors.get(sender, []) + each for sender, each in self._send_all(senders, _send).items()}
         attempts = [(probe, spec) for probe, spec in results[senders[0]] if _is_attempt(probe)]
         if not attempts:
             raise ProbeError(f"{self._source.identity}: every probe was inconclusive")
@@ -94,10 +97,12 @@ class _TtlTracer:
             ttl=TtlProbes(tuple(requests), tuple(replies), arrived, from_probe_pod=not self._source.workload),
         )
 
-    def _send_all(self, senders: Sequence[_Sender]) -> dict[_Sender, list[tuple[TtlProbe, BatchSpec]]]:
+    def _send_all(
+        self, senders: Sequence[_Sender], send: Callable[[Cluster, _Sender], _Results]
+    ) -> dict[_Sender, _Results]:
         """A trace can do without its peers."""
         results = {}
-        for sender, result in self._clusters.each(senders, lambda sender: sender.pod.region, _send):
+        for sender, result in self._clusters.each(senders, lambda sender: sender.pod.region, send):
             if not isinstance(result, ProbeError):
                 results[sender] = result
             elif sender.pod not in self._peers:
@@ -218,25 +223,27 @@ def _is_attempt(probe: TtlProbe) -> bool:
     return (probe.role, probe.ttl) == (ProbeRole.FLOW, FULL_TTL)
 
 
-def _send(cluster: Cluster, sender: _Sender) -> list[tuple[TtlProbe, BatchSpec]]:
-    """Return the conclusive probes, each with its request. That to `listener` is conclusive only with an error."""
-    first = [_one_way_probe(sender.pod, sender.listener)] if sender.listener else []
-    operations: list[ops.Operation[object]] = [ops.probe(batches=x) for x in (first, [x for _, x in sender.probes])]
-    run = run_agent(cluster, sender.pod.namespace, sender.pod.name, operations, enter=sender.pod.enters)
-    batches = [batch for response in run.operations for batch in ops.probe.result(response)["batches"]]
-    sent = [*((ProbeRole.CONTROL, spec) for spec in first), *sender.probes]
-    probes = [(_read(role, spec, batch), spec) for (role, spec), batch in zip(sent, batches, strict=True)]
-    conclusive = (each for each in probes if each[0].outcome is not ProbeOutcome.INCONCLUSIVE)
-    return [(probe, spec) for probe, spec in conclusive if probe.icmp or spec not in first]
+def _send(cluster: Cluster, sender: _Sender) -> _Results:
+    """Return the conclusive probes, each with its request."""
+    operation = ops.probe(batches=[spec for _, spec in sender.probes])
+    run = run_agent(cluster, sender.pod.namespace, sender.pod.name, [operation], enter=sender.pod.enters)
+    batches = ops.probe.result(run.operations[0])["batches"]
+    probes = [(_read(role, spec, batch), spec) for (role, spec), batch in zip(sender.probes, batches, strict=True)]
+    return [(probe, spec) for probe, spec in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
 
 
-def _one_way_probe(pod: ProbePod, listener: Target) -> BatchSpec:
-    """Return a datagram that gets no reply, to precede all other probes.
+def _send_one_way(cluster: Cluster, sender: _Sender) -> _Results:
+    """Send a datagram that gets no reply, and return it only if it causes an ICMP error.
 
-    A route that rejects packets sends a pod one error per second. A reply to the other end's probes would use it up.
+    A route that rejects packets sends a pod one error per second, and a reply to the other end's probes would use that
+    up. Both ends must therefore have finished this before either sends its other probes.
     """
-    mark = (MARK_PREFIX + b"ttl").hex()
-    return _spec(pod, "datagram", listener, FULL_TTL) | {"mark": mark, "timeout": ONE_WAY_TIMEOUT_S}
+    if sender.listener is None:
+        return []
+    spec = _spec(sender.pod, "datagram", sender.listener, FULL_TTL)
+    spec |= {"mark": (MARK_PREFIX + b"ttl").hex(), "timeout": ONE_WAY_TIMEOUT_S, "tries": ONE_WAY_TRIES}
+    results = _send(cluster, replace(sender, probes=[(ProbeRole.CONTROL, spec)]))
+    return [(probe, spec) for probe, spec in results if probe.icmp]
 
 
 def _read(role: ProbeRole, spec: BatchSpec, batch: BatchResult) -> TtlProbe:

@@ -94,6 +94,14 @@ def test_sender_of_an_error(text, tunnelled, summary, layer):
     assert analyse_trace(facts).loss.layer == layer
 
 
+@pytest.mark.parametrize(("text", "hops"), [("../A. ..", "source-node"), ("../A. aa", ANY)], ids=["route", "filter"])
+def test_only_a_control_gets_the_error_of_a_prohibit_route(text, hops):
+    facts = trace(text)
+    probes = (replace(x, icmp=IcmpMessage(3, 13)) if x.icmp and x.icmp.unreachable else x for x in facts.ttl.requests)
+    loss = analyse_trace(replace(facts, ttl=replace(facts.ttl, requests=tuple(probes)))).loss
+    assert (list(loss.hops), loss.layer) == (hops.split(), None)
+
+
 def test_other_pods_may_be_at_fault():
     facts = trace("../++/++ ../aa", arrived=None)
     facts = replace(facts, ttl=replace(facts.ttl, from_probe_pod=False))
