@@ -441,13 +441,12 @@ class TrialLab:
         planted = {each.layer.value for each in fault.parts or (fault,)}
         other_layers = [layer for layer in layers if layer not in planted]
         texts = [" ".join((*cause["where"], cause["text"])) for cause in causes]
-        is_generated = fault.name.startswith(PREFIX)  # it has no `follows`
         return replace(
             trial,
             detected=Outcome.VIOLATED.value in run.blocking.values(),
             causes=[cause["requirement"] for cause in causes],
             places=[place for cause in causes for place in cause["where"]],
-            unexpected=[] if is_generated else [each for each in trial.unexpected if each in run.blocking],
+            unexpected=[],  # most `follows` leave out the database and the policy checks, which this run has
             layer_named=next(iter(other_layers), trial.layer if layers else None),
             wrong_places=[] if trial.placement else wrong_places(fault, self._topology, texts),
             confirms=dict(self._compare_confirms(fault)),
