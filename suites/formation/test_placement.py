@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from meshproof import Finding, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
+from meshproof import Finding, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.formation.members import (
     database_of,
     has_primary,
@@ -111,7 +111,7 @@ def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placemen
                 observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
                 found.gaps.append(Finding(_subject(group, critical), "a known table", observed))
         elif len(layout.regions) < min_regions:
-            found.violations.append(_too_few_regions_finding(layout, units, min_regions, database.zones))
+            found.violations.append(_too_few_regions_finding(plan, layout, units, min_regions, database.zones))
         elif critical:
             found.violations.append(_quorum_loss_finding(layout, units, critical))
     return found
@@ -142,10 +142,14 @@ def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout
 
 
 def _too_few_regions_finding(
-    layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
+    plan: Plan, layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
 ) -> Finding:
-    cause = placement_cause(layout, units, min_regions, zones) or "a node was down when the replicas were placed"
-    return Finding(_subject(units, layout.regions), f"replicas in {min_regions} regions", str(layout), cause)
+    subject, cause = _subject(units, layout.regions), placement_cause(layout, units, min_regions, zones)
+    if not cause:
+        cause = "a node was down when the replicas were placed"
+        # That node is in a region without a replica, so a violation there can explain this one.
+        subject += Subject("", *(RegionRef(each.name) for each in plan.regions if each.name not in layout.regions))
+    return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause)
 
 
 def _quorum_loss_finding(layout: ReplicaLayout, units: Sequence[Placement], regions: Sequence[str]) -> Finding:

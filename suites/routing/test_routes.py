@@ -339,6 +339,7 @@ def _unplanned_prefix_findings(
             senders = {addresses[source] for source in sources.get(prefix, ()) if source in addresses}
             originators = senders & _originators(routing, prefix)
             subject = f"{prefix} on " + describe_nodes(originators or nodes, inventory)
+            subject += Subject("", *prefixes.owners(prefix))  # it takes their traffic, so it explains failures there
             peers = format_list(names.get(source, str(source)) for source in sorted(sources.get(prefix, ())))
             observed = f"{reason}; {origin}learned from " + (peers or "an unknown peer")
             if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
@@ -937,6 +938,10 @@ class _PlannedPrefixes:
         """Return whether a route to the prefix would attract no traffic of pods, ClusterIPs or nodes."""
         regions = self._plan.regions
         return not any(overlaps((*each.pod_cidrs, each.service_cidr, *each.node_cidrs), prefix) for each in regions)
+
+    def owners(self, prefix: IPv4Network) -> list[NodeRef]:
+        """Return the nodes whose block contains the prefix."""
+        return [NodeRef(block.region, block.node) for block in self._owned.longest(prefix) if block.node]
 
     def _may_advertise(self, region: RegionPlan, route: RibRoute) -> bool:
         """Return whether the prefix is a Service range of the region, a pod aggregate or a valid host route."""

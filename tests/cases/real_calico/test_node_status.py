@@ -134,6 +134,7 @@ def test_the_node_with_a_discarding_kernel_route_is_named():
     (discarded,), (leaked,) = (mesh.verdict(each).violations for each in ("NET-ROUTE-008", "NET-ROUTE-016"))
     assert discarded.subject.startswith(f"{origin.name} -> {block}")
     assert leaked.subject == f"{prefix} on {origin.name}"
+    assert "us-west-1" in {place.region for place in leaked.subject.location.places}, "whose traffic it takes"
     assert discarded.layer is leaked.layer is Layer.FIB
 
 
