@@ -58,9 +58,14 @@ class NodeSample:
 
     def _shuffled(self, nodes: Iterable[NodeKey]) -> list[list[NodeKey]]:
         by_region: defaultdict[str, list[NodeKey]] = defaultdict(list)
-        for node in sorted(set(nodes), key=lambda node: blake2b(ascii((self.seed, node)).encode()).digest()):
+        for node in sorted(set(nodes), key=lambda node: shuffle_key(self.seed, node)):
             by_region[node[0]].append(node)
         return [by_region[region] for region in sorted(by_region)]
+
+
+def shuffle_key(seed: str, node: NodeKey) -> bytes:
+    """Return a sort key that shuffles nodes, in the same order in every process that has the seed."""
+    return blake2b(ascii((seed, node)).encode()).digest()
 
 
 def choose_sample(nodes: Iterable[NodeKey], limit: int, seed: str, peers: int = PEERS) -> NodeSample | None:

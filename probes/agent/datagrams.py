@@ -127,10 +127,10 @@ class DatagramBatch(Batch):
             index, attempt, outcome, columns = reply
             if not 0 <= index < len(self.targets) or attempt >= len(self.sent.get(index, ())):
                 continue
-            stranger = self.other_sender(index)
-            if stranger and index not in self.any_sender:
-                self.remarks[index] = "the answer came from %s; none from the target" % stranger
-                self.columns["other_sender"][index] = stranger
+            other_sender = self.other_sender(index)
+            if other_sender and index not in self.any_sender:
+                self.remarks[index] = "the answer came from %s; none from the target" % other_sender
+                self.columns["other_sender"][index] = other_sender
                 continue
             if outcome != OPEN:
                 self.remarks[index] = columns["detail"]

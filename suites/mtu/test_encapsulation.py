@@ -32,6 +32,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.encapsulation import EncryptionCapture
 from meshproof.model.facts.findings import describe_node_path, describe_nodes, gap_findings, missing_node_gaps
+from meshproof.model.facts.trace import FULL_TTL
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import (
     NodeKey,
@@ -55,9 +56,6 @@ FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
 """Linux clears the outer DF bit for these by default. IP-in-IP copies the inner DF bit."""
 
 PCAP_HEADER_BYTES = 24
-
-INITIAL_TTL = 64
-"""Linux's default, with which a probe pod sends an echo reply."""
 
 TUNNEL_HOPS = 2
 """The two nodes. Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one."""
@@ -147,7 +145,7 @@ def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]
         if probe.ttl is None or matrix.endpoints[probe.source].on_host:
             continue
         path = _node(matrix.endpoints[probe.target]), _node(matrix.endpoints[probe.source])
-        hops[path] = max(hops.get(path, 0), INITIAL_TTL - probe.ttl)
+        hops[path] = max(hops.get(path, 0), FULL_TTL - probe.ttl)
     return hops
 
 

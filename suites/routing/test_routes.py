@@ -65,7 +65,6 @@ FELIX_PROTOCOL = "80"
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
-"""The only requirements that can send to the pod of another team."""
 
 _VPC_ALLOCATES_PODS = skips.not_applicable_if(
     lambda plan: all(region.allocates_per_pod for region in plan.regions),

@@ -359,6 +359,11 @@ class DirectionDecision:
     isolated_by: tuple[str, ...] = field(default=(), compare=False)
     passed_by: str = field(default="", compare=False)
 
+    @property
+    def deciding_tier(self) -> str:
+        """The Calico tier whose default action is the decider; "" for any other decider."""
+        return self.decider.split("/")[1] if self.decider.startswith("tier/") else ""
+
 
 @dataclass(frozen=True)
 class Decision:

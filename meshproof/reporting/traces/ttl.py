@@ -28,7 +28,7 @@ def describe_error(probe: TtlProbe) -> str:
 
 def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
     """Return a row for each direction and TTL: the probes, the answers to the flow, and those to the controls."""
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for name, sent in (("request", probes.requests), ("like a reply", probes.replies)):
         by_ttl = grouped((each.ttl, each) for each in sent if each.role is not ProbeRole.PEER)
         last_answered = max((each.ttl for each in sent if each.expired and each.ttl < FULL_TTL), default=0)
@@ -36,7 +36,7 @@ def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
             flow = [each for each in by_ttl[ttl] if each.role is ProbeRole.FLOW]
             controls = [each for each in by_ttl[ttl] if each.role is ProbeRole.CONTROL]
             rows.append((f"{name}, TTL {ttl}", _count_answers(flow), f"controls: {_count_answers(controls)}"))
-    return [*rows]
+    return rows
 
 
 def _count_answers(probes: Sequence[TtlProbe]) -> str:

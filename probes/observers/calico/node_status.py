@@ -10,7 +10,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
-from hashlib import blake2b
 
 from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.parsers.node_status import is_bird_ready, read_routes, read_sessions
@@ -25,6 +24,7 @@ from meshproof.logs import log_unparsed
 from meshproof.model.facts import BgpSession, Gap, Node, RibRoute, Routing
 from meshproof.model.facts.shared_rows import RowCollector
 from meshproof.model.formatting import NodeKey, grouped
+from meshproof.model.sampling import shuffle_key
 from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
 from meshproof.probes.observers.calico.routing import WHAT, watch_sessions
@@ -126,7 +126,7 @@ def _select(clusters: Clusters, cluster: Cluster) -> _Selection:
     hosts = {pod["spec"].get("nodeName") for pod in database_pods}
 
     def rank(agent: AgentPod) -> tuple[bool, bool, bytes]:
-        shuffled = blake2b(f"{clusters.run_id}/{agent.node}".encode()).digest()
+        shuffled = shuffle_key(clusters.run_id, (agent.region, agent.node))
         return agent.node not in reflectors, agent.node not in hosts, shuffled
 
     agents = sorted((agent for agent in calico_agents(cluster) if agent.node in labels), key=rank)

@@ -6,7 +6,6 @@ node's agent. Traffic between pods shows none of these, and their own status lag
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from hashlib import blake2b
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
@@ -14,6 +13,7 @@ from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import DatastoreProbe, Federation, Gap, LoadBalancingTrial, PublishedNode
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import mesh_name
+from meshproof.model.sampling import shuffle_key
 from meshproof.polling import poll
 from meshproof.probes.observers.cilium.api import cilium_objects
 from meshproof.probes.observers.cilium.settings import SELECTOR, host_aliases
@@ -62,7 +62,7 @@ def _published_nodes(cluster: Cluster) -> list[PublishedNode]:
 
 
 def _sample(pods: Sequence[ProbePod], clusters: Clusters) -> list[ProbePod]:
-    shuffled = sorted(pods, key=lambda pod: blake2b(f"{clusters.run_id}/{pod.node}".encode()).digest())
+    shuffled = sorted(pods, key=lambda pod: shuffle_key(clusters.run_id, pod.node_key))
     chosen = {pod for group in grouped((pod.region, pod) for pod in shuffled).values() for pod in group[:MAX_NODES]}
     return [pod for pod in pods if pod in chosen]
 

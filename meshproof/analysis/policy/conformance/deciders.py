@@ -25,7 +25,7 @@ def denying_rule(policy: Policy, rule: str, overridden: str) -> Setting:
 
 def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Setting:
     """Return the setting for a Calico tier at whose end a declared flow is denied, before the rule `overridden`."""
-    _, name, _ = denial.decider.split("/")
+    name = denial.deciding_tier
     policies = format_list(denial.isolated_by)
     return Setting(
         cluster,

@@ -259,7 +259,7 @@ class PolicyPredictor:
         is_ingress = decision.egress.allowed
         region, denial = (flow.target.region, decision.ingress) if is_ingress else (flow.source.region, decision.egress)
         policy = deciders.policy_of(self._snapshot, region, denial.decider)
-        if policy is None and not denial.decider.startswith("tier/"):
+        if policy is None and not denial.deciding_tier:
             return None
         other = self._decide(flow, self._without(region, (policy.path,) if policy else denial.isolated_by))
         if other is None:
@@ -484,8 +484,8 @@ def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]
 def _explain_decider(end: DirectionDecision, region: str) -> str:
     if end.isolated_by and not end.allowed:
         scope = region
-        if end.decider.startswith("tier/") and (tier := end.decider.split("/")[1]) != "default":
-            scope = f"the tier {tier} in {region}"
+        if end.deciding_tier not in ("", "default"):
+            scope = f"the tier {end.deciding_tier} in {region}"
         return f"no rule of {scope} allows it, and the pod is isolated by {format_list(end.isolated_by)}"
     if end.passed_by:
         return f"rule {end.passed_by} of {region} passes it on, and no later tier selects it"
