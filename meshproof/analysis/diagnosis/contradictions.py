@@ -119,33 +119,35 @@ def find_contradictions(
         control = _control_state(local, remote_region, observed, remote_routes)
         subject = f"{local.name} -> {remote_region.name}"
         loss = "" if {local.name, remote_region.name} in traced else _describe_loss(local, remote_region, results)
-        reverse = _control_state(remote_region, local, observed, remote_routes)  # every probe needs a reply
-        if loss and control.healthy and not control.down and not reverse.down:
-            contradictions.append(
-                Contradiction(
-                    subject,
-                    format_list(control.healthy, limit=8),
-                    loss,
-                    "packets are dropped in a packet filter, the tunnel or the underlay",
-                    "capture on the underlay interface and the tunnel device of both nodes to locate the drop",
-                )
-            )
-        elif (
-            control.down
-            and results.passed == results.probed
-            and not remote_routes.has_transit_path(local, remote_region)
-        ):
-            contradictions.append(
-                Contradiction(
-                    subject,
-                    format_list(control.down, limit=8),
-                    f"pods are still reachable: {results.passed}/{results.probed} probes passed",
-                    "traffic uses stale forwarding state (graceful restart, or entries that outlive their agent): "
-                    "new pods, blocks and nodes will be unreachable, and deleted ones will not be withdrawn",
-                    "restore the control plane before making changes: sessions, then the kvstore or route reflector",
-                )
-            )
+        if control.down:
+            if results.passed == results.probed and not remote_routes.has_transit_path(local, remote_region):
+                contradictions.append(_traffic_without_control_plane(subject, control, results))
+        elif loss and control.healthy:
+            reverse = _control_state(remote_region, local, observed, remote_routes)  # every probe needs a reply
+            if not reverse.down:
+                contradictions.append(_loss_with_healthy_control_plane(subject, control, loss))
     return tuple(contradictions)
+
+
+def _loss_with_healthy_control_plane(subject: str, control: _ControlState, loss: str) -> Contradiction:
+    return Contradiction(
+        subject,
+        format_list(control.healthy, limit=8),
+        loss,
+        "packets are dropped in a packet filter, the tunnel or the underlay",
+        "capture on the underlay interface and the tunnel device of both nodes to locate the drop",
+    )
+
+
+def _traffic_without_control_plane(subject: str, control: _ControlState, results: _ProbeResults) -> Contradiction:
+    return Contradiction(
+        subject,
+        format_list(control.down, limit=8),
+        f"pods are still reachable: {results.passed}/{results.probed} probes passed",
+        "traffic uses stale forwarding state (graceful restart, or entries that outlive their agent): "
+        "new pods, blocks and nodes will be unreachable, and deleted ones will not be withdrawn",
+        "restore the control plane before making changes: sessions, then the kvstore or route reflector",
+    )
 
 
 def _describe_loss(local: RegionPlan, remote_region: RegionPlan, results: _ProbeResults) -> str:
@@ -258,10 +260,16 @@ class _RemoteRoutes:
 
     def has_transit_path(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
         """Return whether BGP has failed over to a path through a third region."""
-        ends = (*local.node_cidrs, *remote_region.node_cidrs)
-        return any(
-            len(route.as_path) > 1 or (route.learned_from is not None and not covers(ends, route.learned_from))
-            for route, _ in distinct_rows(self._observed.routing.routes)
-            if route.region == local.name
-            if route.best and route.from_bgp and covers(remote_region.pod_cidrs, route.prefix)
-        )
+        node_cidrs = (*local.node_cidrs, *remote_region.node_cidrs)
+        for route, _ in distinct_rows(self._observed.routing.routes):
+            if route.region != local.name or not _is_best_bgp_route_to(remote_region, route):
+                continue
+            if len(route.as_path) > 1:
+                return True
+            if route.learned_from is not None and not covers(node_cidrs, route.learned_from):
+                return True
+        return False
+
+
+def _is_best_bgp_route_to(region: RegionPlan, route: RibRoute) -> bool:
+    return route.best and route.from_bgp and covers(region.pod_cidrs, route.prefix)

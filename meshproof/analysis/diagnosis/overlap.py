@@ -25,7 +25,9 @@ class End:
 
     def overlaps(self, other: "End") -> bool:
         """Return whether the two can have a node in common."""
-        return self.shares_node(other) or (self.region == other.region and not (self.nodes and other.nodes))
+        if self.nodes and other.nodes:
+            return self.shares_node(other)
+        return self.region == other.region
 
     def shares_node(self, other: "End") -> bool:
         """Return whether both name the same node."""
@@ -95,7 +97,7 @@ class Extent:
 def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
     """Join the extents that differ only in their nodes, so that their number does not grow with the clusters.
 
-    They overlap the same extents as before, because one common node is enough for `Extent.shares_path`.
+    A joined extent overlaps the same extents as its parts, because one common node is enough for `Extent.shares_path`.
     """
 
     def shape(extent: Extent) -> tuple[object, ...]:
@@ -122,8 +124,8 @@ class Topology:
         hosts: the node of each pod, by (region, name).
         traffic: what the checks of a layer send.
         database_nodes: the nodes of the pods in the database's namespaces.
-        own_addresses: those of the pods that the checks use.
-        other_addresses: those of other teams' pods.
+        own_addresses: the addresses of the pods that the checks use.
+        other_addresses: the addresses of other teams' pods.
     """
 
     leaves: frozenset[Place] = frozenset()
@@ -138,13 +140,13 @@ class Topology:
         """Return the topology of a run. The inventory can be empty."""
         leaves = (node for node in planned_nodes(plan, inventory) if not is_reflector(plan.region(node.region), node))
         sql_ports = (plan.database.sql_port, plan.database.rpc_port) if plan.database else ()
-        hosts = grouped(((pod.region, pod.name), pod.node) for pod in inventory.pods)
         return cls(
             leaves=frozenset(Place(node.region, node.name) for node in leaves),
-            hosts={pod: nodes[0] or "" for pod, nodes in hosts.items() if len(nodes) == 1},  # a place has no namespace
+            hosts=_node_of_each_pod(inventory),
             traffic={
                 Layer.DNS: (Traffic("UDP", DNS_PORT), Traffic("TCP", DNS_PORT)),
-                # The database's own queries can be denied. A loss of all UDP would also violate a DNS requirement.
+                # The database also needs DNS. Only a fault of that port explains its failure: if all UDP were lost,
+                # a DNS requirement would be violated too.
                 Layer.SQL: (*(Traffic("TCP", port) for port in sql_ports), Traffic("UDP", DNS_PORT, only_port=True)),
             },
             database_nodes=frozenset(_database_nodes(plan, inventory)),
@@ -155,8 +157,8 @@ class Topology:
     def extents(self, location: Location, *, data_path: bool) -> Iterator[Extent]:
         """Yield what a finding concerns, for each of its regions or pairs of regions.
 
-        Unless it is about the `data_path`, a route reflector and the target of a path stand for their whole region,
-        because other nodes depend on them.
+        If `data_path` is false, a route reflector and the target of a path are widened to their whole region, because
+        other nodes depend on them.
         """
         sources, targets = location.places, location.targets
         if location.is_link and len(sources) == 2:
@@ -165,18 +167,19 @@ class Topology:
         if not data_path:
             near = [end if self._are_leaves(end) else End(end.region) for end in near]
             far = [End(end.region) for end in far]
-        paths: list[tuple[End, ...]] = list(product(near, far))
-        for ends in paths or [(end,) for end in (*near, *far)] or [()]:
-            unaffected = frozenset(self._unaffected(ends, [each.prefix for each in location.destinations]))
+        prefixes = [each.prefix for each in location.destinations]
+        for ends in _combine_ends(near, far):
+            unaffected = frozenset(self._unaffected(ends, prefixes))
             yield Extent(ends, location.traffic, is_link=location.is_link, unaffected=unaffected)
 
     def _unaffected(self, ends: tuple[End, ...], prefixes: list[IPv4Network]) -> Iterator[Pods]:
+        """Yield the pods whose traffic does not pass between `ends`, or does not go to `prefixes`."""
         if len(ends) == 2 and not any(map(self._may_host_database, ends)):
             yield Pods.DATABASE
         if not prefixes or not self.own_addresses:
             return
         if not any(address in prefix for prefix, address in product(prefixes, self.own_addresses)):
-            yield Pods.DATABASE  # neither it nor one of the run's clients has such an address
+            yield Pods.DATABASE  # no database pod and no client of this run has such an address
         if all(map(self.other_addresses.issuperset, prefixes)):
             yield Pods.TEST
 
@@ -193,10 +196,27 @@ class Topology:
         return all(Place(end.region, node) in self.leaves for node in end.nodes)
 
 
+def _combine_ends(near: list[End], far: list[End]) -> list[tuple[End, ...]]:
+    """Return the ends of each extent: pairs if both sides are known, single ends if one is, and otherwise no ends."""
+    if near and far:
+        return list(product(near, far))
+    if near or far:
+        return [(end,) for end in near + far]
+    return [()]
+
+
+def _node_of_each_pod(inventory: Inventory) -> dict[tuple[str, str], str]:
+    """A `Place` has no namespace, so a pod name that occurs twice in a region is left out."""
+    nodes_by_pod = grouped(((pod.region, pod.name), pod.node or "") for pod in inventory.pods)
+    return {pod: nodes[0] for pod, nodes in nodes_by_pod.items() if len(nodes) == 1}
+
+
 def _database_nodes(plan: Plan, inventory: Inventory) -> Iterator[Place]:
     if plan.database is None:
         return
     namespaces = {(region.name, plan.database.namespace(region.name)) for region in plan.regions}
     for pod in inventory.pods:
-        if (pod.region, pod.namespace) in namespaces and pod.node and not is_probe(pod.labels):
+        if (pod.region, pod.namespace) not in namespaces:
+            continue
+        if pod.node and not is_probe(pod.labels):
             yield Place(pod.region, pod.node)

@@ -5,7 +5,6 @@ Operations that need that connectivity use this to fail fast instead of timing o
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import chain
 
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import ProbeEndpoint, ProbeOutcome, ProbeProtocol, ProbeScope, ReachabilityMatrix
@@ -33,13 +32,14 @@ class Partitions:
         """Group the regions into connected components."""
         components: list[tuple[str, ...]] = []
         for region in regions:
-            adjacent = [
-                component for component in components if not all(self.between(region, other) for other in component)
-            ]
-            components = [
-                *(component for component in components if component not in adjacent),
-                (*chain.from_iterable(adjacent), region),
-            ]
+            separate: list[tuple[str, ...]] = []
+            connected: list[str] = []
+            for component in components:
+                if all(self.between(region, other) for other in component):
+                    separate.append(component)
+                else:
+                    connected += component
+            components = [*separate, (*connected, region)]
         return tuple(components)
 
 
@@ -58,7 +58,7 @@ def find_partitions(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Parti
 @cached_on_facts
 def find_dead_paths(matrix: ReachabilityMatrix) -> NodePaths:
     """Return the paths on which every probe of every protocol was lost."""
-    healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
+    healthy = _healthy_endpoints(matrix)
     nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
     scopes = (ProbeScope.BETWEEN_CLUSTERS, ProbeScope.INSIDE_CLUSTER)
     selections = [matrix.select(scope, protocol) for scope in scopes for protocol in ProbeProtocol]
@@ -92,13 +92,19 @@ def cross_region_probes(
 
     Endpoints that failed their loopback control are excluded, which distinguishes a node failure from a path failure.
     """
-    healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
+    healthy = _healthy_endpoints(matrix)
     endpoints = [endpoint if index in healthy else None for index, endpoint in enumerate(matrix.endpoints)]
     for protocol in ProbeProtocol:
         probes = matrix.select(ProbeScope.BETWEEN_HOSTS if on_host else ProbeScope.BETWEEN_CLUSTERS, protocol)
         for source_index, target_index, outcome in zip(probes.source, probes.target, probes.outcome, strict=True):
             source, target = endpoints[source_index], endpoints[target_index]
-            if source is None or target is None or outcome is ProbeOutcome.INCONCLUSIVE:
+            if source is None or target is None:
                 continue
-            if source.region != target.region:
+            if source.region != target.region and outcome is not ProbeOutcome.INCONCLUSIVE:
                 yield source, target, protocol, outcome is ProbeOutcome.OPEN
+
+
+def _healthy_endpoints(matrix: ReachabilityMatrix) -> set[int]:
+    """Return the indexes of the endpoints whose agent ran and passed its loopback control."""
+    running = [agent for agent in matrix.agents if not agent.error]
+    return {agent.endpoint for agent in running if agent.loopback_ok}

@@ -22,26 +22,31 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
     always counts.
     """
     predicted = PolicyPredictor(plan, policies, enforcement.participants)
-    flows = [
-        flow for flow in observed_flows(enforcement) if flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
-    ]
+    flows = [flow for flow in observed_flows(enforcement) if _is_comparable(flow)]
     paths = WorkingPaths(flows)
-    mismatches = [flow for flow in flows if _is_conclusive(flow, paths) and predicted.disagrees(flow)]
+    conclusive = [flow for flow in flows if _is_conclusive(flow, paths)]
+    mismatches = [flow for flow in conclusive if predicted.disagrees(flow)]
     contradictions = []
     for group in group_by_peers(mismatches).values():
         for result in (FlowResult.PASSED, FlowResult.BLOCKED):
-            if matching := [flow for flow in group if flow.result is result]:
+            matching = [flow for flow in group if flow.result is result]
+            if matching:
                 contradictions.append(_contradiction(matching, predicted))
     return tuple(contradictions)
 
 
+def _is_comparable(flow: ObservedFlow) -> bool:
+    """Leave out the probes that test policy propagation, and those to an unhealthy target."""
+    return flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
+
+
 def _is_conclusive(flow: ObservedFlow, paths: WorkingPaths) -> bool:
     if flow.result is FlowResult.BLOCKED:
-        return flow.trial.control is not False and paths.is_open(flow) and not _may_be_silent(flow)
+        return flow.trial.control is not False and paths.is_open(flow) and not _may_be_closed_port(flow)
     return flow.result is FlowResult.PASSED
 
 
-def _may_be_silent(flow: ObservedFlow) -> bool:
+def _may_be_closed_port(flow: ObservedFlow) -> bool:
     """A closed UDP or SCTP port may answer only with an ICMP error, and Linux limits the rate of those."""
     is_served = flow.has_listener or flow.target.kind is PeerKind.DNS
     return flow.trial.protocol in ("UDP", "SCTP") and not is_served

@@ -13,12 +13,13 @@ therefore divided into several violations if they can have different causes.
 A root cause is a violation that follows from nothing. The one that explains most others comes first. Ties go to one
 that affects service, then to the lowest layer, then to one that names a setting.
 
-A measurement from end to end has a place in that order, but its failure shows no layer: see `Violation.shown_layer`.
+An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
+reports name one only if there is other evidence: see `Violation.shown_layer`.
 """
 
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import chain, product
+from itertools import product
 
 from meshproof.analysis.diagnosis.overlap import Extent, Pods, Topology, merge_extents
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
@@ -46,10 +47,12 @@ class Violation:
 
     Attributes:
         layer: the layer assigned by the check; None means that of the requirement.
-        extents: what its findings concern.
-        sends: the traffic of its check, which a cause in the network must affect; empty if unknown.
-        setting: that of all its findings if it is a root, as are `effects` and `symptom_of`.
-        losses: where its paths lose packets, if all of them were traced.
+        extents: the paths and the traffic that its findings concern.
+        sends: the traffic that its check sends; empty if unknown. A cause in the network must affect that traffic.
+        setting: the setting that all its findings name, if that setting is a root cause (`Setting.is_root`).
+        effects: `Finding.effects`, which is the same for all its findings.
+        symptom_of: `Finding.symptom_of`, which is the same for all its findings.
+        losses: where its paths lose packets; empty unless all of them were traced.
     """
 
     requirement: Requirement
@@ -94,9 +97,9 @@ class RootCause:
     """A violation that follows from no other.
 
     Attributes:
-        layer: None if nothing shows one.
+        layer: None if there is no evidence for a layer.
         explains: the ids of the violations that follow from it, directly or transitively, in input order.
-        findings: those of the requirement's findings that have this cause.
+        findings: the requirement's findings that have this cause.
         losses: as in `Violation`.
     """
 
@@ -110,26 +113,32 @@ class RootCause:
 def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     """Return one root cause per independent fault, the one to fix first in front. Input order breaks remaining ties."""
     causes = {item: set(_causes(item, violated)) for item in violated}
-    # Direct links ignore the layers and can form a cycle; every violation is then a candidate.
-    unexplained = [item for item in violated if not causes[item]] or violated
+    unexplained = [item for item in violated if not causes[item]]
+    if not unexplained:  # direct links ignore the layers, so they can form a cycle
+        unexplained = list(violated)
     effects = {item: _transitive_effects(item, causes) for item in unexplained}
 
     def rank(item: Violation) -> tuple[int, bool, bool, int, bool]:
-        is_narrow, is_harmless = item.effects is not None, not item.requirement.affects_service
-        return -len(effects[item]), is_narrow, is_harmless, item.layer_index, item.setting is None
+        has_limited_effects = item.effects is not None
+        is_harmless = not item.requirement.affects_service
+        return -len(effects[item]), has_limited_effects, is_harmless, item.layer_index, item.setting is None
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
     for item in sorted(unexplained, key=rank):
         if item in covered:
             continue
-        is_advice = item.requirement.level is Level.SHOULD and not item.requirement.affects_service
-        if roots and is_advice and not effects[item]:
+        is_minor = _is_recommendation(item.requirement) and not effects[item]
+        if is_minor and roots:  # it is reported as a root cause only if it ranks first
             continue
-        covered |= effects[item] | _views_of_fault(item, unexplained)
+        covered |= effects[item] | _violations_of_same_fault(item, unexplained)
         explained = _ids([other for other in violated if other in effects[item]])
         roots.append(RootCause(item.shown_layer, item.requirement.id, explained, item.findings, item.losses))
     return tuple(roots)
+
+
+def _is_recommendation(requirement: Requirement) -> bool:
+    return requirement.level is Level.SHOULD and not requirement.affects_service
 
 
 def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:
@@ -144,13 +153,22 @@ def divide_findings(
     groups: list[list[Violation]] = []
     for requirement, findings in violated.items():
         parts = (part for each in findings for part in _parts(requirement, each, topology, losses))
-        groups += grouped((_kind_of(part), part) for part in parts).values()
+        groups += grouped((_grouping_key(part), part) for part in parts).values()
     candidates = list(map(_join, groups))
-    return [_join(fault) for parts in groups for same in _by_cause(parts, candidates) for fault in _by_hop(same)]
+
+    violations: list[Violation] = []
+    for group in groups:
+        for same_cause in _split_by_cause(group, candidates):
+            violations += map(_join, _split_by_hop(same_cause))
+    return violations
 
 
-def _kind_of(part: Violation) -> Hashable:
-    """Probes blame a node as a whole only if no path accounts for its failures, so the two can be different faults."""
+def _grouping_key(part: Violation) -> Hashable:
+    """Return what the parts of one violation must have in common.
+
+    A probe check reports a whole node only if no failed path explains that node's failures. A finding about a node and
+    a finding about a path can therefore be different faults.
+    """
     is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
     return part.setting, part.effects, part.symptom_of, is_path
 
@@ -159,7 +177,9 @@ def locate_violation(
     requirement: Requirement, layer: Layer | None, locations: Sequence[Location], topology: Topology
 ) -> Violation:
     """Build an undivided Violation from the locations of its findings."""
-    extents = (x for each in locations or [Location()] for x in topology.extents(each, data_path=requirement.per_path))
+    extents: list[Extent] = []
+    for location in locations or [Location()]:
+        extents += topology.extents(location, data_path=requirement.per_path)
     return Violation(requirement, layer, merge_extents(extents))
 
 
@@ -184,10 +204,11 @@ def _parts(
 
 
 def _join(parts: Sequence[Violation]) -> Violation:
+    """Merge parts that have the same `_grouping_key` into one violation."""
     findings = tuple(dict.fromkeys(each for part in parts for each in part.findings))
     losses = [part.losses for part in parts]
     layered = [each.finding for each in findings]
-    if parts[0].requirement.end_to_end:  # a finding without a layer says nothing against that of another
+    if parts[0].requirement.end_to_end:  # one finding that names a layer is enough evidence
         layered = [each for each in layered if each.layer]
     return replace(
         parts[0],
@@ -198,29 +219,46 @@ def _join(parts: Sequence[Violation]) -> Violation:
     )
 
 
-def _by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> Collection[list[Violation]]:
-    """Separate the failed paths that the causes of the others do not touch."""
+def _split_by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> Collection[list[Violation]]:
+    """Separate the failed paths that one of the `candidates` explains from those that none explains."""
     if parts[0].setting or not parts[0].requirement.per_path:
         return [parts]
     causes = _causes(_join(parts), candidates)
-    return grouped((any(_overlaps(cause, part) for cause in causes), part) for part in parts).values()
+
+    def is_explained(part: Violation) -> bool:
+        return any(_overlaps(cause, part) for cause in causes)
+
+    return grouped((is_explained(part), part) for part in parts).values()
 
 
-def _by_hop(parts: list[Violation]) -> list[list[Violation]]:
-    """Separate the faults that traces tell apart.
+def _split_by_hop(parts: list[Violation]) -> list[list[Violation]]:
+    """Separate the parts whose traces show different faults.
 
-    A fault of a whole cluster loses packets at many hops, so a sample of its paths must not divide it.
+    Nothing is separated unless every part was traced. A fault of a whole cluster loses packets at many hops, and a
+    sample of its paths would look like several faults.
     """
     if not all(part.losses for part in parts):
         return [parts]
     faults: list[list[Violation]] = []
-    for traced in (replace(part, losses=frozenset({x})) for part in parts for x in sorted(part.losses, key=repr)):
-        same = [fault for fault in faults if any(_is_lost_alike(traced, other) for other in fault)]
-        faults = [*(fault for fault in faults if fault not in same), [*chain(*same), traced]]
+    for part in parts:
+        for loss in sorted(part.losses, key=repr):
+            faults = _add_to_faults(replace(part, losses=frozenset({loss})), faults)
     return faults
 
 
-def _is_lost_alike(one: Violation, other: Violation) -> bool:
+def _add_to_faults(traced: Violation, faults: list[list[Violation]]) -> list[list[Violation]]:
+    """Return `faults` with `traced` added. All the faults that have a loss like its own are merged with it."""
+    separate: list[list[Violation]] = []
+    merged: list[Violation] = []
+    for fault in faults:
+        if any(_may_be_same_loss(traced, other) for other in fault):
+            merged += fault
+        else:
+            separate.append(fault)
+    return [*separate, [*merged, traced]]
+
+
+def _may_be_same_loss(one: Violation, other: Violation) -> bool:
     if not _may_share_hop(one, other):
         return False
     return any(a.ends == b.ends or a.shares_traffic(b) for a, b in product(one.extents, other.extents))
@@ -235,12 +273,17 @@ def _ids(violations: Sequence[Violation]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(each.requirement.id for each in violations))
 
 
-def _views_of_fault(first: Violation, unexplained: Sequence[Violation]) -> set[Violation]:
-    """Return the violations that may show the same fault, as a missing peering and a failed ping do."""
-    views = [first]
-    for view in views:
-        views += [other for other in unexplained if other not in views and _may_be_same_fault(view, other)]
-    return set(views)
+def _violations_of_same_fault(first: Violation, unexplained: Sequence[Violation]) -> set[Violation]:
+    """Return `first` and the violations that may show the same fault, as a missing peering and a failed ping do."""
+    found = {first}
+    pending = [first]
+    while pending:
+        current = pending.pop()
+        for other in unexplained:
+            if other not in found and _may_be_same_fault(current, other):
+                found.add(other)
+                pending.append(other)
+    return found
 
 
 def _may_be_same_fault(one: Violation, other: Violation) -> bool:
@@ -272,14 +315,20 @@ def _are_related(a: Requirement, b: Requirement) -> bool:
 
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:
+    """Return the violations that explain `effect`, which is inconclusive if it is not among `violated`."""
     if effect not in violated:
         causes = [other for other in violated if _prevents_verdict(other, effect)]
         return [each for each in causes if not _is_symptom(each, violated)]
-    if effect.setting:  # the first violation with a setting represents it
+    if effect.setting:  # of the violations that name one setting, the first is the cause of the others
         first = next(other for other in violated if other.setting == effect.setting)
         return [] if first == effect else [first]
-    causes = [other for other in violated if _explains(other, effect)]
-    return [each for each in causes if _directly_linked(each, effect) or not _is_symptom(each, violated)]
+    causes = []
+    for other in violated:
+        if not _explains(other, effect):
+            continue
+        if _directly_linked(other, effect) or not _is_symptom(other, violated):
+            causes.append(other)
+    return causes
 
 
 def _is_symptom(effect: Violation, violated: Sequence[Violation]) -> bool:
@@ -347,13 +396,16 @@ def _measured_pods(requirement: Requirement) -> Pods:
 
 
 def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Extent) -> bool:
+    """Return whether `found`, an extent of `effect`, can pass through `fault`, an extent of `cause`."""
     session = _LAYER_INDEX[Layer.SESSION]
     # Sessions between regions and paths within one do not depend on each other. A missing route can affect both.
-    if fault.is_remote_path and found.is_local_path and session in (cause.layer_index, effect.layer_index):
+    is_remote_fault_on_local_path = fault.is_remote_path and found.is_local_path
+    if is_remote_fault_on_local_path and session in (cause.layer_index, effect.layer_index):
         return False
     if effect.requirement.per_path:
         return fault.shares_path(found)
-    if effect.layer_index == session and fault.is_remote_path and found.is_remote_path:
+    are_both_remote = fault.is_remote_path and found.is_remote_path
+    if are_both_remote and effect.layer_index == session:
         return fault.regions == found.regions
     if not (fault.ends and found.ends):
         return True
@@ -362,15 +414,23 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
 
 
 def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
-    """A port that works is a control for the layers that do not tell ports apart."""
+    """Return whether `fault`, an extent of `cause`, can affect `traffic`.
+
+    A fault below the NAT layer that names no traffic affects all ports. It does not explain the failure of one port
+    while other ports work.
+    """
     affects_all_ports = not fault.traffic and cause.layer_index < _LAYER_INDEX[Layer.NAT]
-    if affects_all_ports and traffic and all(each.only_port for each in traffic):
+    other_ports_work = bool(traffic) and all(each.only_port for each in traffic)
+    if affects_all_ports and other_ports_work:
         return False
     return fault.shares_traffic(Extent(traffic=traffic))
 
 
 def _transitive_effects(cause: Violation, causes: Mapping[Violation, set[Violation]]) -> set[Violation]:
+    """Return the violations that follow from `cause`. `causes` has the direct causes of each violation."""
     reached = {cause}
-    while further := {effect for effect in causes.keys() - reached if causes[effect] & reached}:
+    while True:
+        further = {effect for effect in causes.keys() - reached if causes[effect] & reached}
+        if not further:
+            return reached - {cause}
         reached |= further
-    return reached - {cause}

@@ -11,7 +11,7 @@ from meshproof.model.facts.trace import ProbeRole, Trace, TracedFlow
 from meshproof.model.subjects import Traffic
 
 _SERVER_PORT = {("destination port", False), ("source port", True)}
-"""(field, whether the packet is the reply)."""
+"""The header field that holds the server's port, as (field, whether the packet is the reply)."""
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,11 @@ class TracedLoss:
     all_traffic: bool = False
 
     def is_evidence_for(self, requirement: Requirement, extent: Extent) -> bool:
-        """Return whether the flow failed in a finding. It is traced once, even if several checks have sent it."""
+        """Return whether this loss is the failure that a finding of `requirement` reports at `extent`.
+
+        A flow is traced once, even if several checks have sent it. The trace therefore also counts for an end-to-end
+        requirement that it does not list, if the finding names both nodes and a port.
+        """
         if not self.is_on(extent):
             return False
         if requirement.id in self.requirements:
@@ -49,22 +53,29 @@ class TracedLoss:
 
     def may_be_same_fault(self, other: "TracedLoss") -> bool:
         """Return whether the flows are lost in the same way, on one network link or in one cluster's nodes or pods."""
-        # A rejection can look like a drop: that of a reply goes to the server, and ICMP errors are rate limited.
-        alike = (self.loss.kind is LossKind.MISROUTED) == (other.loss.kind is LossKind.MISROUTED)
-        return alike and not self._places.isdisjoint(other._places)
+        # Rejections and drops count as one kind, because the client may never see the ICMP error: such errors are rate
+        # limited, and the error for a rejected reply goes to the server.
+        if (self.loss.kind is LossKind.MISROUTED) != (other.loss.kind is LossKind.MISROUTED):
+            return False
+        return not self._fault_domains.isdisjoint(other._fault_domains)
 
     @property
     def _ends(self) -> list[End]:
         return [End(end.region, frozenset(filter(None, [end.node]))) for end in (self.flow.source, self.flow.target)]
 
     @property
-    def _places(self) -> set[object]:
-        """The nodes of a cluster have the same rules, and so have its pods. The network has a link to each node."""
-        hops = filter(None, places_of(self.flow, self.loss))
-        places: set[object] = {(place.region, bool(place.pod)) for place in hops}
+    def _fault_domains(self) -> set[object]:
+        """Keys for the parts of the mesh that can be at fault. Two losses with a common key can be one fault.
+
+        All nodes of a cluster have one key, because they have the same rules, and all its pods have another. A loss in
+        the network has a key for the link to each of the two nodes, and one for the link between their regions.
+        """
+        places = filter(None, places_of(self.flow, self.loss))
+        domains: set[object] = {(place.region, bool(place.pod)) for place in places}
         if Hop.NETWORK in self.loss.hops and not self.loss.transit_node:
-            places |= {*self._ends, frozenset(end.region for end in self._ends)}
-        return places
+            domains.update(self._ends)
+            domains.add(frozenset(end.region for end in self._ends))
+        return domains
 
 
 def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
@@ -83,7 +94,11 @@ def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
 
 
 def _loses_all_traffic(trace: Trace) -> bool:
-    """Only a probe pod is known to answer the controls."""
+    """Return whether no TTL probe of any protocol got an answer from the target pod.
+
+    This is known only if the target is a probe pod, because another pod may not answer the control probes at all.
+    """
     if trace.ttl is None or trace.ttl.arrived is None:
         return False
-    return not any(each.outcome is ProbeOutcome.OPEN for each in trace.ttl.requests if each.role is not ProbeRole.PEER)
+    to_target = [each for each in trace.ttl.requests if each.role is not ProbeRole.PEER]
+    return not any(each.outcome is ProbeOutcome.OPEN for each in to_target)
