@@ -3,75 +3,98 @@
 # In the order of the report.
 areas: [addressing, underlay, routing, reachability, mtu, dns, formation, survival, policy, flows, tls, control_plane]
 
-# What every report answers first. See docs/reference/answers.md. The first essential requirement that is met gives the
-# key figure. `refuted_by` has the violations that make the README's sentence false, each with the words of that answer.
+# What every report answers first. See docs/reference/answers.md. `essential` has the requirements that a yes needs; the
+# answer is the sentence of the first one that is met. `refuted_by` has the violations that make the README's sentence
+# false, each with the sentence of that answer. meshproof/reporting/answers.py fills in the fields in braces.
 questions:
   routes:
     title: Route exchange
-    essential: [NET-ROUTE-008, NET-ROUTE-006, NET-ROUTE-005, NET-ROUTE-019]
+    essential:
+      NET-ROUTE-008: "{nodes} have routes to the pods of {other_clusters}"
+      NET-ROUTE-006: The {regions} clusters are connected to exchange routes
+      NET-ROUTE-005: The routing agents within each cluster are healthy
+      NET-ROUTE-019: The agents know the nodes of {other_clusters}
     related: [NET-ROUTE]
     refuted_by:
-      NET-ROUTE-008: a node lacks a correct route to remote pods
-      NET-ROUTE-019: an agent has a wrong list of remote nodes
+      NET-ROUTE-008: A node lacks a correct route to remote pods
+      NET-ROUTE-019: An agent has a wrong list of remote nodes
     stand_ins: [calico, cilium]
   pods:
     title: Pod reachability
-    essential: [NET-POD-002, NET-POD-006]
+    essential:
+      NET-POD-002: "{nodes} reach the pods of {other_clusters}"
+      NET-POD-006: Pods reach each other within each of the {regions} clusters
     related: [NET-POD, NET-UNDR-010]
     refuted_by:
-      NET-POD-002: some pods do not reach another cluster
-      NET-POD-006: some pods of one cluster do not reach each other
-      NET-POD-010: a new pod is not reachable in time
-      NET-POD-015: packets between pods are lost
-      NET-POD-022: traffic to the database's ports is lost or late
-      NET-POD-023: a node discards or diverts database traffic
-      NET-POL-005: database pods do not reach a peer or a dependency
+      NET-POD-002: Some pods do not reach another cluster
+      NET-POD-006: Some pods of one cluster do not reach each other
+      NET-POD-010: A new pod is not reachable in time
+      NET-POD-015: Packets between pods are lost
+      NET-POD-022: Traffic to the database's ports is lost or late
+      NET-POD-023: A node discards or diverts database traffic
+      NET-POL-005: Database pods do not reach a peer or a dependency
     stand_ins: [calico, cilium]
   mtu:
     title: MTU and encapsulation
-    essential: [NET-MTU-001, NET-MTU-002, NET-MTU-003, NET-MTU-004, NET-MTU-006]
+    essential:
+      NET-MTU-001: "{packets} fit the paths between the clusters{tunnel}"
+      NET-MTU-002: The probed paths between the clusters handle large packets
+      NET-MTU-003: Bulk transfers between the {regions} clusters arrive unchanged
+      NET-MTU-004: Pod traffic between the clusters is in the planned tunnel
+      NET-MTU-006: All {regions} clusters are set to the planned encapsulation
     related: [NET-MTU]
     refuted_by:
-      NET-MTU-001: full-size packets exceed the path MTU
-      NET-MTU-002: a path mishandles large packets
-      NET-MTU-003: a bulk transfer stalls, fails or is changed
-      NET-MTU-004: packets are not in the planned tunnel
-      NET-MTU-006: the encapsulation differs from the plan
-      NET-MTU-012: packets are not encrypted as planned
-      NET-POD-022: large packets to or from the database are lost
+      NET-MTU-001: Full-size packets exceed the path MTU
+      NET-MTU-002: A path mishandles large packets
+      NET-MTU-003: A bulk transfer stalls, fails or is changed
+      NET-MTU-004: Packets are not in the planned tunnel
+      NET-MTU-006: The encapsulation differs from the plan
+      NET-MTU-012: Packets are not encrypted as planned
+      NET-POD-022: Large packets to or from the database are lost
     stand_ins: [calico, cilium, encapsulation]
   dns:
     title: Cross-cluster DNS
-    essential: [NET-DNS-006, NET-DNS-005]
+    essential:
+      NET-DNS-006: All {regions} clusters resolve every database pod
+      NET-DNS-005: Each cluster reaches the DNS servers of {other_clusters}
     related: [NET-DNS]
     refuted_by:
-      NET-DNS-006: a database name does not resolve correctly
-      NET-DNS-007: database pods do not resolve each other
+      NET-DNS-006: A database name does not resolve correctly
+      NET-DNS-007: Database pods do not resolve each other
   survival:
     title: Quorum and survival
-    essential: [DB-SURV-001, DB-SURV-002, DB-SURV-005, DB-SURV-012, DB-FORM-001]
+    essential:
+      DB-SURV-001: Service resumed in time after a region's loss
+      DB-SURV-002: Service resumed in time in a partition
+      DB-SURV-005: No acknowledged write was lost in an outage
+      DB-SURV-012: The data is placed to survive the loss of any of the {regions} regions
+      DB-FORM-001: All {regions} regions have their planned database nodes
     related: [DB-SURV, DB-FORM]
     refuted_by:
-      DB-SURV-005: a write was lost, or a read was wrong
-      DB-SURV-003: an isolated region kept serving
-      DB-SURV-001: service did not resume in time after a region's loss
-      DB-SURV-002: service did not resume in time in a partition
-      DB-SURV-004: the database did not recover from a region's loss
-      DB-SURV-006: the database mishandled the loss of its quorum
-      DB-SURV-011: failover from the primary region is not assured
-      DB-SURV-012: a database would not survive a region's loss
-      DB-FORM-014: a region's loss would cost quorum or writes
-      DB-FORM-002: the regions run separate databases
+      DB-SURV-005: A write was lost, or a read was wrong
+      DB-SURV-003: An isolated region kept serving
+      DB-SURV-001: Service did not resume in time after a region's loss
+      DB-SURV-002: Service did not resume in time in a partition
+      DB-SURV-004: The database did not recover from a region's loss
+      DB-SURV-006: The database mishandled the loss of its quorum
+      DB-SURV-011: Failover from the primary region is not assured
+      DB-SURV-012: A database would not survive a region's loss
+      DB-FORM-014: A region's loss would cost quorum or writes
+      DB-FORM-002: The regions run separate databases
     stand_ins: [database]
   ports:
     title: Only {ports}
-    essential: [NET-POL-011, NET-POL-007, NET-POL-005, NET-POL-012]
+    essential:
+      NET-POL-011: Database pods accept only the declared sources and ports
+      NET-POL-007: Database pods accept only the declared ports from each other
+      NET-POL-005: Database pods reach each other on the declared ports
+      NET-POL-012: The declared clients reach the database
     related: [NET-POL]
     refuted_by:
-      NET-POL-011: an undeclared source or port is allowed
-      NET-POL-007: an undeclared port is open between database pods
-      NET-POL-014: a cluster lacks a policy for the database
-      NET-POL-015: policy does not follow new or relabelled pods
+      NET-POL-011: An undeclared source or port is allowed
+      NET-POL-007: An undeclared port is open between database pods
+      NET-POL-014: A cluster lacks a policy for the database
+      NET-POL-015: Policy does not follow new or relabelled pods
     stand_ins: [calico, cilium, network policy]
 
 # The ids of removed requirements, which are never reused.

@@ -6,7 +6,7 @@ from meshproof.analysis.formation.members import stand_in_lacks
 from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
 from meshproof.fixtures.checks import SkipRule
 from meshproof.model.facts import POSTGRESQL, Policies
-from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.fleet import Capability, Fleet, reads_kernel_routes
 from meshproof.model.plan import Cni, Encapsulation, Plan
 from meshproof.model.verdict import Verdict, not_applicable, not_tested
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
@@ -36,7 +36,7 @@ NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.probe_traffic, "
 
 def kernel_routes_are_read(fleet: Fleet) -> Verdict | None:
     """Skip a check whose evidence is weaker than the routing tables of the nodes."""
-    if fleet.effective_capabilities >= {Capability.CNI_AGENTS, Capability.NODE_PROBES}:
+    if reads_kernel_routes(fleet.effective_capabilities):
         return not_applicable("", "another check reads the routes of the nodes")
     return None
 

@@ -32,6 +32,18 @@ ALL = "all"
 EXPECTED_KEYS = frozenset({ENABLED_BY[Capability.NODE_PROBES], ENABLED_BY[Capability.DATABASE]})
 """Keys that are opt-ins only if `scope.exclude` names them: without them, routes and SQL cannot be verified."""
 
+FILE = "FILE"
+"""Stands for the environment file in the remedy of a not-tested verdict. The reports of a live run name the file."""
+
+_LINES = {
+    Capability.NODE_PROBES: "`probes.host_network: true`",
+    Capability.PACKET_CAPTURE: "`probes.capture: true`",
+    Capability.WORKLOAD_PROBES: "`probes.workload_access: send`",
+    Capability.WORKLOAD_LISTENERS: "`probes.workload_access: listen`",
+    Capability.PROBE_TRAFFIC: "`underlay.probe_traffic: true`",
+}
+"""The entries of `ENABLED_BY` whose value does not depend on the environment."""
+
 
 class Severity(str, Enum):
     """The impact of a violation, highest first. The values are Allure's severity levels."""
@@ -154,7 +166,8 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     no_database = Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities
     if no_database and missing & {Capability.DATABASE, Capability.DATABASE_WORKLOAD}:
         step = "a lab started with --database" if fleet.plan.database else ENABLED_BY[Capability.DATABASE_WORKLOAD]
-        return not_tested("", f"needs {step}", opt_in=True)
+        verdict = not_tested("", f"needs {step}", opt_in=True)
+        return verdict if fleet.plan.database else replace(verdict, remedy=f"add {step} to {FILE}")
     steps = [step for capability, step in ENABLED_BY.items() if capability in needs - fleet.enabled_capabilities]
     tier = max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)
     if Capability.POLICY_UPDATES in missing:
@@ -163,7 +176,26 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
         steps.append(f"the tier {declared}")
     expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
     verdict = not_tested("", f"needs {' and '.join(dict.fromkeys(steps))}", opt_in=not expected.issuperset(steps))
-    return replace(verdict, prerequisites=len(set(steps)))
+    return replace(verdict, prerequisites=len(set(steps)), remedy=_enabling_step(fleet, missing, declared))
+
+
+def _enabling_step(fleet: Fleet, missing: frozenset[Capability], tier: Tier) -> str:
+    """Return the lines for the environment file, or else the command, that lead to some missing capabilities."""
+    disabled = missing - fleet.enabled_capabilities - {Capability.DISRUPTION}
+    keys = [_LINES.get(capability, key) for capability, key in ENABLED_BY.items() if capability in disabled]
+    if tier > fleet.tier:
+        keys.insert(0, f"`tier: {tier}`")
+    if keys:
+        return set_in_file(*dict.fromkeys(keys))
+    if Capability.DISRUPTION in fleet.capabilities:
+        return ""
+    run = f"run with `--allow-disruption {fleet.plan.name}`"
+    return run if fleet.provider == "lab" else f"review `meshproof outage plan {FILE}`, then {run}"
+
+
+def set_in_file(*keys: str) -> str:
+    """Return the step that sets some keys of the environment file. Most keys need further permissions."""
+    return f"set {' and '.join(keys)} in {FILE}, then run `meshproof rbac {FILE} --apply`"
 
 
 @dataclass(frozen=True)
@@ -190,7 +222,8 @@ class Question:
     Attributes:
         name: as in `scope.include` ("routes").
         title: "{ports}" stands for the database's declared ports.
-        essential: the ids that must be decided for a yes, if they apply.
+        essential: the ids that must be decided for a yes, if they apply, each with the sentence that is true if it
+            is met. A sentence can have fields such as "{nodes}".
         related: the other ids whose violations the answer counts.
         refuted_by: the ids whose violation makes the answer no, worst first, each with the sentence that says why.
         stand_ins: the components of `Fleet.stand_ins` on which the answer depends.
@@ -198,7 +231,7 @@ class Question:
 
     name: str
     title: str
-    essential: tuple[str, ...]
+    essential: Mapping[str, str]
     related: tuple[str, ...] = ()
     refuted_by: Mapping[str, str] = field(default_factory=dict)
     stand_ins: tuple[str, ...] = ()
@@ -296,11 +329,12 @@ def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
 def _question(name: str, entry: Any, requirements: Sequence[Requirement]) -> Question:
     """Parse a question, and resolve the areas in `related` to ids."""
     ids, areas = {item.id for item in requirements}, {item.area for item in requirements}
+    sentences = partial(_fields, parsers=dict.fromkeys(ids, _text), required=())
     parsers: _Parsers = {
         "title": _text,
-        "essential": partial(_names, known=ids),
+        "essential": sentences,
         "related": partial(_names, known=ids | areas),
-        "refuted_by": lambda data: _fields(data, dict.fromkeys(ids, _text), ()),
+        "refuted_by": sentences,
         "stand_ins": _names,
     }
     with _error_context(name):

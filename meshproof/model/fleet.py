@@ -1,5 +1,6 @@
 """Serializable description of a running environment: its clusters, access details and capabilities."""
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
@@ -165,6 +166,11 @@ MINIMUM_TIER = GRANTED_BY | {
     Capability.DISRUPTION: Tier.PROBES,
 }
 """The tier below which a fleet lacks a capability, even if its key is set."""
+
+
+def reads_kernel_routes(access: Collection[Capability]) -> bool:
+    """Return whether a run with these effective capabilities reads the routing tables of the nodes."""
+    return Capability.CNI_AGENTS in access and Capability.NODE_PROBES in access
 
 
 class VantageKind(str, Enum):

@@ -15,7 +15,7 @@ from meshproof.analysis.diagnosis.root_cause import (
     locate_violation,
 )
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
-from meshproof.model.catalogue import Catalogue, Question, Requirement
+from meshproof.model.catalogue import FILE, Catalogue, Question, Requirement
 from meshproof.model.decision import decide_outcome
 from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability, Fleet
@@ -175,6 +175,13 @@ class RequirementResult:
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
 
+    def enabling_step(self, file: str) -> str:
+        """Return what would let a run with this environment file test it; "" if it was tested, or that is unknown."""
+        if self.verdict is not Outcome.NOT_TESTED:
+            return ""
+        remedies = (check.remedy for check in self.checks if check.reason == self.reason)
+        return next(remedies, "").replace(FILE, file)
+
     @property
     def unobserved(self) -> bool:
         """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
@@ -185,6 +192,11 @@ class RequirementResult:
     def bug(self) -> bool:
         """Whether it is inconclusive because of a bug."""
         return self.verdict is Outcome.INCONCLUSIVE and any(check.gap_reason is GapReason.BUG for check in self.checks)
+
+    @property
+    def violations(self) -> tuple[LocatedFinding, ...]:
+        """Those of all its checks."""
+        return tuple(each for check in self.checks for each in check.violations)
 
     @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
@@ -298,7 +310,12 @@ def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, 
     result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False, ended=False)
     if fleet and (skip := entry.skip_verdict(fleet, check.needs)):
         return replace(
-            result, verdict=skip.outcome, reason=skip.observed, opt_in=skip.opt_in, prerequisites=skip.prerequisites
+            result,
+            verdict=skip.outcome,
+            reason=skip.observed,
+            remedy=skip.remedy or "",
+            opt_in=skip.opt_in,
+            prerequisites=skip.prerequisites,
         )
     return result
 

@@ -1,14 +1,15 @@
 """The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Self
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
-from meshproof.model.catalogue import Question
-from meshproof.model.fleet import Capability
+from meshproof.model.catalogue import FILE, Question
+from meshproof.model.facts import Inventory, Mtu, ProbeProtocol, ProbeScope, ReachabilityMatrix
+from meshproof.model.fleet import Capability, reads_kernel_routes
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.verdict import Finding, Outcome, Status
@@ -20,6 +21,35 @@ MAX_TITLE_PORTS = 3
 SURVIVAL = "survival"
 
 _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
+_DECIDED = (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
+
+
+@dataclass(frozen=True)
+class Measured:
+    """The numbers in the answers. Each is 0 if the run did not gather its facts.
+
+    Attributes:
+        nodes: those of all clusters, including any that the run excluded.
+        probed_nodes: those whose probe pods sent to another cluster.
+        packet_size: the largest IP packet, in bytes, that passed every probed path between pods of two clusters.
+    """
+
+    nodes: int = 0
+    probed_nodes: int = 0
+    packet_size: int = 0
+
+    @classmethod
+    def of(cls, inventory: Inventory, matrix: ReachabilityMatrix, mtu: Mtu) -> Self:
+        """Return the numbers in the facts of a run."""
+        probes = matrix.select(ProbeScope.BETWEEN_CLUSTERS, ProbeProtocol.TCP)
+        senders = [matrix.endpoints[index] for index in set(probes.source)]
+        pod_paths = [path for path in mtu.paths if not path.source.on_host]
+        sizes = [path.largest or 0 for path in pod_paths]
+        return cls(
+            nodes=len(inventory.nodes) + len(inventory.excluded_nodes),
+            probed_nodes=len({(each.region, each.node) for each in senders}),
+            packet_size=min(sizes, default=0),
+        )
 
 
 def answer_questions(
@@ -29,74 +59,47 @@ def answer_questions(
     access: Collection[Capability] | None = None,
     stand_ins: Collection[str] = (),
     outages: Sequence[OutageEntry] = (),
+    measured: Measured | None = None,
+    file: str = FILE,
+    whole_run: str = f"meshproof run {FILE}",
 ) -> tuple[AnswerEntry, ...]:
     """Return the answer to each question of `results`, in catalogue order.
 
     Args:
         results: the verdicts and the questions.
-        plan: the environment file.
+        plan: the content of the environment file.
         access: the run's effective capabilities. With them, each answer says what it rests on.
         stand_ins: the components that the environment simulates.
         outages: those of the run, for the worst RTO and the regions that were lost.
+        measured: without it, the sentences have only the numbers of the plan.
+        file: the environment file, as the next steps name it.
+        whole_run: the command that repeats the run without filters.
     """
-    evidence = _describe_evidence(results, plan, access) if access is not None else {}
-    return tuple(
-        _answer(question, results, plan, stand_ins, outages, evidence=evidence.get(question.name, ""))
-        for question in results.questions
-    )
+    evidence = {} if access is None else _describe_evidence(results, plan, access)
+    fields = _sentence_fields(results, plan, measured or Measured())
+    run = _Run(results, plan, evidence, stand_ins, outages, fields, file, whole_run)
+    return tuple(_answer(_Basis.of(question, results), run) for question in results.questions)
 
 
-def _describe_evidence(results: RunResults, plan: Plan, access: Collection[Capability]) -> dict[str, str]:
-    """Say by question where the evidence is from, and what a reader might wrongly take to be part of it."""
-    enters_pods = Capability.WORKLOAD_PROBES in access
-    senders = "the database's pods" if enters_pods else "test pods"
-    return {
-        "routes": _route_evidence(results, plan, access),
-        "pods": _pod_evidence(plan, from_database=enters_pods and _is_decided(results, "NET-POL-005")),
-        "mtu": _tunnel_evidence(results, access),
-        "dns": _pod_evidence(plan, from_database=Capability.SECRETS in access and _is_decided(results, "NET-DNS-007")),
-        SURVIVAL: "" if Capability.DISRUPTION in access else "from the placement of replicas; no outage",
-        "ports": f"from the policies and {senders}; other nodes and egress sampled",
-    }
+@dataclass(frozen=True)
+class _Run:
+    """What all answers share. `evidence` is by question, and `fields` completes the catalogue's sentences."""
 
-
-def _route_evidence(results: RunResults, plan: Plan, access: Collection[Capability]) -> str:
-    if Capability.CNI_AGENTS in access and Capability.NODE_PROBES in access:
-        return "from the routing tables of the nodes"
-    if not _is_decided(results, "NET-ROUTE-006"):
-        sources = "probe pods"
-    elif Capability.CNI_AGENTS in access:
-        sources = "probe pods and the CNI's agents"
-    elif plan.cni is Cni.CALICO_BGP:
-        sources = "probe pods and CalicoNodeStatus"
-    else:
-        sources = "probe pods and a new global Service"
-    return f"from {sources}; kernel routes not read"
-
-
-def _tunnel_evidence(results: RunResults, access: Collection[Capability]) -> str:
-    if Capability.PACKET_CAPTURE in access:
-        return "from probe pods and captures"
-    if _is_decided(results, "NET-MTU-004"):
-        return "from configuration, path MTU and hop count; not captured"
-    return "from probe pods; not captured"
-
-
-def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
-    if from_database:
-        return "from probe pods and the database's pods"
-    return "from probe pods, not the database's pods" if plan.database else "from probe pods"
-
-
-def _is_decided(results: RunResults, requirement: str) -> bool:
-    decided = (row for row in results.rows if row.verdict in (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED))
-    return any(row.requirement.id == requirement for row in decided)
+    results: RunResults
+    plan: Plan
+    evidence: Mapping[str, str]
+    stand_ins: Collection[str]
+    outages: Sequence[OutageEntry]
+    fields: Mapping[str, str]
+    file: str
+    whole_run: str
 
 
 @dataclass(frozen=True)
 class _Basis:
     """The results that bear on a question, by their effect on the answer. `violated` omits the advisories."""
 
+    question: Question
     essential: list[RequirementResult]
     met: list[RequirementResult]
     undecided: list[RequirementResult]
@@ -114,6 +117,7 @@ class _Basis:
         refuting = [row for row in violated if _refutes(row, question)]
         undecided = [row for row in essential if _is_undecided(row, question)]
         return cls(
+            question=question,
             essential=essential,
             met=[row for row in essential if row.verdict is Outcome.MET],
             undecided=[row for row in undecided if row not in refuting],
@@ -135,135 +139,249 @@ class _Basis:
             return Answer.PARTLY
         return Answer.YES if self.met else Answer.NOT_TESTED
 
-    def next_step(self, results: RunResults) -> str:
-        if self.violated:
-            return _fix(self.violated[0], results)
-        if self.undecided:
-            return _complete(self.undecided)
-        if self.waived:
-            return f"fix {self.waived[0].requirement.id}, which is waived"
-        return "" if self.met else "does not apply to this design"
+    @property
+    def stated(self) -> RequirementResult | None:
+        """The result that gives the answer its sentence."""
+        return next(iter((*self.refuting, *self.waived, *self.met)), None)
 
-    def counts(self) -> Iterator[str]:
-        """Count the violations that leave the question's sentence true."""
-        if self.refuting:
-            return
-        if self.violated:
-            yield pluralize(len(self.violated), "related violation")
-        if self.advisories:
-            yield count_advisories(len(self.advisories))
-
-
-def _answer(
-    question: Question,
-    results: RunResults,
-    plan: Plan,
-    stand_ins: Collection[str],
-    outages: Sequence[OutageEntry],
-    *,
-    evidence: str,
-) -> AnswerEntry:
-    basis = _Basis.of(question, results)
-    steps = [basis.next_step(results)]
-    rests_on_outages = any(row.requirement.outages for row in basis.met)
-    if plan.database and rests_on_outages and not basis.refuting:
-        steps += coverage_remarks(plan)
-    shown = next(iter((*basis.refuting, *basis.waived, *basis.met)), None)
-    notes: list[str] = []
-    if evidence and basis.answer in (Answer.YES, Answer.PARTLY):
-        notes.append(evidence)
-    if shown and question.name == SURVIVAL:
-        notes += _survival_scope(plan, outages)
-    notes += basis.counts()
-    if shown:
-        notes += _stand_in_note(question, stand_ins)
-    source = shown or next(iter(basis.undecided), None)
-    return AnswerEntry(
-        question=question.name,
-        title=question.title.replace("{ports}", _declared_ports(plan)),
-        answer=basis.answer,
-        figure=_figure(question, shown, outages) if shown else "",
-        notes=tuple(notes),
-        step="; ".join(filter(None, steps)),
-        requirement=source.requirement.id if source else None,
-        unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.waived, *basis.undecided)),
-    )
-
-
-def _stand_in_note(question: Question, stand_ins: Collection[str]) -> Iterator[str]:
-    if names := [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]:
-        noun = "stand-ins" if len(names) > 1 else "stand-in"
-        yield f"{format_list(names)} {noun}"
-
-
-def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]:
-    """Name every region that was lost on its own, and all data that need not survive."""
-    losses = (outage.lost for outage in outages if outage.mode in REGION_LOSS_MODES)
-    if lost := sorted({regions[0] for regions in losses if len(regions) == 1}):
-        yield f"{format_list(lost, limit=len(lost))} lost"
-    if exempt := database_of(plan).single_region:
-        yield f"{format_list(exempt, limit=len(exempt))} exempt"
+    @property
+    def worst_undecided(self) -> RequirementResult | None:
+        """Of several with the worst verdict, that with the most prerequisites, which tend to include the rest."""
+        return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
 
 
 def _refutes(row: RequirementResult, question: Question) -> bool:
-    has_findings = any(check.violations for check in row.checks)
-    return row.requirement.id in question.refuted_by and (not has_findings or bool(_refutations(row, question)))
+    if row.requirement.id not in question.refuted_by:
+        return False
+    findings = [each.finding for each in row.violations]
+    if not findings:
+        return True
+    return any(_is_refutation(finding, question) for finding in findings)
 
 
-def _refutations(row: RequirementResult, question: Question) -> list[Finding]:
-    findings = (
-        each.finding for check in row.checks for each in check.violations if each.finding.status is Status.FAILS
-    )
-    return [each for each in findings if each.refutes is None or question.name in each.refutes]
+def _is_refutation(finding: Finding, question: Question) -> bool:
+    if finding.status is not Status.FAILS:
+        return False
+    return finding.refutes is None or question.name in finding.refutes
 
 
 def _is_undecided(row: RequirementResult, question: Question) -> bool:
     """A violation that leaves the sentence true must not hide the gaps that could make it false."""
-    if row.verdict is Outcome.VIOLATED and row.requirement.id not in question.refuted_by:
+    can_refute = row.requirement.id in question.refuted_by
+    if row.verdict is Outcome.VIOLATED and not can_refute:
         return False
     return Status.UNDECIDED in row.statuses or row.partial
-
-
-def _figure(question: Question, row: RequirementResult, outages: Sequence[OutageEntry]) -> str:
-    """Return a short statement, followed by details in parentheses that a narrow report can omit."""
-    if row.verdict is not Outcome.MET:
-        check = row.deciding_check
-        findings = _refutations(row, question) or (check.findings if check else ())
-        observed = findings[0].observed if findings else row.reason
-        statement = question.refuted_by.get(row.requirement.id, f"{row.requirement.id} is violated")
-        return f"{statement} ({observed})"
-    budgeted = [impact for outage in outages for impact in outage.service if impact.budget_s is not None]
-    if row.requirement.outages and budgeted:
-        worst = max(budgeted, key=lambda impact: (not impact.kept, impact.rto_s))
-        bound = "" if worst.resumed else "at least "
-        return f"the worst RTO is {bound}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
-    return row.reason
-
-
-def _fix(row: RequirementResult, results: RunResults) -> str:
-    """Name the lowest cause that is no advisory."""
-    causes = (each for each in row.follows_from if not results.row(each).advisory)
-    return f"fix {next(causes, row.requirement.id)}"
-
-
-def _complete(undecided: Sequence[RequirementResult]) -> str:
-    """Return the step for the worst verdict. Of several, that with the most prerequisites tends to include the rest."""
-    row = max(undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)))
-    if row.verdict is Outcome.NOT_TESTED:
-        return row.reason
-    if row.verdict is Outcome.NOT_COVERED:
-        return f"needs a run that covers {format_list([each.requirement.id for each in undecided], limit=2)}"
-    if row.follows_from:
-        return f"inconclusive until you fix {row.follows_from[0]}"
-    return f"see why {row.requirement.id} is inconclusive"
 
 
 def _prerequisites(row: RequirementResult) -> int:
     return row.deciding_check.prerequisites if row.deciding_check else 0
 
 
+def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
+    source = basis.stated or next(iter(basis.undecided), None)
+    return AnswerEntry(
+        question=basis.question.name,
+        title=basis.question.title.replace("{ports}", _declared_ports(run.plan)),
+        answer=basis.answer,
+        figure=_sentence(basis, run),
+        notes=tuple(filter(None, _notes(basis, run))),
+        step=_next_step(basis, run),
+        requirement=source.requirement.id if source else None,
+        unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.waived, *basis.undecided)),
+    )
+
+
 def _declared_ports(plan: Plan) -> str:
     """Return the ports that the plan opens on the database, like "26257/8080"."""
     flows = plan.policy.all_flows if plan.policy else ()
-    ports = dict.fromkeys(port for flow in flows if flow.target == DATABASE for port in flow.ports)
-    return "/".join(map(str, ports)) if 0 < len(ports) <= MAX_TITLE_PORTS else "declared ports"
+    ports: dict[int, None] = {}
+    for flow in flows:
+        if flow.target == DATABASE:
+            ports |= dict.fromkeys(flow.ports)
+    if 0 < len(ports) <= MAX_TITLE_PORTS:
+        return "/".join(map(str, ports))
+    return "declared ports"
+
+
+def _sentence(basis: _Basis, run: _Run) -> str:
+    row = basis.stated
+    if row is None:
+        return ""
+    identifier = row.requirement.id
+    if row.verdict is not Outcome.MET:
+        return basis.question.refuted_by.get(identifier, f"{identifier} is violated")
+    downtime = _describe_downtime(run.outages) if row.requirement.outages else ""
+    return downtime or basis.question.essential[identifier].format_map(run.fields)
+
+
+def _sentence_fields(results: RunResults, plan: Plan, measured: Measured) -> dict[str, str]:
+    """Return the values of the fields in the catalogue's sentences."""
+    met = {row.requirement.id for row in results.with_outcome(Outcome.MET)}
+    return {
+        "regions": str(len(plan.regions)),
+        "other_clusters": _describe_other_clusters(len(plan.regions) - 1),
+        "nodes": _describe_nodes(measured),
+        "packets": f"Packets of {measured.packet_size} bytes" if measured.packet_size else "Full-size packets",
+        "tunnel": ", in the planned tunnel" if "NET-MTU-004" in met else "",
+    }
+
+
+def _describe_other_clusters(count: int) -> str:
+    if count == 1:
+        return "the other cluster"
+    if count == 2:
+        return "both other clusters"
+    return f"all {count} other clusters"
+
+
+def _describe_nodes(measured: Measured) -> str:
+    """Say "all" only if no node was excluded, absent or left out of a sample."""
+    if not 0 < measured.probed_nodes <= measured.nodes:
+        return "The checked nodes"
+    if measured.probed_nodes < measured.nodes:
+        return f"The {measured.probed_nodes} probed nodes of {measured.nodes}"
+    return f"All {measured.nodes} nodes"
+
+
+def _describe_downtime(outages: Sequence[OutageEntry]) -> str:
+    """Return the sentence with the worst RTO of a region that had to remain available; "" if there is none."""
+    impacts = [impact for outage in outages for impact in outage.service]
+    budgeted = [impact for impact in impacts if impact.budget_s is not None]
+    if not budgeted:
+        return ""
+    worst = max(budgeted, key=lambda impact: (not impact.kept, impact.rto_s))
+    bound = "" if worst.resumed else "at least "
+    return f"The longest downtime in an outage was {bound}{worst.rto_s:.1f} s, of {worst.budget_s:g} s allowed"
+
+
+def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
+    """Yield what qualifies the sentence, or why there is none. An empty note stands for none."""
+    question = basis.question
+    if basis.answer in (Answer.YES, Answer.PARTLY):
+        yield run.evidence.get(question.name, "")
+    if basis.stated and question.name == SURVIVAL:
+        yield from _survival_scope(run.plan, run.outages)
+    if not basis.refuting:
+        yield from _reservations(basis, run.plan)
+    if basis.stated:
+        yield _stand_in_note(question, run.stand_ins)
+
+
+def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
+    """Yield what limits an answer that no violation refutes."""
+    if basis.waived:
+        yield "waived"
+    if basis.violated:
+        yield pluralize(len(basis.violated), "related violation")
+    yield count_advisories(len(basis.advisories))
+    yield _why_undecided(basis)
+    rests_on_outages = any(row.requirement.outages for row in basis.met)
+    if plan.database and rests_on_outages:
+        yield from coverage_remarks(plan)
+
+
+def _why_undecided(basis: _Basis) -> str:
+    if not basis.essential:
+        return "does not apply to this design"
+    row = basis.worst_undecided
+    if row is None:
+        return ""
+    if row.verdict in (Outcome.NOT_TESTED, Outcome.NOT_COVERED):
+        return "" if basis.stated else row.reason  # beside a sentence, the evidence says what is missing
+    if row.follows_from:
+        return f"inconclusive until you fix {row.follows_from[0]}"
+    return f"{row.requirement.id} is inconclusive"
+
+
+def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]:
+    """Name every region that was lost on its own, and all data that need not survive."""
+    losses = [outage.lost for outage in outages if outage.mode in REGION_LOSS_MODES]
+    lost = sorted({regions[0] for regions in losses if len(regions) == 1})
+    if lost:
+        yield f"{format_list(lost, limit=len(lost))} lost"
+    if exempt := database_of(plan).single_region:
+        yield f"{format_list(exempt, limit=len(exempt))} exempt"
+
+
+def _stand_in_note(question: Question, stand_ins: Collection[str]) -> str:
+    names = [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]
+    if not names:
+        return ""
+    noun = "stand-ins" if len(names) > 1 else "stand-in"
+    return f"{format_list(names)} {noun}"
+
+
+def _describe_evidence(results: RunResults, plan: Plan, access: Collection[Capability]) -> dict[str, str]:
+    """Say by question where the evidence is from, and what a reader might wrongly take to be part of it."""
+    decided = {row.requirement.id for row in results.rows if row.verdict in _DECIDED}
+    enters_pods = Capability.WORKLOAD_PROBES in access
+    senders = "the database's pods" if enters_pods else "test pods"
+    return {
+        "routes": _route_evidence(plan, access, decided),
+        "pods": _pod_evidence(plan, from_database=enters_pods and "NET-POL-005" in decided),
+        "mtu": _tunnel_evidence(access, decided),
+        "dns": _pod_evidence(plan, from_database=Capability.SECRETS in access and "NET-DNS-007" in decided),
+        SURVIVAL: "" if Capability.DISRUPTION in access else "from the placement of replicas; no outage",
+        "ports": f"from the policies and {senders}; other nodes and egress sampled",
+    }
+
+
+def _route_evidence(plan: Plan, access: Collection[Capability], decided: Collection[str]) -> str:
+    if reads_kernel_routes(access):
+        return "from the routing tables of the nodes"
+    if "NET-ROUTE-006" not in decided:
+        sources = "probe pods"
+    elif Capability.CNI_AGENTS in access:
+        sources = "probe pods and the CNI's agents"
+    elif plan.cni is Cni.CALICO_BGP:
+        sources = "probe pods and CalicoNodeStatus"
+    else:
+        sources = "probe pods and a new global Service"
+    return f"from {sources}; kernel routes not read"
+
+
+def _tunnel_evidence(access: Collection[Capability], decided: Collection[str]) -> str:
+    if Capability.PACKET_CAPTURE in access:
+        return "from probe pods and captures"
+    if "NET-MTU-004" in decided:
+        return "from configuration, path MTU and hop count; not captured"
+    return "from probe pods; not captured"
+
+
+def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
+    if from_database:
+        return "from probe pods and the database's pods"
+    return "from probe pods, not the database's pods" if plan.database else "from probe pods"
+
+
+def _next_step(basis: _Basis, run: _Run) -> str:
+    if basis.violated:
+        row = basis.violated[0]
+        return f"fix {_lowest_cause(row, run.results)}, then {_run_again(row, run)}"
+    if undecided := basis.worst_undecided:
+        return _decide(undecided, run)
+    if basis.waived:
+        return f"fix {basis.waived[0].requirement.id}, then remove its entry from `waivers` in {run.file}"
+    return ""
+
+
+def _lowest_cause(row: RequirementResult, results: RunResults) -> str:
+    """Name the lowest cause that is no advisory."""
+    causes = (each for each in row.follows_from if not results.row(each).advisory)
+    return next(causes, row.requirement.id)
+
+
+def _decide(row: RequirementResult, run: _Run) -> str:
+    """Return the step that lets a run decide a requirement."""
+    if row.verdict is Outcome.NOT_TESTED:
+        return row.enabling_step(run.file) or row.reason
+    if row.verdict is Outcome.NOT_COVERED:
+        return f"run `{run.whole_run}`"
+    if row.follows_from:
+        return f"fix {row.follows_from[0]}, then {_run_again(row, run)}"
+    return _run_again(row, run)
+
+
+def _run_again(row: RequirementResult, run: _Run) -> str:
+    repeat = row.deciding_check.repeat if row.deciding_check else ""
+    return f"run `{repeat or run.whole_run}`"

@@ -18,7 +18,7 @@ from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.trace import places_of
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors
-from meshproof.model.catalogue import Requirement
+from meshproof.model.catalogue import FILE, Requirement
 from meshproof.model.facts import (
     Addressing,
     Components,
@@ -43,12 +43,13 @@ from meshproof.model.subjects import Location, NodeRef, PodRef
 from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
-from meshproof.reporting.answers import answer_questions
+from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command, show_setting_command
 from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import read_optional
 from meshproof.reporting.model import (
+    AnswerEntry,
     AreaTotals,
     CheckEntry,
     Compliance,
@@ -57,6 +58,7 @@ from meshproof.reporting.model import (
     RequirementEntry,
     TraceEntry,
     count_verdicts,
+    label_result,
 )
 from meshproof.reporting.outages import outages_data, survival_data
 from meshproof.reporting.traces.entries import write_traces
@@ -88,6 +90,8 @@ class Report:
         left_behind: what the run did not remove, and how to remove it.
         bugs: the unexpected exceptions, one line each.
         stopped: why the run was stopped to protect the database, or "".
+        file: the environment file, as the command line names it.
+        whole_run: the command that repeats the run without filters.
     """
 
     run: Run
@@ -101,12 +105,14 @@ class Report:
     left_behind: tuple[str, ...] = ()
     bugs: tuple[str, ...] = ()
     stopped: str = ""
+    file: str = FILE
+    whole_run: str = f"meshproof run {FILE}"
 
     @property
     def headline(self) -> str:
         """The gate result and the coverage, in one line."""
         prefix = f"{self.replay.label}. " if self.replay else ""
-        return f"{prefix}{self.gate.result(self.exit_code)}: {self.coverage}"
+        return f"{prefix}{label_result(self.gate.result(self.exit_code))}: {self.coverage}"
 
     @property
     def coverage(self) -> str:
@@ -155,18 +161,13 @@ def _data(report: Report) -> dict[str, Any]:
     run, gate, fleet = report.run, report.gate, report.fleet
     plan = (describe_file(run, run.fleet),) if fleet else ()
     outages = [OutageEntry.model_validate(each) for each in outages_data(fleet.plan, run)] if fleet else []
-    stand_ins = dict(fleet.stand_ins) if fleet else {}
     violated = {row.requirement.id for row in gate.results.rows if row.verdict is Outcome.VIOLATED}
     traced = read_family(run, TRACES, Traces()) if violated else Traces()
     traces = write_traces(run, traced, violated)
     return {
         "schema_version": 1,
         "summary": report.headline,
-        "answers": answer_questions(
-            gate.results, fleet.plan, access=fleet.effective_capabilities, stand_ins=stand_ins, outages=outages
-        )
-        if fleet
-        else (),
+        "answers": _answers(report, fleet, outages) if fleet else (),
         "run": {
             "id": run.id,
             "start": run.started.isoformat(timespec="seconds"),
@@ -210,6 +211,25 @@ def _data(report: Report) -> dict[str, Any]:
         "outages": outages,
         "survival": survival_data(fleet.plan, run) if fleet else [],
     }
+
+
+def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tuple[AnswerEntry, ...]:
+    run = report.run
+    measured = Measured.of(
+        read_family(run, "inventory", Inventory((), (), ())),
+        read_family(run, "reachability", ReachabilityMatrix((), (), ())),
+        read_family(run, "mtu", Mtu()),
+    )
+    return answer_questions(
+        report.gate.results,
+        fleet.plan,
+        access=fleet.effective_capabilities,
+        stand_ins=dict(fleet.stand_ins),
+        outages=outages,
+        measured=measured,
+        file=report.file,
+        whole_run=report.whole_run,
+    )
 
 
 def _original_run(manifest: Manifest | None) -> dict[str, str | None]:
@@ -270,7 +290,7 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         reason=row.reason,
         method=requirement.method,
         cause=deciding.cause if deciding else "",
-        remedy=_remedy(deciding),
+        remedy=row.enabling_step(report.file) or _remedy(deciding),
         confirm=report.confirm(row),
         repeat=deciding.repeat if deciding else "",
         remarks=row.remarks,

@@ -24,8 +24,6 @@ _UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
 WAIVER_LINE = "{status}: {requirement} for objects '{object}', until {expiry}, by {owner}: {reason}"
 """Formats an entry of `waivers` in compliance.json."""
 
-EXCLUSIONS_LINE = "scope.exclude no longer needs {}; until you remove that, an inconclusive verdict passes the gate"
-
 
 def describe_risk(requirement: Requirement) -> str:
     """Return the harm that an advisory of this requirement risks, and whether it refuses outages."""

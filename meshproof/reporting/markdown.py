@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from meshproof.model.formatting import escape_controls
 from meshproof.reporting.loader import FinishedRun
-from meshproof.reporting.status import FIGURE_LENGTH, header_fields
+from meshproof.reporting.status import header_fields
 from meshproof.storage.evidence import EvidenceRecord
 
 if TYPE_CHECKING:
@@ -48,7 +48,6 @@ def _render(name: str, run: FinishedRun) -> str:
     page = template.render(
         **dict(run.compliance),
         compliance=run.compliance,
-        figure_length=FIGURE_LENGTH,
         header=header_fields(run.compliance),
         causes_first=sorted(run.compliance.requirements, key=lambda row: len(row.follows_from)),
     )

@@ -16,6 +16,7 @@ from meshproof.analysis.trace import FieldChange, Loss
 from meshproof.model.catalogue import Level, Method, Severity
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.fleet import ClusterIdentity
+from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
 from meshproof.model.subjects import InOutage
@@ -74,6 +75,19 @@ class GateInfo(_Model):
     verified: int
     applicable: int
     blocking: tuple[str, ...] = Field(description="The requirements that fail the gate.")
+
+    @property
+    def label(self) -> str:
+        """The words that reports show for `result`."""
+        return label_result(self.result)
+
+    @property
+    def warning(self) -> str:
+        """The warning about `unneeded_exclusions`; "" if there are none."""
+        if not self.unneeded_exclusions:
+            return ""
+        names = format_list(self.unneeded_exclusions)
+        return f"scope.exclude no longer needs {names}; until you remove that, an inconclusive verdict passes the gate"
 
 
 class WaiverEntry(_Model):
@@ -183,20 +197,22 @@ class AnswerEntry(_Model):
     question: str = Field(description="Its name, as in scope.include.")
     title: str
     answer: Answer
-    figure: str = Field(description="A statement with the key figure. Empty if nothing was decided.")
+    figure: str = Field(description="A sentence about the network, with its key figure. Empty if nothing was decided.")
     notes: tuple[str, ...] = Field(
         default=(),
-        description="The evidence, lost regions, exempt data, related violations and advisories, and stand-ins.",
+        description="The evidence, lost regions, exempt data, related violations, stand-ins, and what is undecided.",
     )
-    step: str = Field(description="The next step, if there is one.")
+    step: str = Field(description="The next step, if there is one: a command, or a line for the environment file.")
     requirement: str | None = Field(description="The source of the figure, or else the first undecided requirement.")
     unmet: tuple[str, ...] = Field(description="The requirements that prevent a yes.")
 
-    def brief_figure(self, limit: int) -> str:
-        """Return the figure and the notes. Above `limit` characters, the details are omitted; nothing is cut."""
-        statement = self.figure.partition(" (")[0].partition("; ")[0]
-        whole, brief = ("; ".join(filter(None, (text, *self.notes))) for text in (self.figure, statement))
-        return whole if len(whole) <= limit else brief
+    @property
+    def text(self) -> str:
+        """The sentence, followed by the notes in parentheses; only the notes if nothing was decided."""
+        notes = "; ".join(self.notes)
+        if self.figure and notes:
+            return f"{self.figure} ({notes})"
+        return self.figure or notes
 
 
 class RootCauseEntry(_Model):
@@ -325,11 +341,15 @@ class Compliance(_Model):
         return self.gate.result in ("PASSED", "INCOMPLETE")
 
     @property
+    def has_failing_violation(self) -> bool:
+        """Whether a violation fails the gate."""
+        violated = (row for row in self.requirements if row.verdict is Outcome.VIOLATED)
+        return any(row.id in self.gate.blocking for row in violated)
+
+    @property
     def cause_label(self) -> str:
         """The heading of `root_cause`. An advisory is not the cause of a run that failed for another reason."""
-        violated = (row for row in self.requirements if row.verdict is Outcome.VIOLATED)
-        only_advisories = all(row.advisory and row.id not in self.gate.blocking for row in violated)
-        return "Advisory" if self.passed or only_advisories else "Root cause"
+        return "Root cause" if self.has_failing_violation else "Advisory"
 
     @property
     def causes(self) -> dict[str, RootCauseEntry]:
@@ -374,6 +394,11 @@ class Compliance(_Model):
         if failed != bool(self.run.exit) or ((violated or self.gate.blocking) and not failed):
             raise ValueError("run.exit, gate.result and the verdicts contradict each other")
         return self
+
+
+def label_result(result: str) -> str:
+    """Return the words for a value of `gate.result`. Those of every run that exits with 0 start with PASSED."""
+    return "PASSED (incomplete)" if result == "INCOMPLETE" else result
 
 
 def count_verdicts(verdicts: Iterable[Outcome]) -> dict[str, int]:

@@ -13,9 +13,6 @@ Status = Literal["passed", "failed", "broken", "skipped"]
 GATE_CASE = "The run completes and passes the gate."
 """The name of the extra test case that reports `gate_error`."""
 
-FIGURE_LENGTH = 110
-"""Characters of an answer's key figure. compliance.json has the complete text."""
-
 
 def step_status(verdict: Outcome, *, fails_gate: bool) -> Status:
     """Return the status of a verdict. It is failed or broken if and only if the verdict fails the gate."""
@@ -53,7 +50,7 @@ def run_properties(compliance: Compliance) -> dict[str, str]:
     """Return the result, the answers, the diagnosis, the waivers and the header as unescaped values by label."""
     properties = {"Result": compliance.summary}
     for entry in compliance.answers:
-        details = "; ".join(filter(None, (entry.brief_figure(FIGURE_LENGTH), entry.step)))
+        details = "; ".join(filter(None, (entry.text, entry.step)))
         properties[entry.title] = f"{entry.answer.label}: {details}"
     for label, cause in compliance.causes.items():
         properties[label] = f"{cause.observed} ({cause.requirement})"

@@ -1,23 +1,40 @@
 """Terminal output: the summary of a run, and the failure message of a check."""
 
 import textwrap
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from enum import IntEnum
+from math import ceil
 from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
-from meshproof.reporting.gate import EXCLUSIONS_LINE, WAIVER_LINE
+from meshproof.reporting.gate import WAIVER_LINE
 from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_counts
 
-# Limits for terminal output. compliance.json and the evidence files are complete.
-SCREEN_ROWS = 20
-SHOWN_ITEMS = 4
+SCREEN_COLUMNS = 120
+SCREEN_ROWS = 23
+"""The limit for a summary at `SCREEN_COLUMNS`. With pytest's last line, which precedes it, that fills 24 rows."""
+
+SHOWN_GROUPS = 2
+SHOWN_ITEMS = 3
 SHOWN_FINDINGS = 8
+
+Markup = Callable[..., str]
+"""Adds ANSI styles to a text, given as keyword arguments such as ``red=True``."""
 
 _INDENT = 14
 _COLOURS = {"PASSED": "green", "INCOMPLETE": "yellow", "INTERRUPTED": "yellow", "FAILED": "red"}
 _ANSWER_COLOURS = {Answer.YES: "green", Answer.NO: "red", Answer.PARTLY: "yellow", Answer.NOT_TESTED: "yellow"}
 _ANSWER_LABELS = {answer: answer.label for answer in Answer}
+
+
+class _Priority(IntEnum):
+    """The order in which fields get the free rows. The report has those that get none."""
+
+    ALWAYS = 0
+    HIGH = 1
+    NORMAL = 2
+    LOW = 3
 
 
 class _Field(NamedTuple):
@@ -26,224 +43,357 @@ class _Field(NamedTuple):
     Attributes:
         rows: the limit for each item; 0 for commands and paths, which are neither wrapped nor shortened; None for
             advice, which is wrapped but never shortened.
-        priority: fields that do not fit on the last screen are printed above it, the highest number first.
     """
 
     label: str
     items: Sequence[str]
     rows: int | None = 1
-    priority: int = 0
+    priority: _Priority = _Priority.ALWAYS
     colour: str = "bold"
 
 
-def format_summary(
-    compliance: Compliance, report: str, rerun: str, width: int, markup: Callable[..., str]
-) -> list[str]:
-    """Return the lines that end a run: the answers, then the result.
+def format_summary(compliance: Compliance, report: str, rerun: str, width: int, markup: Markup) -> list[str]:
+    """Return the lines that end a run.
 
-    The result and all that follows fit in `SCREEN_ROWS`. Several causes would not, so they precede the result.
+    A failed run shows the answers, the result, what is broken, what to do and the report. One that passed starts with
+    the result and with what it did not test. Optional fields are omitted as far as `SCREEN_ROWS` requires. A narrower
+    terminal shows the same fields in more rows.
 
     Args:
         compliance: the results.
         report: the path of the HTML report, or why there is none.
         rerun: the command that repeats the failed checks, if any.
         width: of the terminal, in columns.
-        markup: adds ANSI styles to a text, given as keyword arguments such as ``red=True``.
+        markup: for the colours.
     """
-    result = compliance.gate.result
-    replay = compliance.run.replay_label and f"{compliance.run.replay_label}."
-    no_failure = "no failure; " if result == "INCOMPLETE" and not compliance.gate.filters else ""
-    origin, headline = (
-        textwrap.wrap(escape_controls(text), width, max_lines=2, break_on_hyphens=False)
-        for text in (replay, f"{result}: {no_failure}{compliance.gate.coverage}")
-    )
-    fields = [
-        _Field("Gate", [_gate_note(compliance)]),
-        *_diagnosis(compliance),
-        *_traces(compliance),
-        *_coverage(compliance),
-        _Field("Left behind", compliance.run.left_behind or ["nothing"] * (result == "INTERRUPTED"), 0, 0, "yellow"),
-        _Field("Rerun", [rerun] if rerun and not compliance.passed else [], 0, 2),
-        _Field("Report", [report], 0),
-    ]
-    rendered = [list(_render(field, width)) for field in fields]
-    free = SCREEN_ROWS - len(origin) - len(headline)
-    above: list[str] = []
-    for index in sorted(range(len(fields)), key=lambda index: fields[index].priority):
-        free -= sum((_INDENT + len(text) - 1) // width + 1 for _, text in rendered[index])
-        rendered[index] = [(markup(label, **{fields[index].colour: True}), text) for label, text in rendered[index]]
-        if free < 0 and fields[index].priority:
-            above += map("".join, rendered[index])
-            rendered[index] = []
-    for field in _several_causes(compliance):
-        above += (markup(label, **{field.colour: True}) + text for label, text in _render(field, width))
-    title = [markup(line, bold=True, **{_COLOURS[result]: True}) for line in headline]
-    answers = list(format_answers(compliance.answers, width, markup)) if compliance.has_results else []
-    lead = ["", *answers, *[""] * bool(above)] if answers else []
-    return [*lead, *above, "", *origin, *title, *("".join(row) for rows in rendered for row in rows)]
+    details = _passed_fields(compliance) if compliance.passed else _failed_fields(compliance, rerun)
+    fields = [*details, *_closing_fields(compliance)]
+    answers = compliance.answers if compliance.has_results else ()
+    screen = _Screen(compliance, answers, report)
+    important = [field for field in fields if field.priority <= _Priority.HIGH]
+    if not screen.has_room(important):
+        screen = screen._replace(answers=[_without_sentence(each) for each in answers])
+    return screen.lines(_select(fields, screen), width, markup)
+
+
+class _Screen(NamedTuple):
+    """What a summary shows apart from its fields."""
+
+    compliance: Compliance
+    answers: Sequence[AnswerEntry]
+    report: str
+
+    def lines(self, fields: Sequence[_Field], width: int, markup: Markup) -> list[str]:
+        result = list(_format_result(self.compliance, width, markup))
+        for field in fields:
+            result += _render(field, width, markup)
+        report = _render(_Field("Report", [self.report], 0), width, markup)
+        if not self.answers:
+            return ["", *result, *report]
+        answers = format_answers(self.answers, width, markup)
+        if self.compliance.passed:
+            return ["", *result, "", *answers, *report]
+        return ["", *answers, "", *result, *report]
+
+    def has_room(self, fields: Sequence[_Field]) -> bool:
+        lines = self.lines(fields, SCREEN_COLUMNS, _plain)
+        rows = (ceil(len(line) / SCREEN_COLUMNS) or 1 for line in lines)  # the terminal wraps a long command or path
+        return sum(rows) <= SCREEN_ROWS
+
+
+def _plain(text: str, **_styles: bool) -> str:
+    return text
+
+
+def _without_sentence(answer: AnswerEntry) -> AnswerEntry:
+    """Shorten an answer that is not a no to what it rests on. The question and the word still state it."""
+    if answer.answer is Answer.NO or not answer.notes:
+        return answer
+    return answer.model_copy(update={"figure": ""})
+
+
+def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:
+    """Return the fields to show, in their order. They are added by priority, until one does not fit whole."""
+    shown: list[_Field] = []
+    for field in sorted(fields, key=lambda field: field.priority):
+        if field.priority > _Priority.ALWAYS and not screen.has_room([*shown, field]):
+            break
+        shown.append(field)
+    return [field for field in fields if field in shown]
+
+
+def _format_result(compliance: Compliance, width: int, markup: Markup) -> Iterator[str]:
+    wrapper = textwrap.TextWrapper(width, max_lines=2, break_on_hyphens=False)
+    if compliance.run.replay_label:
+        yield from wrapper.wrap(escape_controls(f"{compliance.run.replay_label}."))
+    gate = compliance.gate
+    for line in wrapper.wrap(escape_controls(f"{gate.label}: {gate.coverage}")):
+        yield markup(line, bold=True, **{_COLOURS[gate.result]: True})
 
 
 def format_answers(
     answers: Sequence[AnswerEntry],
     width: int,
-    markup: Callable[..., str],
+    markup: Markup,
     labels: Mapping[Answer, str] = _ANSWER_LABELS,
+    *,
+    with_steps: bool = False,
 ) -> Iterator[str]:
-    """Yield the lines of the answers. One that exceeds `width` loses its details, and is then wrapped.
+    """Yield the lines of the answers. One that exceeds `width` is wrapped, and never shortened.
 
     Args:
         answers: in display order.
         width: of the terminal, in columns.
-        markup: as for `format_summary`.
+        markup: for the colours.
         labels: the words for each answer.
+        with_steps: whether each answer ends with its next step.
     """
     titles = max((len(each.title) for each in answers), default=0) + 2
     words = max((len(labels[each.answer]) for each in answers), default=0) + 2
-    room = width - titles - words
     for each in answers:
-        step = escape_controls(each.step)
-        printable = each.model_copy(update={"figure": escape_controls(each.figure)})
-        figure = printable.brief_figure(room - len(step and f"; {step}"))
-        first, *rest = textwrap.wrap("; ".join(filter(None, (figure, step))), room, break_on_hyphens=False) or [""]
+        parts = dict.fromkeys((each.text, each.step) if with_steps else (each.text,))
+        text = escape_controls("; ".join(filter(None, parts)))
+        first, *rest = textwrap.wrap(text, width - titles - words, break_on_hyphens=False) or [""]
         word = markup(labels[each.answer].ljust(words if first else 0), **{_ANSWER_COLOURS[each.answer]: True})
         yield f"{markup(each.title.ljust(titles), bold=True)}{word}{first}"
-        yield from (" " * (titles + words) + text for text in rest)
+        yield from (" " * (titles + words) + line for line in rest)
 
 
-def _render(field: _Field, width: int) -> Iterator[tuple[str, str]]:
-    """Yield the label column and the text of each row."""
-    items, label = list(field.items), field.label
-    if field.rows != 0 and items[SHOWN_ITEMS:]:
-        items[SHOWN_ITEMS - 1 :] = [f"and {len(items) - SHOWN_ITEMS + 1} more"]
+def _render(field: _Field, width: int, markup: Markup) -> Iterator[str]:
+    label = field.label
     wrapper = textwrap.TextWrapper(width - _INDENT, max_lines=field.rows, placeholder=" ...", break_on_hyphens=False)
-    for item in map(escape_controls, items):  # findings quote logs and responses from the clusters
-        for text in [item] if field.rows == 0 else wrapper.wrap(item):
-            yield label.ljust(_INDENT), text
+    for item in map(escape_controls, field.items):  # findings quote logs and responses from the clusters
+        lines = [item] if field.rows == 0 else wrapper.wrap(item)
+        for line in lines:
+            yield markup(label.ljust(_INDENT), **{field.colour: True}) + line
             label = ""
 
 
-def _gate_note(compliance: Compliance) -> str:
-    """Return what decided the exit code, if the result and the root cause do not say so."""
-    gate, cause = compliance.gate, compliance.root_cause
-    if gate.result == "FAILED" and gate.blocking and not (cause and cause.requirement in gate.blocking):
-        return "" if compliance.run.problem else f"failed because of {format_list(gate.blocking)}"
-    return ""
+def _first(items: Iterable[str], limit: int = SHOWN_ITEMS) -> list[str]:
+    """Return the first items, and one that counts the rest."""
+    listed = list(items)
+    shown = listed[:limit]
+    if hidden := listed[limit:]:
+        shown.append(f"and {len(hidden)} more in the report")
+    return shown
 
 
-def _diagnosis(compliance: Compliance) -> Iterator[_Field]:
-    yield _Field("Error", [compliance.run.problem or ""], 2, 0, "red")
-    if bugs := compliance.run.bugs:
-        yield _Field("Bug", [bugs[0] + (f" (and {len(bugs) - 1} more)" if bugs[1:] else "")], 2, 0, "red")
-        yield _Field("  remedy", ["fix or report it; the traceback is in the report's run.log"])
-    if not (cause := compliance.root_cause):
-        return
-    colour = "yellow" if compliance.passed else "red"
-    if compliance.other_causes:
-        text = f"{len(compliance.causes)}, listed above; start with {cause.requirement}"
-        yield _Field("Causes", [text], 1, 0, colour)
+def _passed_fields(compliance: Compliance) -> Iterator[_Field]:
+    yield from _untested(compliance, _Priority.ALWAYS)
+    yield from _inconclusive(compliance, _Priority.NORMAL)
+    steps = grouped((each.step, each.title) for each in compliance.answers if each.unmet)
+    items = [f"{format_list(titles, limit=1)}: {step}" for step, titles in steps.items()]
+    yield _Field("Next step", items[:1], None)
+    yield _Field("", items[1:2], None, _Priority.LOW)
+    yield from _causes(compliance)
+    yield from _flows(compliance)
+
+
+def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
+    yield from _errors(compliance)
+    yield _Field("Gate", [_gate_note(compliance)], 2)
+    if compliance.has_failing_violation:
+        yield from _causes(compliance)
     else:
-        yield from _cause_fields(compliance, compliance.cause_label, cause)
-    others = [f"{each.reason} ({_labelled_id(each)})" for each in compliance.unexplained(Outcome.VIOLATED)]
-    yield _Field("Also violated", others, 2, 1, colour)
-    contradictions = [f"{each.subject}: {each.control}, but {each.data}" for each in compliance.contradictions]
-    yield _Field("Contradiction", contradictions, 2, 3, "red")
+        yield from _inconclusive(compliance, _Priority.HIGH)
+        yield from _untested(compliance, _Priority.HIGH)
+        yield from _causes(compliance)
+    if rerun:
+        yield _Field("Rerun", [rerun], 0, _Priority.NORMAL)
+
+
+def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
+    if hidden := _hidden_by_place(compliance):
+        text = _group(hidden, "violated or inconclusive outside the selected region or node")
+        yield _Field("Elsewhere", [text], colour="yellow")
+    yield _waivers(compliance)
+    yield _Field("Warning", [compliance.gate.warning], 2, _Priority.NORMAL, "yellow")
+    if compliance.drift:
+        yield _Field("Drift", [compliance.drift.summary], 1, _Priority.LOW)
+    if compliance.run.left_behind:
+        yield _Field("Left behind", compliance.run.left_behind, 0, colour="yellow")
+    elif compliance.gate.result == "INTERRUPTED":
+        yield _Field("Left behind", ["nothing"], colour="yellow")
+
+
+def _errors(compliance: Compliance) -> Iterator[_Field]:
+    errors = [compliance.run.problem] if compliance.run.problem else _empty_selection(compliance)
+    yield _Field("Error", _first(errors), 2, colour="red")
+    if not compliance.run.bugs:
+        return
+    first, *others = compliance.run.bugs
+    more = f" (and {len(others)} more)" if others else ""
+    yield _Field("Bug", [first + more], 2, colour="red")
+    yield _Field("  remedy", ["fix or report it; the traceback is in the report's run.log"])
+
+
+def _empty_selection(compliance: Compliance) -> list[str]:
+    """Return why no applicable check was selected; nothing if one was."""
+    selected = [row for row in compliance.requirements if row.tests]
+    if not selected:
+        return ["no check matches the selection"]
+    if any(row.verdict is not Outcome.NOT_APPLICABLE for row in selected):
+        return []
+    reasons = grouped((f"not applicable: {row.reason}", row.id) for row in selected)
+    return [_group(ids, reason) for reason, ids in reasons.items()]
+
+
+def _gate_note(compliance: Compliance) -> str:
+    """Return what decided the exit code, if neither an error nor the root cause says so."""
+    gate, cause = compliance.gate, compliance.root_cause
+    if gate.result != "FAILED" or compliance.run.problem:
+        return ""
+    if not gate.blocking:
+        return ""
+    if not compliance.has_failing_violation:
+        return f"failed because it requires a verdict, and has none, for {format_list(gate.blocking)}"
+    if cause and cause.requirement in gate.blocking:
+        return ""
+    return f"failed because of {format_list(gate.blocking)}"
+
+
+def _causes(compliance: Compliance) -> Iterator[_Field]:
+    """Yield the first cause in full, and then the others in the order in which to fix them."""
+    if not compliance.root_cause:
+        return
+    (heading, first), *others = compliance.causes.items()
+    violated = compliance.unexplained(Outcome.VIOLATED)
+    if compliance.has_failing_violation:
+        yield from _root_cause(compliance, heading, first)
+        violated = [row for row in violated if row.id in compliance.gate.blocking]
+        priority, colour = _Priority.HIGH, "red"
+    else:
+        yield from _advisory(compliance, heading, first)
+        priority, colour = _Priority.NORMAL, "yellow"
+    for heading, cause in others[:1]:
+        yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], 2, priority, colour)
+    if rest := [cause.requirement for _, cause in others[1:]]:
+        yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
+    if violated:
+        yield _Field("Also violated", [format_list(map(_labelled_id, violated))], 1, priority, colour)
+
+
+def _what_is_wrong(cause: RootCauseEntry) -> str:
+    return cause.text if cause.setting else cause.observed
 
 
 def _labelled_id(row: RequirementEntry) -> str:
-    return f"{row.id}, an advisory" if row.advisory else row.id
+    return f"{row.id} (an advisory)" if row.advisory else row.id
 
 
-def _cause_fields(compliance: Compliance, label: str, cause: RootCauseEntry) -> Iterator[_Field]:
-    row, effects = compliance.requirement(cause.requirement), compliance.consequences(cause)
-    yield _Field(label, [cause.observed], 3, 0, "yellow" if compliance.passed else "red")
-    layer = f", layer {cause.layer.label}" if cause.layer else ""
-    yield _Field("  violates", [f"{row.id}{layer}; {row.gate}"], 2)
-    yield _Field("  risk", [row.risk], None, 1)
-    if cause.setting or effects or not row.risk:  # a guess presumes a failure
-        yield _Field(f"  {cause.text_label}", [cause.text], None, 1)
+def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
+    row = compliance.requirement(cause.requirement)
+    yield _Field(heading, [cause.observed], 2, colour="red")
+    yield _Field("  violates", [f"{row.id}; {row.gate}"], 2)
+    yield _Field("  risk", [row.risk], None, _Priority.HIGH)
+    yield _Field(f"  {cause.text_label}", [cause.text], None)
+    if not cause.setting:  # which is more exact than a hop
+        yield _traces(compliance, cause)
+    yield _Field("  remedy", [cause.remedy], None)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
-        yield _Field("  confirm", cause.confirm.splitlines(), 0, 1 if "\n" in cause.confirm else 0)
-    elif row.repeat and not compliance.passed:
-        yield _Field("  run again", [row.repeat], 0)
-    yield _Field("  remedy", [cause.remedy], None, 1)
-    if effects:
-        areas = [area.name for area in compliance.areas if any(each.area == area.id for each in effects)]
-        where = format_list(areas) if len(areas) <= 2 else f"{areas[0]} and {len(areas) - 1} other areas"
-        yield _Field("  explains", [f"{format_counts(each.verdict for each in effects)}, in {where}"])
+        yield _Field("  confirm", cause.confirm.splitlines(), 0, _Priority.NORMAL)
+    elif row.repeat:
+        yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
+    if effects := compliance.consequences(cause):
+        text = f"{format_counts(each.verdict for each in effects)}, in {_areas(compliance, effects)}"
+        yield _Field("  explains", [text], 1, _Priority.LOW)
 
 
-def _several_causes(compliance: Compliance) -> Iterator[_Field]:
-    """Yield the causes in order, if there is more than one."""
-    if not compliance.other_causes:
-        return
-    causes = list(compliance.causes.items())
-    for heading, cause in causes[:SHOWN_ITEMS]:
-        yield from _cause_fields(compliance, heading, cause)
-    yield _Field("Other causes", [f"{each.observed} ({each.requirement})" for _, each in causes[SHOWN_ITEMS:]], 2)
+def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
+    row = compliance.requirement(cause.requirement)
+    yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], 2, _Priority.NORMAL, "yellow")
+    yield _Field("  risk", [row.risk], None, _Priority.NORMAL)
+    yield _Field("  remedy", [cause.remedy], None, _Priority.NORMAL)
 
 
-def _traces(compliance: Compliance) -> Iterator[_Field]:
-    """Flows that end alike share a line."""
-    flows = grouped((each.summary, f"{each.flow.protocol.name} {each.flow.port}") for each in compliance.traces)
-    yield _Field("Traced", [f"{', '.join(dict.fromkeys(ports))}: {text}" for text, ports in flows.items()], 3, 1)
-    yield _Field("Not traced", compliance.untraced[:1], 2, 2)
+def _traces(compliance: Compliance, cause: RootCauseEntry) -> _Field:
+    """Return where the first flow that this cause can explain was lost."""
+    explained = {cause.requirement, *cause.explains}
+    traces = [each for each in compliance.traces if explained.intersection(each.requirements)]
+    traces.sort(key=lambda each: each.loss is None)
+    return _Field("  traced", [each.summary for each in traces[:1]], 3, _Priority.HIGH)
 
 
-def _coverage(compliance: Compliance) -> Iterator[_Field]:
-    yield from _empty_selection(compliance)
-    yield from _inconclusive(compliance)
-    yield from _untested(compliance)
-    flows = (row for row in compliance.requirements if row.area == "NET-FLOW" and row.remarks)
-    yield _Field("Flows", [f"{row.verdict.value}: {', '.join(row.objects) or row.reason}" for row in flows], 2, 2)
-    waivers = sorted(compliance.waivers, key=lambda waiver: waiver.status != "expired")
-    yield _Field("Waivers", [WAIVER_LINE.format(**dict(waiver)) for waiver in waivers], 2, 2)
-    if unneeded := compliance.gate.unneeded_exclusions:
-        yield _Field("Warning", [EXCLUSIONS_LINE.format(format_list(unneeded))], 2, 2, "yellow")
-    yield _Field("Changed", compliance.run.changes, 1, 3)
-    if drift := compliance.drift:
-        changes = (f"{each.subject}: {each.before} -> {each.after}" for each in drift.changes)
-        yield _Field("Drift", [drift.summary, *changes], 1, 3)
+def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
+    """Name the areas of some requirements, starting with that which has most of them."""
+    names = {area.id: area.name for area in compliance.areas}
+    members = grouped((names[row.area], row) for row in rows)
+    first, *others = sorted(members, key=lambda name: -len(members[name]))
+    if len(others) > 1:
+        return f"{first} and {len(others)} other areas"
+    return format_list([first, *others])
 
 
-def _empty_selection(compliance: Compliance) -> Iterator[_Field]:
-    selected = [row for row in compliance.requirements if row.tests]
-    if not compliance.run.problem and all(row.verdict is Outcome.NOT_APPLICABLE for row in selected):
-        reasons = grouped((f"not applicable: {row.reason}", row.id) for row in selected)
-        items = [_group(ids, reason) for reason, ids in reasons.items()]
-        yield _Field("Error", items or ["no check matches the selection"], 2, 0, "red")
-
-
-def _inconclusive(compliance: Compliance) -> Iterator[_Field]:
+def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
-    yield _Field("Inconclusive", [_group(ids, reason) for reason, ids in reasons.items()], None, 1, "yellow")
+    items = [_group(ids, reason) for reason, ids in reasons.items()]
+    yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
-        yield _Field("Not observed", [first, remedy], 2, 1, "yellow")
+        yield _Field("Not observed", [first, remedy], 2, priority, "yellow")
 
 
-def _untested(compliance: Compliance) -> Iterator[_Field]:
-    hidden = [row.id for row in compliance.requirements if any(x.verdict is Outcome.NOT_COVERED for x in row.tests)]
-    if compliance.passed and compliance.untested[SHOWN_ITEMS:]:  # as in a first run, where one step is enough
-        count = pluralize(sum(len(ids) for _, ids in compliance.untested), "requirement")
-        yield _Field("Not tested", [f"{count}; the report lists what each needs"], None, 2, "yellow")
-        steps = [f"{each.title}: {each.step}" for each in compliance.answers if each.unmet]
-        yield _Field("Next step", steps[:1], None)
-    elif compliance.gate.result != "INTERRUPTED":
-        blocking = not compliance.root_cause and any(
-            ids[0] in compliance.gate.blocking and ids[0] not in hidden for _, ids in compliance.untested
-        )
-        yield _Field("Not tested", [_group(ids, why) for why, ids in compliance.untested], None, 2, "yellow")
-        yield _Field("  remedy", ["enable them, or list them in scope.exclude"] * blocking, 1, 2)
-    if hidden:
-        text = _group(hidden, "violated or inconclusive outside the selected region or node")
-        yield _Field("Elsewhere", [text], 1, 0, "yellow")
+def _untested(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
+    """Yield what a run that passed did not test, or else what fails the gate for that reason."""
+    if compliance.gate.result == "INTERRUPTED":
+        return
+    groups = compliance.untested
+    if not compliance.passed:
+        groups = [(reason, ids) for reason, ids in groups if ids[0] in compliance.gate.blocking]
+    items = [_untested_group(compliance, ids, reason) for reason, ids in groups[:SHOWN_GROUPS]]
+    if rest := sum(len(ids) for _, ids in groups[SHOWN_GROUPS:]):
+        items.append(f"and {rest} more in the report")
+    yield _Field("Not tested", items, 2, priority, "yellow")
+    if groups and not compliance.passed:
+        yield _Field("  remedy", [_enable_or_exclude(compliance, groups[0][1])], None, priority)
+
+
+def _untested_group(compliance: Compliance, ids: Sequence[str], reason: str) -> str:
+    if len(ids) <= 2:
+        return _group(ids, reason)
+    rows = [compliance.requirement(each) for each in ids]
+    return f"{len(ids)} requirements in {_areas(compliance, rows)}: {reason}"
+
+
+def _enable_or_exclude(compliance: Compliance, ids: Sequence[str]) -> str:
+    if ids[0] in _hidden_by_place(compliance):  # an exclusion would hide a violation
+        return ""
+    enable = compliance.requirement(ids[0]).remedy or "enable them"
+    if len(ids) > SHOWN_ITEMS:
+        return f"{enable}; or list them in scope.exclude"
+    return f"{enable}; or set `scope.exclude: [{', '.join(ids)}]`"
+
+
+def _hidden_by_place(compliance: Compliance) -> list[str]:
+    """Return the ids of the requirements whose findings --region or --node has removed."""
+    hidden = []
+    for row in compliance.requirements:
+        if any(check.verdict is Outcome.NOT_COVERED for check in row.tests):
+            hidden.append(row.id)
+    return hidden
+
+
+def _flows(compliance: Compliance) -> Iterator[_Field]:
+    rows = (row for row in compliance.in_area("NET-FLOW") if row.remarks)
+    items = [f"{row.verdict.value}: {', '.join(row.objects) or row.reason}" for row in rows]
+    yield _Field("Flows", _first(items), 2, _Priority.LOW)
+
+
+def _waivers(compliance: Compliance) -> _Field:
+    """An expired waiver fails the gate, and then takes the place of the others."""
+    expired = [waiver for waiver in compliance.waivers if waiver.status == "expired"]
+    items = [WAIVER_LINE.format(**dict(waiver)) for waiver in expired or compliance.waivers]
+    if expired:
+        return _Field("Waivers", [*_first(items, 1), "renew or remove it in `waivers`"], 2, colour="red")
+    return _Field("Waivers", _first(items), 2, _Priority.LOW)
 
 
 def _group(ids: Sequence[str], reason: str) -> str:
-    return f"{' and '.join(ids) if len(ids) <= 2 else pluralize(len(ids), 'requirement')}: {reason}"
+    subject = " and ".join(ids) if len(ids) <= 2 else pluralize(len(ids), "requirement")
+    return f"{subject}: {reason}"
 
 
 def format_verdict(

@@ -20,6 +20,7 @@ from meshproof.gathering.on_demand import check_database
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
+from meshproof.model.catalogue import FILE
 from meshproof.model.facts import COCKROACHDB, Policies
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, pluralize
@@ -104,7 +105,7 @@ def doctor(
     if local := list(_check_file(environment, fleet, gate)):
         diagnostics[str(file)] = local
     failed = _has_error(diagnostics)
-    answers = predict_answers(results, fleet.plan, fleet.effective_capabilities)
+    answers = predict_answers(results, fleet.plan, fleet.effective_capabilities, shlex.quote(str(file)))
     if as_json:
         added = [{"name": str(tier), "grants": tier.grants, "adds": ids} for tier, ids in tiers.items()]
         data = _as_data(diagnostics, gate, answers) | {"tier": str(fleet.tier), "tiers": added}
@@ -224,14 +225,15 @@ def _prediction(row: RequirementResult) -> tuple[str, str]:
 
 
 def predict_answers(
-    results: RunResults, plan: Plan, access: Collection[Capability] | None = None
+    results: RunResults, plan: Plan, access: Collection[Capability] | None = None, file: str = FILE
 ) -> tuple[AnswerEntry, ...]:
     """Return the answers of a run without a violation. What depends on its observations is not promised."""
     rows = tuple(
         replace(row, verdict=Outcome.NOT_TESTED, reason="; ".join(row.remarks)) if row.remarks else row
         for row in results.rows
     )
-    return answer_questions(replace(results, rows=rows), plan, access=access)
+    answers = answer_questions(replace(results, rows=rows), plan, access=access, file=file)
+    return tuple(each.model_copy(update={"figure": ""}) for each in answers)  # nothing has been measured
 
 
 def _format_answers(answers: Sequence[AnswerEntry]) -> Iterator[str]:
@@ -240,7 +242,7 @@ def _format_answers(answers: Sequence[AnswerEntry]) -> Iterator[str]:
 
     labels = {answer: word.replace("-", " ") for answer, word in _PREDICTIONS.items()}
     yield click.style("What a run would test:", bold=True)
-    yield from (f"  {line}" for line in format_answers(answers, _WIDTH - 2, markup, labels))
+    yield from (f"  {line}" for line in format_answers(answers, _WIDTH - 2, markup, labels, with_steps=True))
     yield ""
 
 

@@ -58,7 +58,7 @@ def build_allure(run: FinishedRun) -> Path:
 
 def _configuration(compliance: Compliance) -> dict[str, Any]:
     # The result is in the title, because Allure shows 100% however many requirements are skipped.
-    replay, result = " (replay)" if compliance.run.replay_of else "", compliance.gate.result
+    replay, result = " (replay)" if compliance.run.replay_of else "", compliance.gate.label
     counts = compliance.gate.coverage
     cause = f"; {compliance.cause_label.lower()} {compliance.root_cause.requirement}" if compliance.root_cause else ""
     options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "status,asc"}

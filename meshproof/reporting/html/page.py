@@ -27,7 +27,7 @@ from meshproof.reporting.html.outages import FAILOVER, OutageRow, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, RequirementEntry, format_counts
-from meshproof.reporting.status import FIGURE_LENGTH, header_fields
+from meshproof.reporting.status import header_fields
 
 TEMPLATES = Path(__file__).parents[1] / "templates/html"
 
@@ -56,7 +56,6 @@ def render_html(run: FinishedRun) -> str:
         **_measurements(run),
         compliance=run.compliance,
         trace_figures=[_embed(run, each.files[0].path) for each in run.compliance.traces],
-        figure_length=FIGURE_LENGTH,
         header=header_fields(run.compliance),
         by_id={row.id: row for row in run.compliance.requirements},
         Outcome=Outcome,

@@ -11,6 +11,7 @@ from meshproof.cli.coverage import predict_coverage
 from meshproof.model.fleet import Fleet
 from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
+from tests.screen import assert_fits_on_screen
 from tests.stored_verdicts import assert_stored_verdicts, recorded_rows
 
 pytestmark = pytest.mark.usefixtures("fast_python")
@@ -28,17 +29,20 @@ def test_names_the_rejected_route(tmp_path):
     answer = [
         "FAILED: *",
         "Root cause *node-2 -> 192.168.64.128/26*no route",
-        "  violates *layer rib (routes *",
+        "  violates *NET-ROUTE-008; fails the gate because *",
         "  likely *filter*",
+        "  traced *misrouted on node us-east-1-node-2",
+        "  remedy *",
         "  confirm *kubectl *",
     ]
-    pytest.LineMatcher(lines[-20:]).fnmatch_lines([*answer, "  explains *violated*", "Report *compliance.html"])
-    assert "misrouted on node us-east-1-node-2" in result.stdout
+    pytest.LineMatcher(assert_fits_on_screen(result.stdout)).fnmatch_lines(
+        [*answer, "  explains *violated*", "Report *compliance.html"]
+    )
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert_stored_verdicts("demo", report)
     assert [each["answer"] for each in report["answers"]] == ["no", "no", "no", "yes", "partly", "not-tested"]
-    assert report["root_cause"]["requirement"] == "NET-ROUTE-008"
+    assert (report["root_cause"]["requirement"], report["root_cause"]["layer"]) == ("NET-ROUTE-008", "rib")
     assert report["summary"].endswith(next(line for line in lines if line.startswith("FAILED: "))), "on one line"
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))
     assert predicted.counts["not-applicable"] == report["counts"]["not-applicable"], "`doctor` counts as a run does"

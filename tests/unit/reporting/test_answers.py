@@ -9,19 +9,22 @@ import pytest
 
 from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands.doctor import predict_answers
+from meshproof.cli.coverage import predict_coverage
 from meshproof.model.catalogue import Level, load_catalogue
-from meshproof.model.fleet import Capability
+from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
 from meshproof.reporting.allure.results import render_results
-from meshproof.reporting.answers import answer_questions
+from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.markdown import render_markdown, render_summary
 from meshproof.reporting.model import Answer
+from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
-from tests.unit.reporting.html_samples import PLAN, finished_run
+from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run
 
 CATALOGUE = load_catalogue()
 QUESTIONS = {each.name: each for each in CATALOGUE.questions}
@@ -46,13 +49,73 @@ def answer(name, *changed, plan=PLAN):
 
 
 def test_survival_without_a_canary_says_what_was_not_measured():
-    assert answer("survival").step == NO_CANARY
+    assert answer("survival").notes == (NO_CANARY,)
 
 
-def test_yes_has_the_figure_of_the_first_essential_requirement_and_no_step():
+def test_yes_has_the_sentence_of_the_first_essential_requirement_and_no_step():
     plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
-    found = [(each.answer, each.figure, each.step, each.unmet) for each in answer_questions(results(), plan)]
-    assert found == [(Answer.YES, each.essential[0], "", ()) for each in QUESTIONS.values()]
+    found = answer_questions(results(), plan, measured=Measured(nodes=6, probed_nodes=6, packet_size=1480))
+    assert {(each.answer, each.step, each.unmet) for each in found} == {(Answer.YES, "", ())}
+    assert [each.text for each in found] == [
+        "All 6 nodes have routes to the pods of both other clusters",
+        "All 6 nodes reach the pods of both other clusters",
+        "Packets of 1480 bytes fit the paths between the clusters, in the planned tunnel",
+        "All 3 clusters resolve every database pod",
+        "Service resumed in time after a region's loss",
+        "Database pods accept only the declared sources and ports",
+    ]
+
+
+def test_a_sentence_is_that_of_a_requirement_which_is_met():
+    for name, question in QUESTIONS.items():
+        sentences = set()
+        for met in question.essential:
+            found = answer(name, *(row(each, Outcome.NOT_TESTED) for each in question.essential if each != met))
+            assert found.requirement == met
+            sentences.add(found.figure)
+        assert len(sentences) == len(question.essential)
+
+
+def test_the_tunnel_is_claimed_only_if_it_was_verified():
+    found = answer("mtu", row("NET-MTU-004", Outcome.INCONCLUSIVE))
+    assert found.text == "Full-size packets fit the paths between the clusters (NET-MTU-004 is inconclusive)"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "probed", "regions", "expected"),
+    [
+        (4, 4, 2, "All 4 nodes reach the pods of the other cluster"),
+        (7, 6, 3, "The 6 probed nodes of 7 reach the pods of both other clusters"),
+        (0, 0, 4, "The checked nodes reach the pods of all 3 other clusters"),
+    ],
+)
+def test_a_sentence_counts_only_what_was_probed(nodes, probed, regions, expected):
+    plan = replace(PLAN, regions=(PLAN.regions * 2)[:regions])
+    assert answer_questions(results(), plan, measured=Measured(nodes, probed))[1].figure == expected
+
+
+@pytest.mark.parametrize(
+    ("changes", "name", "step"),
+    [
+        ({}, "survival", "review `meshproof outage plan prod.yaml`, then run with `--allow-disruption demo`"),
+        ({"provider": "lab"}, "survival", "run with `--allow-disruption demo`"),
+        (
+            {"tier": Tier.READ_ONLY},
+            "pods",
+            "set `tier: probes` in prod.yaml, then run `meshproof rbac prod.yaml --apply`",
+        ),
+    ],
+)
+def test_the_step_is_a_command_or_a_line_for_the_file(changes, name, step):
+    fleet = read_facts(RECORDINGS / "aws-calico/fleet.json", Fleet)
+    fleet = replace(fleet, provider="attach", capabilities=fleet.capabilities - {Capability.DISRUPTION})
+    found = predict_answers(predict_coverage(replace(fleet, **changes)), PLAN, file="prod.yaml")
+    assert {each.question: each.step for each in found}[name] == step
+
+
+def test_a_filtered_run_names_the_whole_run():
+    run = results(row("DB-SURV-001", Outcome.NOT_COVERED))
+    assert answer_questions(run, PLAN, whole_run="meshproof run prod.yaml")[4].step == "run `meshproof run prod.yaml`"
 
 
 @pytest.mark.parametrize("verdict", [*UNDECIDED, Outcome.WAIVED])
@@ -66,7 +129,8 @@ def test_never_yes_unless_every_essential_requirement_is_met(verdict):
 @pytest.mark.parametrize("verdict", [*UNDECIDED, Outcome.NOT_APPLICABLE])
 def test_related_requirements_alone_answer_nothing(verdict):
     found = answer("routes", *(row(each, verdict, "needs a key") for each in QUESTIONS["routes"].essential))
-    assert (found.answer, found.figure, bool(found.step)) == (Answer.NOT_TESTED, "", True)
+    assert (found.answer, found.figure, bool(found.text)) == (Answer.NOT_TESTED, "", True)
+    assert bool(found.step) is (verdict is not Outcome.NOT_APPLICABLE)
 
 
 @pytest.mark.parametrize(
@@ -88,8 +152,8 @@ def test_other_verdicts(changed, expected):
 def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
     violated = row("NET-POD-006", Outcome.VIOLATED, "dropped", follows_from=("NET-ROUTE-008",))
     found = answer("pods", row("NET-POD-002", Outcome.NOT_TESTED), violated)
-    assert (found.answer, found.step) == (Answer.NO, "fix NET-ROUTE-008")
-    assert found.figure == "some pods of one cluster do not reach each other (dropped)"
+    assert (found.answer, found.step) == (Answer.NO, "fix NET-ROUTE-008, then run `meshproof run FILE`")
+    assert found.figure == "Some pods of one cluster do not reach each other"
 
 
 @pytest.mark.parametrize(
@@ -98,8 +162,8 @@ def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
         ("routes", ["NET-ROUTE-020"], "1 advisory", ""),
         ("dns", ["NET-DNS-013"], "1 advisory", ""),
         ("routes", ["NET-ROUTE-002", "NET-ROUTE-020"], "2 advisories", ""),
-        ("routes", ["NET-ROUTE-006"], "1 related violation", "fix NET-ROUTE-006"),
-        ("mtu", ["NET-MTU-010"], "1 related violation", "fix NET-MTU-010"),
+        ("routes", ["NET-ROUTE-006"], "1 related violation", "fix NET-ROUTE-006, then run `meshproof run FILE`"),
+        ("mtu", ["NET-MTU-010"], "1 related violation", "fix NET-MTU-010, then run `meshproof run FILE`"),
     ],
 )
 def test_violations_that_leave_the_sentence_true_are_counted(name, violated, note, step):
@@ -114,8 +178,8 @@ def test_survival_has_the_worst_rto_and_names_the_stand_in():
     ]
     outages = [SimpleNamespace(service=[each], mode="pods", lost=("west",)) for each in impacts]
     found = answer_questions(results(), PLAN, stand_ins=["database"], outages=outages)
-    assert [each.brief_figure(80) for each in found if each.notes] == [
-        "the worst RTO is 29.2 s (budget 30 s); west lost; PostgreSQL stand-in"
+    assert [each.text for each in found if each.notes] == [
+        f"The longest downtime in an outage was 29.2 s, of 30 s allowed (west lost; {NO_CANARY}; PostgreSQL stand-in)"
     ]
 
 

@@ -6,6 +6,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers, format_summary
+from tests.screen import ROWS, count_rows
 from tests.unit.reporting.html_samples import finished_run
 
 
@@ -13,27 +14,43 @@ def plain(text, **_):
     return text
 
 
-@pytest.mark.parametrize("width", [80, 120])
-@pytest.mark.parametrize(("more", "cause"), [(0, ["Root cause *", "  explains *"]), (9, ["Causes *, listed above; *"])])
-def test_the_answer_takes_at_most_20_rows(tmp_path, width, more, cause):
-    violated = {each.id: f"{each.id} " + "long words " * 100 for each in load_catalogue().requirements}
+@pytest.mark.parametrize("more", [0, 9])
+def test_the_summary_leaves_a_row_for_the_last_line_of_pytest(tmp_path, more):
+    violated = {each.id: f"{each.id} " + "long words " * 10 for each in load_catalogue().requirements}
     compliance = finished_run(tmp_path, violated).compliance
     compliance = compliance.model_copy(update={"other_causes": compliance.other_causes[:more]})
-    lines = format_summary(
-        compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", width, lambda text, **_: text
-    )
-    answer = lines[len(lines) - lines[::-1].index("") :]
-    assert sum(-(-len(line) // width) for line in answer) <= 20
-    pytest.LineMatcher(answer).fnmatch_lines(["FAILED: 0 of *", *cause, "Report *"])
-    assert any(line.startswith("Also violated") for line in lines)
+    lines = format_summary(compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", 120, plain)
+    assert count_rows(lines) < ROWS
+    others = ["Root cause 2 *", "Other causes *"] if more else []
+    pytest.LineMatcher(lines).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  remedy *", *others, "Report *"])
+
+
+def test_every_remedy_fits_beside_six_long_answers(tmp_path):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "long words " * 100}).compliance
+    for requirement in load_catalogue().requirements:
+        remedy = f"{requirement.remedy} {max(requirement.cni_remedy.values(), key=len, default='')}"
+        cause = compliance.root_cause.model_copy(update={"remedy": remedy, "text": "long words " * 18})
+        lines = format_summary(compliance.model_copy(update={"root_cause": cause}), "report", "rerun", 120, plain)
+        assert count_rows(lines) < ROWS, requirement.id
+        for answer in compliance.answers:
+            assert "; ".join(answer.notes) in " ".join(" ".join(lines).split())
+
+
+def test_a_narrow_terminal_shows_the_same(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-ROUTE-008": "no route"}).compliance
+    narrow, wide = (" ".join(format_summary(compliance, "report", "rerun", width, plain)) for width in (80, 120))
+    assert narrow.split() == wide.split()
 
 
 def test_each_cause_appears_once_in_order(tmp_path):
     violated = {"NET-POD-002": "lost probes", "SEC-TLS-012": "expired", "NET-DNS-001": "no zone"}
     compliance = finished_run(tmp_path, violated).compliance
     lines = format_summary(compliance, "report", "", 120, plain)
-    shown = [line[:14].strip() for line in lines if line.startswith(("Root cause", "Other causes", "Also violated"))]
-    assert shown == ["Root cause", "Root cause 2", "Root cause 3"]
+    assert [line for line in lines if line.startswith(("Root cause", "Other causes", "Also violated"))] == [
+        "Root cause    lost probes",
+        f"Root cause 2  {compliance.other_causes[0].requirement}: {compliance.other_causes[0].observed}",
+        f"Other causes  {compliance.other_causes[1].requirement}; see the report",
+    ]
     assert "  violates    NET-POD-002; fails the gate because it was measured" in lines
 
 
@@ -41,7 +58,11 @@ def test_each_cause_appears_once_in_order(tmp_path):
     ("result", "blocking", "expected"),
     [
         ("INCOMPLETE", (), []),
-        ("FAILED", ("NET-POD-002",), ["Gate          failed because of NET-POD-002"]),
+        (
+            "FAILED",
+            ("NET-POD-002",),
+            ["Gate          failed because it requires a verdict, and has none, for NET-POD-002"],
+        ),
         ("FAILED", ("NET-ROUTE-004", "NET-POD-002"), []),
     ],
 )
@@ -54,47 +75,50 @@ def test_says_what_decided_the_gate_if_the_root_cause_did_not(tmp_path, result, 
 
 def test_the_answers_come_first(tmp_path):
     compliance = finished_run(tmp_path, {"NET-DNS-006": "NXDOMAIN"}).compliance
-    assert format_summary(compliance, "report", "", 120, plain)[:9] == [
-        "",
-        "Route exchange         yes  fine; from the routing tables of the nodes; Calico stand-in",
-        "Pod reachability       yes  fine; from probe pods and the database's pods; Calico stand-in",
-        "MTU and encapsulation  yes  fine; from probe pods and captures; Calico and tunnel stand-ins",
-        "Cross-cluster DNS      no   a database name does not resolve correctly (NXDOMAIN); fix NET-DNS-006",
-        "Quorum and survival    yes  fine; PostgreSQL stand-in; your tables are not measured without database.canaries",
-        "Only 26257/8080        yes  fine; from the policies and the database's pods; other nodes and egress sampled; "
-        "Calico",
-        "                            stand-in",
-        "",
+    pytest.LineMatcher(format_summary(compliance, "report", "", 120, plain)).fnmatch_lines(
+        [
+            "Route exchange         yes  All 6 nodes have routes to the pods of both other clusters (from the *",
+            "Cross-cluster DNS      no   A database name does not resolve correctly",
+            "FAILED: *",
+        ]
+    )
+
+
+def test_an_answer_is_never_cut():
+    texts = {"title": "MTU", "figure": "Packets of 1450 bytes fit", "notes": ("not captured",), "step": "set a key"}
+    answer = AnswerEntry(question="mtu", answer=Answer.PARTLY, requirement=None, unmet=(), **texts)
+    assert list(format_answers([answer], 40, plain, with_steps=True)) == [
+        "MTU  partly  Packets of 1450 bytes fit",
+        "             (not captured); set a key",
     ]
 
 
-@pytest.mark.parametrize(
-    ("width", "expected"),
-    [
-        (80, ["MTU  partly  24/24 paths conform (MTU 1450); needs the tier node-access"]),
-        (60, ["MTU  partly  24/24 paths conform; needs the tier node-access"]),
-        (50, ["MTU  partly  24/24 paths conform; needs the tier", "             node-access"]),
-    ],
-)
-def test_the_details_give_way_to_the_step(width, expected):
-    texts = {"title": "MTU", "figure": "24/24 paths conform (MTU 1450)", "step": "needs the tier node-access"}
-    answer = AnswerEntry(question="mtu", answer=Answer.PARTLY, requirement=None, unmet=(), **texts)
-    assert list(format_answers([answer], width, plain)) == expected
-
-
-def test_an_answer_is_never_cut(tmp_path):
-    routes = finished_run(tmp_path, {"NET-ROUTE-008": "long words " * 50}).compliance.answers[0]
-    assert routes.brief_figure(10) == "a node lacks a correct route to remote pods; Calico stand-in"
-
-
-def test_a_first_run_has_one_next_step(tmp_path):
-    compliance = finished_run(tmp_path).compliance
+def with_untested(compliance, count, **gate):
     rows = [row.model_copy(update={"verdict": Outcome.NOT_TESTED, "reason": row.id}) for row in compliance.requirements]
-    answers = [each.model_copy(update={"unmet": ("ID",), "step": "needs a tier"}) for each in compliance.answers]
-    first = compliance.model_copy(update={"requirements": rows[:14], "answers": answers})
-    assert format_summary(first, "report", "", 120, plain)[-3:-1] == [
-        "Not tested    14 requirements; the report lists what each needs",
-        "Next step     Route exchange: needs a tier",
+    answers = [each.model_copy(update={"unmet": ("ID",), "step": "set a key"}) for each in compliance.answers[:1]]
+    update = {"requirements": rows[:count], "answers": answers, "gate": compliance.gate.model_copy(update=gate)}
+    return compliance.model_copy(update=update)
+
+
+def test_a_run_that_passes_says_so_first_and_then_what_it_did_not_test(tmp_path):
+    first = with_untested(finished_run(tmp_path).compliance, 14, result="INCOMPLETE")
+    pytest.LineMatcher(format_summary(first, "report", "", 120, plain)[1:]).fnmatch_lines(
+        [
+            "PASSED (incomplete): *",
+            "Not tested    NET-ADDR-001: NET-ADDR-001",
+            "              NET-ADDR-002: NET-ADDR-002",
+            "              and 12 more in the report",
+            "Next step     Route exchange: set a key",
+        ],
+        consecutive=True,
+    )
+
+
+def test_an_undecided_run_shows_only_what_fails_the_gate(tmp_path):
+    failed = with_untested(finished_run(tmp_path).compliance, 14, result="FAILED", blocking=("NET-ADDR-002",))
+    assert format_summary(failed, "report", "", 120, plain)[-3:-1] == [
+        "Not tested    NET-ADDR-002: fails the gate: NET-ADDR-002",
+        "  remedy      enable them; or set `scope.exclude: [NET-ADDR-002]`",
     ]
 
 
@@ -102,7 +126,7 @@ def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
     compliance = finished_run(tmp_path, {"NET-ROUTE-004": "one route reflector"}).compliance
     lines = format_summary(compliance, "report", "meshproof run prod.yaml --rerun-failed", 120, plain)
     assert compliance.summary.endswith("requirements met, 1 advisory; verified a lab, not your clusters")
-    assert "Advisory      one route reflector" in lines
+    assert "Advisory      NET-ROUTE-004: one route reflector" in lines
     assert [line for line in lines if line.startswith(("Root cause", "Rerun", "  run again"))] == []
 
 

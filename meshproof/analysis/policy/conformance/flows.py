@@ -14,6 +14,7 @@ from meshproof.analysis.policy.conformance.observed import (
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor, shared_predictor
 from meshproof.analysis.policy.conformance.resets import resets_of
 from meshproof.model.cache import cached_on_facts
+from meshproof.model.catalogue import set_in_file
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT, gap_findings
 from meshproof.model.facts.policy import TEST_PODS_UNUSED
@@ -22,13 +23,17 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef, Subject, Traffic
-from meshproof.model.verdict import Finding, Outcome, Verdict, conclude, not_tested
+from meshproof.model.verdict import Finding, Outcome, Verdict, conclude
 
 CaseKey = Callable[[ObservedFlow], Hashable]
 FlowGroups = dict[tuple[str, str], list[ObservedFlow]]
 
-NEEDS_REAL_PODS = not_tested(
-    "", "needs probes.workload_access: send and the tier node-access, as policy does not select test pods", opt_in=True
+NEEDS_REAL_PODS = Verdict(
+    Outcome.NOT_TESTED,
+    expected="",
+    observed="needs probes.workload_access: send and the tier node-access, as policy does not select test pods",
+    remedy=set_in_file("`tier: node-access`", "`probes.workload_access: send`"),
+    opt_in=True,
 )
 """The verdict on flows from database pods if nothing may send them."""
 
