@@ -152,9 +152,13 @@ class RequirementResult:
     @property
     def statuses(self) -> frozenset[Status]:
         """Those of the findings of its checks, or else that of its verdict."""
-        checks = (check for check in self.checks if not check.is_omitted)
-        decisions = [each for check in checks for each in check.decisions_in(self.requirement)]
-        return frozenset(each.status for each in decisions or decide_outcome(self.verdict, self.requirement))
+        decisions: list[Decision] = []
+        for check in self.checks:
+            if not check.is_omitted:
+                decisions += check.decisions_in(self.requirement)
+        if not decisions:
+            decisions += decide_outcome(self.verdict, self.requirement)
+        return frozenset(each.status for each in decisions)
 
     @property
     def advisory(self) -> bool:
@@ -185,13 +189,17 @@ class RequirementResult:
     @property
     def unobserved(self) -> bool:
         """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
-        check = self.deciding_check if self.verdict is Outcome.INCONCLUSIVE else None
+        if self.verdict is not Outcome.INCONCLUSIVE:
+            return False
+        check = self.deciding_check
         return check is not None and check.gap_reason is GapReason.UNOBSERVED
 
     @property
     def bug(self) -> bool:
         """Whether it is inconclusive because of a bug."""
-        return self.verdict is Outcome.INCONCLUSIVE and any(check.gap_reason is GapReason.BUG for check in self.checks)
+        if self.verdict is not Outcome.INCONCLUSIVE:
+            return False
+        return any(check.gap_reason is GapReason.BUG for check in self.checks)
 
     @property
     def violations(self) -> tuple[LocatedFinding, ...]:
@@ -211,7 +219,8 @@ class RequirementResult:
     @property
     def outages(self) -> tuple[InOutage, ...]:
         """The outages that its findings are about."""
-        return tuple(dict.fromkeys(each.outage for check in self.checks for each in check.locations if each.outage))
+        locations = [each for check in self.checks for each in check.locations]
+        return tuple(dict.fromkeys(each.outage for each in locations if each.outage))
 
     @property
     def remarks(self) -> tuple[str, ...]:
@@ -232,6 +241,11 @@ class RunResults:
     def counts(self) -> dict[str, int]:
         """The number of requirements per outcome, including zeros."""
         return count_verdicts(row.verdict for row in self.rows)
+
+    @property
+    def checks(self) -> tuple[CheckResult, ...]:
+        """Those of all requirements."""
+        return tuple(check for row in self.rows for check in row.checks)
 
     def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
         """Return the results with this outcome."""
@@ -274,29 +288,16 @@ def aggregate_results(
         topology: None if the clusters are unknown.
         traces: those of the flows that failed.
     """
-    phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
-    results: dict[str, list[CheckResult]] = {}
-    for check in selected:
-        if check.requirement is not None:
-            entry = catalogue.get(check.requirement)
-            phases = phases_by_check.get(check.nodeid) or [_not_started(check, entry, fleet, problem)]
-            result = _merge_phases(check.nodeid, check.requirement, phases, lost.get(check.nodeid))
-            results.setdefault(check.requirement, []).append(replace(result, supplementary=check.supplementary))
-    partial = {
-        check.requirement
-        for check in deselected
-        if check.requirement in results
-        and not check.supplementary
-        and not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)
-    }
-    included = {each.id for each in catalogue.select(requested)} if requested else set()
-    included -= {check.requirement for check in deselected}
-    rows = [
-        _row(each, tuple(results[each.id]), partial=each.id in partial)
-        if each.id in results
-        else _unselected_row(each, fleet, narrowed=narrowed and each.id not in included)
-        for each in catalogue.requirements
-    ]
+    results = _results_by_requirement(catalogue, selected, phase_results, lost=lost, fleet=fleet, problem=problem)
+    omitted = [check for check in deselected if check.requirement in results]
+    partial = {check.requirement for check in omitted if _is_needed(check, catalogue, fleet)}
+    included = _wholly_requested(catalogue, requested, deselected)
+    rows = []
+    for each in catalogue.requirements:
+        if each.id in results:
+            rows.append(_row(each, tuple(results[each.id]), partial=each.id in partial))
+        else:
+            rows.append(_unselected_row(each, fleet, narrowed=narrowed and each.id not in included))
     topology = topology or Topology()
     violated = _divide_violations(catalogue, rows, topology, traces)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
@@ -304,20 +305,58 @@ def aggregate_results(
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
 
 
+def _results_by_requirement(
+    catalogue: Catalogue,
+    selected: Sequence[SelectedCheck],
+    phase_results: Sequence[CheckResult],
+    *,
+    lost: Mapping[str, str],
+    fleet: Fleet | None,
+    problem: str | None,
+) -> dict[str, list[CheckResult]]:
+    """Return one result for each selected check that has a requirement."""
+    phases_by_check = grouped((phase.nodeid, phase) for phase in phase_results)
+    results: dict[str, list[CheckResult]] = {}
+    for check in selected:
+        if check.requirement is None:
+            continue
+        entry = catalogue.get(check.requirement)
+        phases = phases_by_check.get(check.nodeid) or [_not_started(check, entry, fleet, problem)]
+        result = _merge_phases(check.nodeid, entry.id, phases, lost.get(check.nodeid))
+        results.setdefault(entry.id, []).append(replace(result, supplementary=check.supplementary))
+    return results
+
+
+def _is_needed(check: SelectedCheck, catalogue: Catalogue, fleet: Fleet | None) -> bool:
+    """Return whether a requirement cannot be met without this check."""
+    if check.requirement is None or check.supplementary:
+        return False
+    return not _inapplicable(catalogue.get(check.requirement), fleet, check.needs)
+
+
+def _wholly_requested(catalogue: Catalogue, requested: Sequence[str], deselected: Sequence[SelectedCheck]) -> set[str]:
+    """Return the ids that `--requirement` selects, unless another filter has deselected one of their checks."""
+    if not requested:
+        return set()
+    filtered = {check.requirement for check in deselected}
+    return {each.id for each in catalogue.select(requested) if each.id not in filtered}
+
+
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
     """A check that the plan or the flags rule out has the same verdict as in a complete run."""
     reason = problem or "the run ended before this check"
     result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False, ended=False)
-    if fleet and (skip := entry.skip_verdict(fleet, check.needs)):
-        return replace(
-            result,
-            verdict=skip.outcome,
-            reason=skip.observed,
-            remedy=skip.remedy or "",
-            opt_in=skip.opt_in,
-            prerequisites=skip.prerequisites,
-        )
-    return result
+    skip = entry.skip_verdict(fleet, check.needs) if fleet else None
+    if skip is None:
+        return result
+    return replace(
+        result,
+        verdict=skip.outcome,
+        reason=skip.observed,
+        remedy=skip.remedy or "",
+        opt_in=skip.opt_in,
+        prerequisites=skip.prerequisites,
+    )
 
 
 def _merge_phases(nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None) -> CheckResult:
@@ -329,9 +368,10 @@ def _merge_phases(nodeid: str, requirement: str, phases: Sequence[CheckResult], 
 
 def _row(requirement: Requirement, checks: tuple[CheckResult, ...], *, partial: bool) -> RequirementResult:
     """Combine a requirement's checks. `partial` means that an applicable check was deselected."""
-    deciding = [check for check in checks if not check.is_omitted] or list(checks)
+    counted = [check for check in checks if not check.is_omitted]
+    deciding = counted or list(checks)
     verdict = worst_outcome(check.verdict for check in deciding)
-    found_nothing = verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) or deciding[0].is_omitted
+    found_nothing = verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) or not counted
     if partial and found_nothing:
         return RequirementResult(
             requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks, partial=True
@@ -354,8 +394,13 @@ def _unselected_row(requirement: Requirement, fleet: Fleet | None, *, narrowed: 
 
 
 def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable[Capability] = ()) -> str:
-    verdict = requirement.skip_verdict(fleet, needs) if fleet else None
-    return verdict.observed if verdict and verdict.outcome is Outcome.NOT_APPLICABLE else ""
+    """Return why a requirement does not apply to the design; "" if it does, or if that is unknown."""
+    if fleet is None:
+        return ""
+    verdict = requirement.skip_verdict(fleet, needs)
+    if verdict is None or verdict.outcome is not Outcome.NOT_APPLICABLE:
+        return ""
+    return verdict.observed
 
 
 def _divide_violations(
@@ -372,11 +417,15 @@ def _divide_violations(
 
 
 def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:
+    """Return the findings of a violated requirement. If its check gave none, its verdict stands for one."""
     check = row.deciding_check
-    if check and check.violations:
+    if check is None:
+        return [LocatedFinding(Finding("", row.expected, row.reason), Location())]
+    if check.violations:
         return check.violations
-    finding = Finding("", row.expected, row.reason, layer=check.layer if check else None)
-    return [LocatedFinding(finding, each) for each in (check and check.locations) or [Location()]]
+    finding = Finding("", row.expected, row.reason, layer=check.layer)
+    locations = check.locations or (Location(),)
+    return [LocatedFinding(finding, each) for each in locations]
 
 
 def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
@@ -387,10 +436,24 @@ def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
 
 
 def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology: Topology) -> RequirementResult:
+    if not _can_have_cause(row):
+        return row
+    identifier = row.requirement.id
+    parts = [each for each in violated if each.requirement.id == identifier]
+    if not parts:
+        parts.append(_as_violation(row, topology))
+    causes: dict[str, None] = {}
+    for part in parts:
+        causes |= dict.fromkeys(find_causes(part, violated))
+    causes.pop(identifier, None)
+    return replace(row, follows_from=tuple(causes))
+
+
+def _can_have_cause(row: RequirementResult) -> bool:
+    """No violation explains a failure of the run itself, or a check that did not start."""
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
-        return row
-    if (check := row.deciding_check) and (check.gap_reason or not check.started):
-        return row
-    parts = [each for each in violated if each.requirement.id == row.requirement.id] or [_as_violation(row, topology)]
-    causes = [cause for part in parts for cause in find_causes(part, violated) if cause != row.requirement.id]
-    return replace(row, follows_from=tuple(dict.fromkeys(causes)))
+        return False
+    check = row.deciding_check
+    if check is None:
+        return True
+    return check.started and check.gap_reason is None

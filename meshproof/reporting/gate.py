@@ -34,7 +34,9 @@ def describe_risk(requirement: Requirement) -> str:
 
 def count_advisories(count: int) -> str:
     """Return "1 advisory" or "2 advisories"; "" for none."""
-    return f"{count} {'advisory' if count == 1 else 'advisories'}" if count else ""
+    if count == 0:
+        return ""
+    return "1 advisory" if count == 1 else f"{count} advisories"
 
 
 @dataclass(frozen=True)
@@ -51,8 +53,18 @@ class GateEffect:
         return f"{effect} the gate because {self.reason}" if self.reason else ""
 
 
-def _has_accepted_finding(check: CheckResult) -> bool:
-    return check.gap_reason is None and any(each.status is not Status.UNDECIDED for each in check.decisions)
+def _has_evaluated_facts(check: CheckResult) -> bool:
+    """A check that has only advisories or waived findings counts, so that it passes alone as it does in a whole run."""
+    if check.verdict is Outcome.MET:
+        return True
+    if check.gap_reason is not None:
+        return False
+    return any(each.status is not Status.UNDECIDED for each in check.decisions)
+
+
+def _lacks_only_all_outages(row: RequirementResult) -> bool:
+    check = row.deciding_check
+    return check is not None and check.needs_all_outages
 
 
 def _worst(effects: Iterable[GateEffect]) -> GateEffect:
@@ -88,19 +100,31 @@ class Gate:
             return False
         if requirement.id in self.requested:
             return True
-        if self.requested and requirement.area not in self.requested:
-            return False
-        questions = (each.name for each in self.results.questions if requirement.id in each.essential)
-        names = (requirement.id, *questions, requirement.area, ALL)
-        if self.requested:  # the area counts as included, except for its opt-ins
-            is_required = not opt_in or any(name in self.scope.include for name in names)
-            return is_required and requirement.id not in self.scope.exclude
-        for name in names:
-            if name in self.scope.include + self.scope.exclude:
-                return name in self.scope.include
+        if self.requested:
+            return self._is_in_requested_area(requirement, opt_in=opt_in)
+        for name in self._names_of(requirement):
+            if name in self.scope.include:
+                return True
+            if name in self.scope.exclude:
+                return False
         if outcome is Outcome.NOT_COVERED:
             return not self.filters
         return not opt_in
+
+    def _is_in_requested_area(self, requirement: Requirement, *, opt_in: bool) -> bool:
+        """A requested area includes neither its excluded ids, nor the opt-ins that the scope does not include."""
+        if requirement.area not in self.requested:
+            return False
+        if requirement.id in self.scope.exclude:
+            return False
+        if opt_in:
+            return any(name in self.scope.include for name in self._names_of(requirement))
+        return True
+
+    def _names_of(self, requirement: Requirement) -> tuple[str, ...]:
+        """Return the entries of the scope that can stand for a requirement, the most specific first."""
+        questions = (each.name for each in self.results.questions if requirement.id in each.essential)
+        return (requirement.id, *questions, requirement.area, ALL)
 
     def _effect(self, decision: Decision, *, in_scope: bool) -> GateEffect:
         """Apply the level and the scope. A violation fails the gate outside the scope too."""
@@ -122,20 +146,27 @@ class Gate:
             return GateEffect()
         in_scope = self._in_scope(requirement, check.verdict, opt_in=check.opt_in)
         effect = _worst(self._effect(each, in_scope=in_scope) for each in check.decisions_in(requirement))
+        if effect.exit_code != EXIT_UNDECIDED or not check.violations:
+            return effect
+        # The verdict states only an advisory, so the reason has to name the gap that fails the gate.
         gaps = [each for each in check.findings if each.status is Status.UNDECIDED]
-        if gaps and check.violations and effect.exit_code == EXIT_UNDECIDED:  # the verdict states only an advisory
-            return replace(effect, reason=f"{effect.reason}: {gaps[0].observed}")
-        return effect
+        if not gaps:
+            return effect
+        return replace(effect, reason=f"{effect.reason}: {gaps[0].observed}")
 
     def effect_of(self, row: RequirementResult) -> GateEffect:
         """Return the effect of a requirement's worst check, or that of the checks which it lacks."""
         checks = sorted(row.checks, key=lambda check: check is not row.deciding_check)
         effects = [self.effect_of_check(row.requirement, check) for check in checks]
-        if row.partial or all(check.is_omitted for check in checks):
-            outcome = Outcome.NOT_COVERED if row.partial else row.verdict
-            in_scope = self._in_scope(row.requirement, outcome, opt_in=row.opt_in)
-            effects += (self._effect(each, in_scope=in_scope) for each in decide_outcome(outcome, row.requirement))
+        if row.partial:
+            effects += self._effects_of_outcome(row, Outcome.NOT_COVERED)
+        elif all(check.is_omitted for check in checks):
+            effects += self._effects_of_outcome(row, row.verdict)
         return _worst(effects)
+
+    def _effects_of_outcome(self, row: RequirementResult, outcome: Outcome) -> list[GateEffect]:
+        in_scope = self._in_scope(row.requirement, outcome, opt_in=row.opt_in)
+        return [self._effect(each, in_scope=in_scope) for each in decide_outcome(outcome, row.requirement)]
 
     def blocks(self, row: RequirementResult) -> bool:
         """Return whether this requirement fails the gate."""
@@ -148,7 +179,7 @@ class Gate:
     def causes(self) -> tuple[RootCause, ...]:
         """The root causes, starting with those that fail the gate or explain a violation that does."""
         failures = {row.requirement.id for row in self.results.rows if self._is_failure(row)}
-        causes = (each for each in (self.results.root_cause, *self.results.other_causes) if each)
+        causes = filter(None, (self.results.root_cause, *self.results.other_causes))
         return tuple(sorted(causes, key=lambda each: failures.isdisjoint((each.requirement, *each.explains))))
 
     @property
@@ -159,13 +190,16 @@ class Gate:
     @property
     def unneeded_exclusions(self) -> tuple[str, ...]:
         """The entries of `scope.exclude` that keep only met requirements out of the scope, and so can only hide."""
+        if self.filters:
+            return ()
+        return tuple(filter(self._excludes_only_met, self.scope.exclude))
 
-        def is_unneeded(name: str) -> bool:
-            scope = replace(self.scope, exclude=tuple(each for each in self.scope.exclude if each != name))
-            added = filter(replace(self, scope=scope).in_scope, self.results.rows)
-            return {row.verdict for row in added if not self.in_scope(row)} == {Outcome.MET}
-
-        return () if self.filters else tuple(filter(is_unneeded, self.scope.exclude))
+    def _excludes_only_met(self, name: str) -> bool:
+        others = tuple(each for each in self.scope.exclude if each != name)
+        wider = replace(self, scope=replace(self.scope, exclude=others))
+        outside = [row for row in self.results.rows if not self.in_scope(row)]
+        verdicts = {row.verdict for row in outside if wider.in_scope(row)}
+        return verdicts == {Outcome.MET}
 
     @property
     def expired(self) -> tuple[Waiver, ...]:
@@ -176,18 +210,18 @@ class Gate:
         """Return "expired", "applied" or "unused"."""
         if waiver in self.expired:
             return "expired"
-        applied = any(waiver in check.waivers for row in self.results.rows for check in row.checks)
+        applied = any(waiver in check.waivers for check in self.results.checks)
         return "applied" if applied else "unused"
 
     @property
     def waiver_data(self) -> list[dict[str, str]]:
         """The waivers as in compliance.json, each with its status. Those whose checks did not run are omitted."""
-        checked = {check.requirement for row in self.results.rows for check in row.checks if check.started}
-        return [
-            asdict(waiver) | {"expiry": waiver.expiry.isoformat(), "status": self.status_of(waiver)}
-            for waiver in self.waivers
-            if waiver.requirement in checked or waiver in self.expired
-        ]
+        checked = {check.requirement for check in self.results.checks if check.started}
+        data = []
+        for waiver in self.waivers:
+            if waiver.requirement in checked or waiver in self.expired:
+                data.append(asdict(waiver) | {"expiry": waiver.expiry.isoformat(), "status": self.status_of(waiver)})
+        return data
 
     @property
     def verified(self) -> int:
@@ -202,40 +236,52 @@ class Gate:
     @property
     def exit_code(self) -> int:
         """EXIT_MET, EXIT_VIOLATED or EXIT_UNDECIDED."""
-        if self.expired or any(map(self._is_failure, self.results.rows)):
+        if self.expired:
             return EXIT_VIOLATED
-        if self.blocking or not (self.verified or self._has_evaluated_facts):
+        if any(map(self._is_failure, self.results.rows)):
+            return EXIT_VIOLATED
+        if self.blocking:
             return EXIT_UNDECIDED
-        return EXIT_MET
-
-    @property
-    def _has_evaluated_facts(self) -> bool:
-        """Whether a check was met or had findings. A selection of only advisories passes, as in a whole run."""
-        checks = (check for row in self.results.rows for check in row.checks)
-        return any(check.verdict is Outcome.MET or _has_accepted_finding(check) for check in checks)
+        if self.verified or any(map(_has_evaluated_facts, self.results.checks)):
+            return EXIT_MET
+        return EXIT_UNDECIDED
 
     def result(self, exit_code: int) -> str:
         """Return FAILED or INTERRUPTED for a nonzero exit code, INCOMPLETE for a partial result, or else PASSED.
 
         Outages beyond the default ones are optional. `coverage` counts the requirements that lack only those.
         """
+        if exit_code == EXIT_INTERRUPTED:
+            return "INTERRUPTED"
         if exit_code != EXIT_MET:
-            return "INTERRUPTED" if exit_code == EXIT_INTERRUPTED else "FAILED"
-        untested = (row.deciding_check for row in self.results.rows if row.verdict in _UNTESTED)
-        incomplete = self.filters or not all(check and check.needs_all_outages for check in untested)
-        return "INCOMPLETE" if incomplete or self.results.with_outcome(Outcome.INCONCLUSIVE) else "PASSED"
+            return "FAILED"
+        if self.filters or self.results.with_outcome(Outcome.INCONCLUSIVE):
+            return "INCOMPLETE"
+        untested = [row for row in self.results.rows if row.verdict in _UNTESTED]
+        return "PASSED" if all(map(_lacks_only_all_outages, untested)) else "INCOMPLETE"
 
     @property
     def coverage(self) -> str:
         """One line: the number of requirements per verdict, and the filters."""
-        rows = [row for row in self.results.rows if row.verdict is not Outcome.NOT_APPLICABLE]
-        if self.filters:
-            rows = [row for row in rows if row.verdict is not Outcome.NOT_COVERED or self.in_scope(row)]
-        advisories = [row for row in rows if row.verdict is Outcome.VIOLATED and not self._is_failure(row)]
-        parts = (
-            f"{self.verified} of {len(rows)} {'selected ' if self.filters else ''}requirements met",
-            format_counts(row.verdict for row in rows if row.verdict is not Outcome.MET and row not in advisories),
-            count_advisories(len(advisories)),
-            pluralize(len(self.expired), "expired waiver") if self.expired else "",
-        )
-        return ", ".join(filter(None, parts)) + (f" ({' '.join(self.filters)})" if self.filters else "")
+        rows = list(filter(self._is_counted, self.results.rows))
+        unmet = [row for row in rows if row.verdict is not Outcome.MET]
+        others = [row for row in unmet if not self._is_advisory(row)]
+        noun = "selected requirements" if self.filters else "requirements"
+        parts = [
+            f"{self.verified} of {len(rows)} {noun} met",
+            format_counts(row.verdict for row in others),
+            count_advisories(len(unmet) - len(others)),
+        ]
+        if self.expired:
+            parts.append(pluralize(len(self.expired), "expired waiver"))
+        counts = ", ".join(filter(None, parts))
+        return f"{counts} ({' '.join(self.filters)})" if self.filters else counts
+
+    def _is_counted(self, row: RequirementResult) -> bool:
+        """A filtered run counts only the requirements that it selected, or has to verify."""
+        if self.filters and row.verdict is Outcome.NOT_COVERED:
+            return self.in_scope(row)
+        return row.verdict is not Outcome.NOT_APPLICABLE
+
+    def _is_advisory(self, row: RequirementResult) -> bool:
+        return row.verdict is Outcome.VIOLATED and not self._is_failure(row)

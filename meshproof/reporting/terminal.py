@@ -194,6 +194,7 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
     yield _Field("Gate", [_gate_note(compliance)], 2)
     if compliance.has_failing_violation:
         yield from _causes(compliance)
+        yield from _inconclusive(compliance, _Priority.LOW)
     else:
         yield from _inconclusive(compliance, _Priority.HIGH)
         yield from _untested(compliance, _Priority.HIGH)
@@ -412,10 +413,12 @@ def format_verdict(
     lines += _labelled("expected", verdict.expected)
     lines += _labelled("observed", verdict.observed)
     lines += _findings(verdict.findings)
-    setting = verdict.findings[0].setting if verdict.findings else None
+    setting, remedy = None, verdict.remedy or ""
+    if verdict.findings:
+        setting = verdict.findings[0].setting
+        remedy = verdict.findings[0].remedy_or(remedy)
     lines += _labelled("cause" if setting else "likely", verdict.cause)
-    remedy = verdict.remedy or ""
-    lines += _labelled("remedy", verdict.findings[0].remedy_or(remedy) if verdict.findings else remedy)
+    lines += _labelled("remedy", remedy)
     lines += _labelled("evidence", ", ".join(evidence))
     lines += _labelled("repeat", repeat)
     return escape_controls("\n".join(lines))

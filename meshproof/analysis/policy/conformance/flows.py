@@ -32,7 +32,7 @@ NEEDS_REAL_PODS = Verdict(
     Outcome.NOT_TESTED,
     expected="",
     observed="needs probes.workload_access: send and the tier node-access, as policy does not select test pods",
-    remedy=set_in_file("`tier: node-access`", "`probes.workload_access: send`"),
+    remedy=set_in_file("`tier: node-access` (or higher)", "`probes.workload_access: send`"),
     opt_in=True,
 )
 """The verdict on flows from database pods if nothing may send them."""
