@@ -262,7 +262,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
     if compliance.has_failing_violation:
         yield from _root_cause(compliance, heading, first)
         violated = [row for row in violated if row.id in compliance.gate.blocking]
-        priority, colour = _Priority.HIGH, "red"
+        priority, colour = _Priority.ALWAYS, "red"
     else:
         yield from _advisory(compliance, heading, first)
         priority, colour = _Priority.NORMAL, "yellow"
@@ -331,10 +331,18 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
+    if reasons and _is_undecided(compliance):
+        example = next(iter(reasons.values()))[0]
+        remedy = f"correct that and run again; `meshproof explain {example}` says what the check observes"
+        yield _Field("  remedy", [remedy], None, priority)
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
         yield _Field("Not observed", [first, remedy], 2, priority, "yellow")
+
+
+def _is_undecided(compliance: Compliance) -> bool:
+    return compliance.gate.result == "FAILED" and not compliance.has_failing_violation
 
 
 def _untested(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:

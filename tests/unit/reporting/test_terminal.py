@@ -4,6 +4,8 @@ import pytest
 
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.verdict import Outcome
+from meshproof.reporting.html.page import render_html
+from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers, format_summary
 from tests.screen import ROWS, count_rows
@@ -120,6 +122,13 @@ def test_an_undecided_run_shows_only_what_fails_the_gate(tmp_path):
         "Not tested    NET-ADDR-002: fails the gate: NET-ADDR-002",
         "  remedy      enable them; or set `scope.exclude: [NET-ADDR-002]`",
     ]
+
+
+def test_the_report_has_the_warning_that_the_summary_can_omit(tmp_path):
+    run = finished_run(tmp_path)
+    gate = run.compliance.gate.model_copy(update={"unneeded_exclusions": ("NET-DNS-005",)})
+    page = render_html(FinishedRun(run.folder, run.compliance.model_copy(update={"gate": gate})))
+    assert "scope.exclude no longer needs" in page
 
 
 def test_a_run_that_passes_has_no_root_cause_and_nothing_to_rerun(tmp_path):
