@@ -159,6 +159,7 @@ requirements:
         Run `cilium-dbg troubleshoot clustermesh` in the agent. With KVStoreMesh, an agent connects only to its own
         cluster: run `clustermesh-apiserver kvstoremesh-dbg troubleshoot` in the container `kvstoremesh`.
     layer: session
+    end_to_end: true  # a missing update shows no layer; the checks that read a connection's state give it
     symptom_of: [session-loss]
     causes: [session-loss]
 

@@ -35,6 +35,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
 from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Plan
 from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
@@ -423,6 +424,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             fault.expected,
             fault.observed,
             fault.cause,
+            Layer.SESSION,
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]

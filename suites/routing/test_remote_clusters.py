@@ -27,6 +27,7 @@ from meshproof.model.formatting import (
     grouped,
     missing_region_gaps,
 )
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
@@ -236,6 +237,7 @@ def _group_connection_failures(
                 "connected, ready and synchronized",
                 f"{problem}: {message}" if message else problem,
                 disconnection_cause(message) if link else _NOT_CONFIGURED,
+                Layer.SESSION,
             )
 
 

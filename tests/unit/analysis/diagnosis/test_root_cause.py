@@ -63,7 +63,9 @@ def test_hygiene_is_independent_of_other_layers():
 
 def test_control_layer_explains_session_loss():
     kvstore_down = ["NET-ROUTE-006", "NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-002", "MESH-CP-002"]
-    assert diagnose(*kvstore_down) == (Layer.SESSION, "NET-ROUTE-006")
+    assert diagnose(*kvstore_down) == (None, "NET-ROUTE-006")  # missing updates alone show no layer
+    disconnected = [violation("NET-ROUTE-006", Layer.SESSION), *violated(*kvstore_down[1:])]
+    assert find_root_cause(disconnected).layer is Layer.SESSION
     assert diagnose(*kvstore_down, "MESH-CP-006") == (Layer.CONTROL, "MESH-CP-006")
     assert diagnose("NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-012") == (Layer.CONTROL, "NET-ROUTE-007")
 
