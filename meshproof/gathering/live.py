@@ -16,6 +16,7 @@ from meshproof.gathering import database_readiness
 from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
+from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.stop_condition import sample_first_pods
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.objects import is_ready
@@ -25,6 +26,7 @@ from meshproof.model.changes import Dependency
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, PodSample, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.network_use import NetworkUse
 from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
 from meshproof.probes import preflight
@@ -286,6 +288,7 @@ class LiveSource:
             self._clusters.reachability = partial(_await_reachability, run)
             self._clusters.before_delete = ChangeLog(run).announce_deletion
             self._clusters.pod_ip_lock = partial(hold_pod_ip_lock, fleet, exclusive=False)
+            self._clusters.bulk_traffic = partial(reserve_network, run, NetworkUse.BULK)
             self._clusters.known_to_respond = run.fleet.exists()  # in a worker, the controller has reached them
             self._clusters.port_scan_width = self._port_scan
             self._clusters.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()

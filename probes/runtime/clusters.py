@@ -54,6 +54,7 @@ class Clusters:
         known_to_respond: another process has reached the servers, so they are waited for from the first request on.
         before_delete: see `Cluster`.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
+        bulk_traffic: returns the reservation to hold while sending it, for an observer that mostly sends none.
         repetition: how often facts have been gathered again, because the clusters changed.
         measurements: what a repetition need not send again; see `with_measurements`.
         dead_paths: the result of `find_dead_paths`, for an observer that starts after the reachability matrix. It need
@@ -79,6 +80,7 @@ class Clusters:
         self.reachability: Callable[[], ReachabilityMatrix | None] = lambda: None
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
+        self.bulk_traffic: Callable[[], AbstractContextManager[object]] = nullcontext
         self._clients: dict[str, Cluster] = {}
         self._lock = threading.Lock()
         self._cancelled = threading.Event()

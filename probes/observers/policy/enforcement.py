@@ -18,7 +18,6 @@ from meshproof.model.facts import Enforcement, FlowTrial, Gap, PeerKind, Policie
 from meshproof.model.facts.policy import NODE_PROBES_DISABLED, TEST_PODS_UNUSED
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list, grouped
-from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.probes.observers.observer import observer
 from meshproof.probes.observers.policy.bypass import probe_node_ports, probe_spoofing
@@ -52,16 +51,11 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 # A port scan occupies source ports of a probe pod, among which `loss` chooses its own.
-@observer(
-    "enforcement",
-    after=["loss"],
-    network=NetworkUse.BULK,
-    cross_region=True,
-    rbac=_rules,
-    depends_on=Dependency.WORKLOADS,
-)
+@observer("enforcement", after=["loss"], cross_region=True, rbac=_rules, depends_on=Dependency.WORKLOADS)
 def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods that existing pods cannot replace, run all probes and delete the pods.
+
+    Only the matrix and the scans are bulk traffic. Other observers can measure while pods start or change labels.
 
     Raises:
         ProbeError: no test pod started.
@@ -103,8 +97,9 @@ def _probe_with_test_pods(
     to_scan = {target: pod for target, pod in no_role_sources(matrix).items() if target not in existing.scan_sources}
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
         scan_job = pool.submit(scan_ingress, clusters, matrix, budget, to_scan)
-        facts = _probe_ipv4(clusters, matrix, budget)
-        ipv6 = probe_ipv6(clusters, matrix, policies, budget) if plan.dual_stack else Enforcement((), ())
+        with clusters.bulk_traffic():
+            facts = _probe_ipv4(clusters, matrix, budget)
+            ipv6 = probe_ipv6(clusters, matrix, policies, budget) if plan.dual_stack else Enforcement((), ())
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
         relabelling = probe_relabelling(clusters, matrix)
         facts = _with_scans(facts, scan_job.result())

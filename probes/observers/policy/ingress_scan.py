@@ -79,7 +79,8 @@ def scan_ingress(
     await_flows(clusters, matrix.endpoints, controls, within=clusters.fleet.plan.budgets.pod_ready)
 
     def run(cluster: Cluster, source: int) -> list[PortSweep]:
-        return [_run_scan(clusters, cluster, matrix, scan, budget) for scan in by_source[source]]
+        with clusters.bulk_traffic():
+            return [_run_scan(clusters, cluster, matrix, scan, budget) for scan in by_source[source]]
 
     sweeps: list[PortSweep] = []
     gaps = []

@@ -79,7 +79,7 @@ def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
     assert finished["performance"] == set(families) - {"performance"}
 
 
-BULK = ("database", "enforcement", "mtu", "loss", "performance")
+BULK = ("database", "mtu", "loss", "performance")
 QUIET = ("database_ports", "dns", "flows", "loss", "performance")
 CONFLICTS = sorted({order for pair in product(BULK, QUIET) for order in permutations(set(pair), 2)})
 
@@ -110,7 +110,7 @@ def test_bulk_traffic_and_a_measurement_never_overlap(run, monkeypatch, first, s
     assert events == [first, second]
 
 
-@pytest.mark.parametrize("families", [BULK[:3], QUIET[:3], ("loss", "tls")])
+@pytest.mark.parametrize("families", [BULK[:2], QUIET[:3], ("loss", "tls"), ("enforcement", "dns")])
 def test_families_that_do_not_disturb_each_other_run_together(run, monkeypatch, families):
     monkeypatch.setattr("meshproof.gathering.cache.require_connected_underlay", Mock())
     together = Barrier(len(families), timeout=TIMEOUT_S)

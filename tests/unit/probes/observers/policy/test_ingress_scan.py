@@ -1,5 +1,6 @@
 """Every real database pod is scanned: in full only from its own node, and between positive controls."""
 
+from contextlib import nullcontext
 from ipaddress import IPv4Address
 from itertools import chain, repeat
 from types import SimpleNamespace
@@ -52,7 +53,7 @@ def scan(monkeypatch):
         monkeypatch.setattr(ingress_scan, "await_flows", Mock())
         monkeypatch.setattr(ingress_scan, "probe_flows", probe_flows)
         clusters = Mock(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
-        clusters.measurements = measurements
+        clusters.measurements, clusters.bulk_traffic = measurements, nullcontext
         budget = ScanBudget(width, {("east", "n1"): DataPlane.NETFILTER, ("east", "n2"): second})
         return ingress_scan.scan_ingress(clusters, MATRIX, budget, ingress_scan.no_role_sources(MATRIX)).sweeps
 

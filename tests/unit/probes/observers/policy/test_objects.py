@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
+from threading import Lock
 
 import pytest
 
@@ -279,6 +280,27 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
     monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or SweepResults(()))
     observe_enforcement(mesh, probe_set)
     assert unused_at_scan == [0]
+
+
+def test_only_the_matrix_and_the_scans_are_bulk_traffic(loopback_mesh, monkeypatch):
+    mesh, probe_set = loopback_mesh
+    reservation, reserved = Lock(), {}
+    mesh.bulk_traffic = lambda: reservation
+
+    def record(name):
+        step = getattr(enforcement, name)
+
+        def recording(*arguments):
+            reserved[name] = reservation.locked()
+            return step(*arguments)
+
+        monkeypatch.setattr(enforcement, name, recording)
+
+    monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: SweepResults(()))  # it has its own reservation
+    for name in ("deployed_test_pods", "sweep_ports", "probe_relabelling"):
+        record(name)
+    observe_enforcement(mesh, probe_set)
+    assert reserved == {"deployed_test_pods": False, "sweep_ports": True, "probe_relabelling": False}
 
 
 def test_new_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh):
