@@ -188,9 +188,12 @@ def _unprobed_changes(plan: Plan, flows: Sequence[ObservedFlow], *, skip_regions
 
 
 def _blocked_finding(group: list[ObservedFlow]) -> Finding:
-    cause = "the CNI agent has not processed the pod change"
     return Finding(
-        flow_subject(group[0]), f"{format_flows(group)} to be allowed", f"{format_flows(group)} blocked", cause
+        subject=flow_subject(group[0]),
+        expected=f"{format_flows(group)} to be allowed",
+        observed=f"{format_flows(group)} blocked",
+        cause="the CNI agent has not processed the pod change",
+        symptom_of="NET-POL-005",  # whatever blocks this flow for unchanged pods also blocks it here
     )
 
 

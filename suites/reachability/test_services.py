@@ -16,6 +16,9 @@ from meshproof.suites import skips
 
 _NO_EGRESS = skips.not_tested_if(lambda plan: plan.egress is None, "needs the egress section")
 
+_SERVICE_ROUTES = "NET-ROUTE-011"
+"""Wrong routes can explain a response from the wrong cluster. Blocked or lost queries cannot."""
+
 
 @requirement("NET-POD-008")
 def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
@@ -69,6 +72,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
                 f"a response from {probe.target_region}",
                 f"answered by the DNS of {probe.answered_by}",
                 "the ClusterIP is routed or translated to another cluster",
+                symptom_of=_SERVICE_ROUTES,
             )
             for probe in conclusive
             if probe.answered_by not in ("", probe.target_region)
@@ -145,22 +149,24 @@ def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
 
 def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
     """Report queries to a local ClusterIP that failed, or that another cluster answered."""
-    failed: list[tuple[str, tuple[str, str, str]]] = []
+    failed: list[tuple[str, tuple[str, str, str, str]]] = []
     for probe in conclusive:
         if probe.outcome is not ProbeOutcome.OPEN:
             observed = OUTCOME_TEXT[probe.outcome]
             cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
+            symptom_of = ""
         elif probe.answered_by not in ("", probe.source.region):
             observed = f"answered by the DNS of {probe.answered_by}"
             cause = "the ClusterIP is routed to another cluster"
+            symptom_of = _SERVICE_ROUTES
         else:
             continue
         target = f"{probe.address}:53 over {probe.protocol.value.upper()}"
-        failed.append((describe_endpoint(probe.source), (target, observed, cause)))
+        failed.append((describe_endpoint(probe.source), (target, observed, cause, symptom_of)))
     for sources, failures in group_by_location(failed):
-        for target, observed, cause in failures:
+        for target, observed, cause, symptom_of in failures:
             subject = PathRef(format_list(sorted(sources)), target)
-            yield Finding(subject, "a response from the local DNS", observed, cause)
+            yield Finding(subject, "a response from the local DNS", observed, cause, symptom_of=symptom_of)
 
 
 def _attribution_gaps(local: Sequence[ServiceProbe]) -> Iterator[Finding]:

@@ -110,3 +110,13 @@ def test_blocked_bgp_port_explains_only_a_session_that_needs_it(fault, expected)
     )
     assert [cause.requirement for cause in causes] == expected
     assert not any(cause.explains for cause in causes[1:])
+
+
+def test_blocked_queries_do_not_explain_a_response_from_another_cluster():
+    world = HEALTHY.edit("paths", "services", lambda each: replace(each, answered_by=EAST), where(target_region=WEST))
+    blocked = Finding(RegionRef(OHIO), "a response", "no answer")
+    causes = causes_of(
+        verdicts(world) | {"NET-POL-009": conclude(expected="", examined=1, violations=[blocked], gaps=())}
+    )
+    assert "NET-POD-008" in [cause.requirement for cause in causes]
+    assert not any(cause.explains for cause in causes)
