@@ -72,7 +72,12 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
 
 
 @observer(
-    "flows", network=NetworkUse.QUIET, needs=["probe-pods", "flows"], rbac=_rules, depends_on=Dependency.WORKLOADS
+    "flows",
+    after=["loss"],
+    network=NetworkUse.QUIET,
+    needs=["probe-pods", "flows"],
+    rbac=_rules,
+    depends_on=Dependency.WORKLOADS,
 )
 def observe_flows(clusters: Clusters, probe_set: ProbeSet) -> Flows:
     """Probe every declared flow. New pods get `budgets.pod_ready` to become known to the policy engines."""

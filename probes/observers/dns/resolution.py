@@ -160,7 +160,7 @@ def _rules(scope: RbacScope) -> list[RbacRule]:
     return [*corefile_rules(scope), logs, *service_rules(scope), *database_exec_rules(scope)]
 
 
-@observer("dns", after=["reachability"], network=NetworkUse.QUIET, rbac=_rules)
+@observer("dns", after=["reachability", "loss"], network=NetworkUse.QUIET, rbac=_rules)
 def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = clusters.fleet.plan

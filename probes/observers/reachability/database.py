@@ -68,7 +68,7 @@ SSL_REQUEST = struct.pack("!II", 8, 80877103)
 Node = tuple[str, str]
 
 
-@observer("database_ports", network=NetworkUse.QUIET, cross_region=True, needs_database=True)
+@observer("database_ports", after=["loss"], network=NetworkUse.QUIET, cross_region=True, needs_database=True)
 def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabasePorts:
     """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())

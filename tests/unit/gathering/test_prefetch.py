@@ -16,6 +16,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Inventory, ProbeOutcome
 from meshproof.model.fleet import Capability
+from meshproof.probes.observers.observer import predecessors
 from meshproof.storage.facts import read_facts
 from meshproof.storage.locks import lease_folder, lock_file
 from meshproof.storage.run_folder import Run
@@ -108,6 +109,12 @@ def test_bulk_traffic_and_a_measurement_never_overlap(run, monkeypatch, first, s
     FactCache(Source(during), run, FLEET).gather(first)
     other.join(TIMEOUT_S)
     assert events == [first, second]
+
+
+@pytest.mark.parametrize("family", sorted({*BULK, *QUIET} - {"loss"}))
+def test_loss_is_measured_first(family):
+    """It excludes all of these. If one started earlier, those that wait for `loss` would wait for that one too."""
+    assert "loss" in predecessors(family)
 
 
 @pytest.mark.parametrize("families", [BULK[:2], QUIET[:3], ("loss", "tls"), ("enforcement", "dns")])
