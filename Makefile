@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel coverage check docs dist image prove proof-table sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel coverage check docs pictures dist image prove proof-table sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -91,6 +91,10 @@ check: docs ## Lint, format, types, import directions and the manual
 docs: ## Build the manual in site/; a broken link or anchor is an error
 	@.ci/setup.sh --dev
 	@NO_MKDOCS_2_WARNING=1 $(PYTHON_BIN) -m mkdocs build
+
+pictures: ## Generate the pictures in docs/images from recordings; needs no lab
+	@.ci/setup.sh --test
+	@$(PYTHON_BIN) -m tests.pictures
 
 dist: ## Build the sdist and the wheel in dist/
 	@.ci/setup.sh --dev
