@@ -6,6 +6,7 @@ It needs Chromium, and installs Allure in the cache as `meshproof report` does.
 import base64
 import io
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ from tempfile import TemporaryDirectory
 from rich.console import Console
 from rich.text import Text
 
+from meshproof.cli.commands.run import RECORDING as DEMO
 from tests.browser import Browser, chromium
 from tests.nodejs import path_with_node
 from tests.paths import ROOT
@@ -54,6 +56,12 @@ def meshproof(folder: Path, *arguments: str, exit_code: int = 0) -> str:
     return process.stdout
 
 
+def replay(folder: Path, recording: Path, exit_code: int = 0) -> str:
+    """Replay a recording as `meshproof demo` does, but from a copy: reports quote its path. Return the output."""
+    shutil.copytree(recording, folder / recording.name)
+    return meshproof(folder, "replay", recording.name, "-m", "not disruptive", exit_code=exit_code)
+
+
 def draw_terminal(output: str, title: str) -> str:
     """Return an SVG of a run's last screen, which follows the first empty line."""
     _progress, _, screen = output.partition("\n\n")
@@ -70,7 +78,7 @@ def screenshot(browser: Browser, height: float) -> bytes:
 
 def draw_failed_run(browser: Browser, folder: Path) -> None:
     """Write demo.svg, and failed-run.png, which ends with the first trace."""
-    output = meshproof(folder, "demo", exit_code=1)
+    output = replay(folder, DEMO, exit_code=1)
     (IMAGES / "demo.svg").write_text(draw_terminal(output, "meshproof demo"))
     browser.open(folder / "reports/latest/compliance.html", WIDTH)
     bottom = browser.evaluate("document.querySelector('#traces img').getBoundingClientRect().bottom")
@@ -79,8 +87,8 @@ def draw_failed_run(browser: Browser, folder: Path) -> None:
 
 def draw_allure(browser: Browser, folder: Path) -> None:
     """Write allure.png."""
-    height = 1160  # all areas must fit, or Allure scrolls the result out of view
-    meshproof(folder, "replay", str(PASSING_RUN), "-m", "not disruptive")
+    height = 1200  # all areas must fit, or Allure scrolls the result out of view
+    replay(folder, PASSING_RUN)
     meshproof(folder, "report")
     browser.open(folder / "reports/latest/allure/index.html", WIDTH, height)
     browser.evaluate(WAIT_FOR_ALLURE)
