@@ -29,6 +29,9 @@ PODS = "/api/v1/pods"
 SERVICES = "/api/v1/services"
 ENDPOINT_SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
 
+SERVICE_NAME_LABEL = "kubernetes.io/service-name"
+"""The label by which an EndpointSlice names its Service."""
+
 WATCH_PERIOD = timedelta(seconds=5)
 """The server ends each watch after this time. Nothing else tells a quiet cluster from one that has lost power."""
 

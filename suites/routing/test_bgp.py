@@ -178,14 +178,14 @@ def test_ibgp_sessions_are_established(
     peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     expected = f"every node has an Established iBGP session with each {peer} of its cluster"
     index = _SessionIndex(plan, routing, configuration)
-    sessions = [each for each in expected_ibgp_sessions(plan, inventory) if index.sampled(each.node, each.peer)]
+    sessions = [each for each in expected_ibgp_sessions(plan, inventory) if routing.sampled([each.node, each.peer])]
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for session in sessions:
         # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
         reverse = ExpectedSession(session.peer, session.node, session.peer_as)
         ends = [end for end in (session, reverse) if index.is_observed(end.node)]
-        unobserved += index.sampled(*(end.node for end in (session, reverse) if end not in ends))
+        unobserved += routing.sampled(end.node for end in (session, reverse) if end not in ends)
         errors = [fault for end in ends if (fault := index.check(end))]
         # Report a failed session once, preferring the end that indicates a cause.
         faults += sorted(errors, key=lambda fault: fault.cause is None)[:1]
@@ -221,7 +221,7 @@ def test_ebgp_sessions_are_established(
             faults += filter(None, errors.values())
             continue
         if up:
-            unread = index.sampled(*unread)
+            unread = routing.sampled(unread)
         # One end stays Established until its hold timer expires, so the other must confirm it.
         reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in up]
         remote_errors = [index.check(each) for each in reverse if index.is_observed(each.node)]
@@ -256,7 +256,7 @@ def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) ->
                 [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
             ]
         else:
-            groups = [group for node, group in zip(nodes, groups, strict=True) if index.sampled(node)]
+            groups = [group for node, group in zip(nodes, groups, strict=True) if index.routing.sampled([node])]
         yield from filter(None, groups)
 
 
@@ -330,17 +330,12 @@ class _SessionIndex:
         self._sessions = grouped(((session.region, session.node), session) for session in routing.sessions)
         self._with_routes = reporting_nodes(routing.routes)
         self._gaps = routing.gaps_in("sessions")
-        self._unsampled = set(routing.unsampled)
-        self._from_node_status = routing.from_node_status
-
-    def sampled(self, *nodes: Node) -> list[Node]:
-        """Return those of the nodes that should have been read."""
-        return [node for node in nodes if (node.region, node.name) not in self._unsampled]
+        self.routing = routing
 
     def gap(self, node: Node) -> Finding:
         """Return the finding for a node whose sessions are needed, but were not read."""
         gap = node_gap(node, "BGP sessions", self._gaps)
-        if self.sampled(node):
+        if self.routing.sampled([node]):
             return gap
         return replace(gap, observed="needs the tier node-access, which reads all nodes", reason=GapReason.UNSUPPORTED)
 
@@ -363,7 +358,7 @@ class _SessionIndex:
         if not sessions:
             return self._missing(node, peer, expected)
         session = max(sessions, key=lambda candidate: candidate.established)
-        if self._from_node_status:
+        if self.routing.from_node_status:
             session = replace(session, peer_as=self._configured_as(node, peer))
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
             observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
@@ -398,12 +393,12 @@ class _SessionIndex:
         observed = "session not configured"
         if not any(peer_covers(peering, node, peer) for peering in self._peerings):
             cause = f"no BGPPeer of {node.region} selects these two nodes"
-        elif self._from_node_status:
+        elif self.routing.from_node_status:
             observed = "session disabled or not configured"
             cause = "a matching BGPPeer exists, but the session is disabled in BIRD, or calico-node has not applied it"
         else:
             cause = "a matching BGPPeer exists, but calico-node has not applied it"
-        return _SessionFault(node, peer, expected, observed, cause, misconfigured=self._from_node_status)
+        return _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
         """Return the ASN in the BGPPeers for the peer's address, if they agree."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from meshproof.model.facts.gap import FactFamily, Gap
@@ -105,8 +106,11 @@ class Routing(FactFamily):
 
     def sampled(self, nodes: Iterable[Node]) -> list[Node]:
         """Return those of the nodes that should have been read."""
-        unsampled = set(self.unsampled)
-        return [node for node in nodes if (node.region, node.name) not in unsampled]
+        return [node for node in nodes if (node.region, node.name) not in self._unsampled_keys]
+
+    @cached_property
+    def _unsampled_keys(self) -> frozenset[NodeKey]:
+        return frozenset(self.unsampled)
 
     @property
     def sample_note(self) -> str:

@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 from meshproof.analysis.scope import is_declared_service
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.view import ENDPOINT_SLICES, SERVICE_NAME_LABEL
 from meshproof.model.facts import Gap, GlobalService
 from meshproof.model.plan import Plan, mesh_name
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
@@ -23,8 +24,6 @@ SELECTOR = "federation.tigera.io/serviceSelector"
 BACKING_LABEL = "meshproof/federated-as"
 """The label by which the federated test Service selects its backing Services."""
 
-SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
-SERVICE_NAME_LABEL = "kubernetes.io/service-name"
 PART = "services"
 
 Backends = dict[tuple[str, str], set[IPv4Address]]
@@ -61,7 +60,7 @@ def _federated_backends(plan: Plan, cluster: Cluster) -> Backends:
         and is_declared_service(plan, item["metadata"]["namespace"], item["metadata"]["name"])
         and OWNED not in (item["metadata"].get("labels") or {})
     }
-    for item in cluster.items(SLICES) if backends else ():
+    for item in cluster.items(ENDPOINT_SLICES) if backends else ():
         key = item["metadata"]["namespace"], (item["metadata"].get("labels") or {}).get(SERVICE_NAME_LABEL, "")
         if key in backends:
             backends[key] |= set(_ready_addresses(item))
@@ -98,7 +97,7 @@ def _federated_manifests(service: KubeObject) -> list[KubeObject]:
 def _known_backends(cluster: Cluster, _pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
     """Return the ready backends from the cluster's EndpointSlices, which apply to all nodes."""
     metadata = service["metadata"]
-    slices = cluster.items(SLICES, labelSelector=f"{SERVICE_NAME_LABEL}={metadata['name']}")
+    slices = cluster.items(ENDPOINT_SLICES, labelSelector=f"{SERVICE_NAME_LABEL}={metadata['name']}")
     return {
         address
         for endpoint_slice in slices

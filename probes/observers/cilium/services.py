@@ -9,10 +9,10 @@ from ipaddress import IPv4Address
 from meshproof.analysis.parsers.cilium import ListedService, parse_services
 from meshproof.analysis.scope import is_declared_service
 from meshproof.kube.cluster import Cluster, KubeObject
+from meshproof.kube.view import ENDPOINT_SLICES, SERVICE_NAME_LABEL
 from meshproof.model.cidr import PrefixTable
 from meshproof.model.facts import Gap, GlobalService, KnownNode
 from meshproof.model.plan import mesh_name
-from meshproof.probes.observers.calico.services import SERVICE_NAME_LABEL, SLICES
 from meshproof.probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
 from meshproof.probes.observers.cilium.api import config_map, find_agent, query_agent
 from meshproof.probes.observers.control_plane.global_service import GlobalServiceKind
@@ -95,7 +95,7 @@ def _with_shared_backends(service: GlobalService, local: Iterable[GlobalService]
 def _count_ready_endpoints(cluster: Cluster) -> Counter[tuple[str, str]]:
     """Count a cluster's own ready endpoints by (namespace, Service name). Raises ApiError."""
     counts: Counter[tuple[str, str]] = Counter()
-    for item in cluster.items(SLICES, labelSelector=OWN_SLICES):
+    for item in cluster.items(ENDPOINT_SLICES, labelSelector=OWN_SLICES):
         key = item["metadata"]["namespace"], item["metadata"]["labels"][SERVICE_NAME_LABEL]
         conditions = (each.get("conditions") or {} for each in item.get("endpoints") or ())
         counts[key] += sum(each.get("ready") is not False for each in conditions)

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.kube.view import ENDPOINT_SLICES, SERVICE_NAME_LABEL
 from meshproof.model import facts
 from meshproof.model.facts import PortRole, ProbeEndpoint, ProbeOutcome, Underlay, UnderlayPortProbe
 from meshproof.model.fleet import Capability, Fleet
@@ -16,7 +17,6 @@ from meshproof.model.plan import Encapsulation
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers.calico import components as calico
-from meshproof.probes.observers.calico.services import SERVICE_NAME_LABEL, SLICES
 from meshproof.probes.observers.cilium import components as cilium
 from meshproof.probes.observers.cilium.services import observe_offered_services
 from meshproof.probes.observers.dns.resolution import read_dns_spec
@@ -198,9 +198,9 @@ def cluster_with_service(*, is_global=True, shared=True, ready=True, readable=Tr
     own = {"metadata": {"namespace": "kube-system", "labels": {SERVICE_NAME_LABEL: "shop"}}, "endpoints": endpoints}
 
     def items(path, **_query):
-        if path == SLICES and not readable:
+        if path == ENDPOINT_SLICES and not readable:
             raise ApiError("east", f"GET {path}", 500, "unavailable")
-        return [own] if path == SLICES else [{"metadata": metadata}]
+        return [own] if path == ENDPOINT_SLICES else [{"metadata": metadata}]
 
     return items
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.kube.view import ENDPOINT_SLICES
 from meshproof.model.facts import AccessKind, CredentialKind, NetworkDevice
 from meshproof.probes.observers.calico.components import observe_components, read_datapath, read_tigera_status
 from meshproof.probes.observers.calico.federation import (
@@ -15,7 +16,7 @@ from meshproof.probes.observers.calico.federation import (
     read_remote,
     verify_api_certificate,
 )
-from meshproof.probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, SLICES, observe_services
+from meshproof.probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, observe_services
 from meshproof.probes.observers.tls.certificates import self_signed_credential
 from meshproof.probes.runtime.deploy import OWNED
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -264,10 +265,10 @@ def test_federated_test_service(make_cluster):
         {"metadata": {**slice_metadata, "namespace": namespace}, "endpoints": endpoints}
         for namespace in ("meshproof", "app")
     ]
-    cluster = make_cluster(EAST, {SLICES: slices[:1]})
+    cluster = make_cluster(EAST, {ENDPOINT_SLICES: slices[:1]})
     pod = ProbePod(EAST, "e1", "meshproof", "probe", on_host=False)
     assert FEDERATED.backends(cluster, pod, federated) == {IPv4Address("10.10.0.7")}
-    cluster.collections[SLICES] = slices[1:]
+    cluster.collections[ENDPOINT_SLICES] = slices[1:]
     assert not FEDERATED.backends(cluster, pod, federated), "same name in another namespace"
 
 
