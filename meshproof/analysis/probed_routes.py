@@ -16,7 +16,7 @@ from meshproof.model.verdict import Finding
 
 @dataclass
 class ProbedAddresses:
-    """Remote pod addresses that a node has probed or answered. One that is in both sets has a working route."""
+    """Remote pod addresses that a node has probed or answered. An address in both sets has a working route."""
 
     reached: set[IPv4Address] = field(default_factory=set)
     failed: set[IPv4Address] = field(default_factory=set)

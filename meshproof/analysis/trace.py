@@ -1,7 +1,8 @@
 """Find the hop at which a traced flow is lost, and the header fields that change on its way. Pure.
 
-A round trip passes eight capture points, four in each direction, and a hop lies between two of them. That a packet was
-not captured counts only at a point that is known to be observable. `ttl` places the loss of a trace without capture.
+A round trip passes eight capture points, four in each direction, and a hop lies between two of them. A packet that is
+missing at a point counts as lost only if the point is observable, which means that it has captured other packets.
+For a trace without capture, `meshproof.analysis.ttl` locates the loss.
 """
 
 from collections import Counter
@@ -26,7 +27,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.subjects import Place
 
 MIN_FAILURES = 2
-"""A single lost packet locates no fault."""
+"""A single packet can be lost by chance, so a loss is reported only if this many attempts fail."""
 
 
 class Hop(str, Enum):
@@ -96,7 +97,7 @@ class PointResult:
 class TraceResult:
     """The analysis of a trace. `loss` is the most frequent one, which ended `lost` of the attempts.
 
-    Without capture, it has no `points` and no `changes`, and `error` is the probe whose ICMP error places the loss.
+    Without capture, it has no `points` and no `changes`, and `error` is the probe whose ICMP error shows the hop.
     """
 
     flow: TracedFlow
@@ -114,15 +115,27 @@ def analyse_trace(trace: Trace) -> TraceResult:
     if trace.ttl:
         return _analyse_without_capture(trace, trace.ttl, path)
     captured = [path.captured(attempt) for attempt in trace.attempts]
-    losses = Counter(path.locate(each) for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN)
-    loss, lost = next((each for each in losses.most_common(1) if each[1] >= MIN_FAILURES), (None, 0))
-    loss = loss and replace(loss, layer=_captured_layer(trace, loss))
-    changes = {(each.field, each.hops, each.reply): each for packets in captured for each in path.changes(packets)}
-    points = (
-        PointResult(number, number in path.observable, tuple(each[number] for each in captured if number in each))
-        for number in path.points
-    )
+    loss, lost = _most_frequent_loss(trace, path)
+    changes = {}
+    for packets in captured:
+        for change in path.changes(packets):
+            changes[change.field, change.hops, change.reply] = change
+    points = []
+    for number in path.points:
+        passed = tuple(each[number] for each in captured if number in each)
+        points.append(PointResult(number, number in path.observable, passed))
     return TraceResult(trace.flow, path.hops(0, FIRST_REPLY), tuple(points), loss, lost, tuple(changes.values()))
+
+
+def _most_frequent_loss(trace: Trace, path: "_Path") -> tuple[Loss | None, int]:
+    """Return the loss that ended most attempts, and how many it ended; (None, 0) if they are too few."""
+    losses = Counter(path.locate(each) for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN)
+    if not losses:
+        return None, 0
+    loss, lost = losses.most_common(1)[0]
+    if lost < MIN_FAILURES:
+        return None, 0
+    return replace(loss, layer=_captured_layer(trace, loss)), lost
 
 
 def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> TraceResult:
@@ -132,11 +145,16 @@ def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> 
         return result
     segment, reply = find_segment(trace, probes)
     start = FIRST_REPLY if reply else 0
-    hops = path.hops(start + segment.first, len(ROUND_TRIP) if reply is None else start + segment.last)
-    kind = LossKind.REJECTED if segment.error or set(failed) != {ProbeOutcome.DROPPED} else LossKind.DROPPED
-    if kind is LossKind.DROPPED:
+    end = len(ROUND_TRIP) if reply is None else start + segment.last
+    hops = path.hops(start + segment.first, end)
+    if segment.error or set(failed) != {ProbeOutcome.DROPPED}:
+        kind = LossKind.REJECTED
+    else:
+        kind = LossKind.DROPPED
         hops = _without_probe_pods(hops, probes)
-    loss = Loss(LossKind.MISROUTED if segment.misrouted else kind, hops, reply, segment.layer, segment.transit_node)
+    if segment.misrouted:
+        kind = LossKind.MISROUTED
+    loss = Loss(kind, hops, reply, segment.layer, segment.transit_node)
     return replace(result, loss=loss, lost=len(failed), error=segment.error)
 
 
@@ -162,19 +180,26 @@ def places_of(flow: TracedFlow, loss: Loss) -> list[Place | None]:
 def routes_at(trace: Trace, loss: Loss) -> list[TracedRoute]:
     """Return the routing decisions for the lost packet on the nodes that may have lost it."""
     places = [place_of(trace.flow, hop) for hop in loss.hops]
-    return [each for each in trace.routes if each.reply == loss.reply and Place(each.region, each.node) in places]
+    same_direction = [each for each in trace.routes if each.reply == loss.reply]
+    return [each for each in same_direction if Place(each.region, each.node) in places]
 
 
 def _captured_layer(trace: Trace, loss: Loss) -> Layer | None:
-    """A node that has a route for a packet, and forwards other traffic on the same path, loses it in a filter."""
+    """Return the layer for which the capture has evidence, if any.
+
+    It is FIB if a node sent the packet the wrong way or has no route that forwards it. It is POLICY if the node has a
+    route, and either rejects the packet or drops every attempt while it forwards other traffic on the same path.
+    """
+    if loss.kind is LossKind.MISROUTED:
+        return Layer.FIB
     routes = routes_at(trace, loss)
-    if loss.kind is LossKind.MISROUTED or not all(forwards(each.route) for each in routes):
+    if not all(forwards(each.route) for each in routes):
         return Layer.FIB
     if len(loss.hops) > 1 or not routes:
         return None
     if loss.kind is LossKind.REJECTED:
         return Layer.POLICY
-    if any(each.outcome is ProbeOutcome.OPEN for each in trace.attempts):  # a full queue also loses only some
+    if any(each.outcome is ProbeOutcome.OPEN for each in trace.attempts):  # partial loss can also be congestion
         return None
     return Layer.POLICY if any(_passes_both_nodes(trace.flow, each) for each in trace.controls) else None
 
@@ -245,20 +270,32 @@ class _Path:
         """Compare each packet of an attempt with itself at the previous point."""
         yield from self._changes_in_pods(captured)
         for (start, earlier), (end, later) in pairwise(captured.items()):
+            if earlier.reply != later.reply:
+                continue
             before, after = dict(earlier.fields), dict(later.fields)
-            for name in before | after if earlier.reply == later.reply else ():
+            for name in before | after:
                 old, new = before.get(name, "none"), after.get(name, "none")
                 if old != new:
                     yield FieldChange(name, old, new, self.hops(start + 1, end), later.reply)
 
     def _changes_in_pods(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
         """A request must leave its pod for the target, and the reply must come from where the request went."""
-        flow, fields = self._trace.flow, {number: dict(packet.fields) for number, packet in captured.items()}
+        flow = self._trace.flow
+
+        def field_at(number: int, name: str) -> str | None:
+            return dict(captured[number].fields).get(name) if number in captured else None
+
         for part, intended in (("address", str(flow.target_address)), ("port", str(flow.port))):
-            delivered = fields.get(FIRST_REPLY - 1, {}).get(f"destination {part}")
-            for number, name, old in ((0, f"destination {part}", intended), (FIRST_REPLY, f"source {part}", delivered)):
-                if old and (new := fields.get(number, {}).get(name, old)) != old:
-                    yield FieldChange(name, old, new, (ROUND_TRIP[number],), reply=number == FIRST_REPLY)
+            destination, source = f"destination {part}", f"source {part}"
+            sent_to = field_at(0, destination)
+            if sent_to is not None and sent_to != intended:
+                yield FieldChange(destination, intended, sent_to, (Hop.SOURCE_POD,), reply=False)
+            delivered_to = field_at(FIRST_REPLY - 1, destination)
+            replied_from = field_at(FIRST_REPLY, source)
+            if not delivered_to or replied_from is None:
+                continue
+            if replied_from != delivered_to:
+                yield FieldChange(source, delivered_to, replied_from, (Hop.TARGET_POD,), reply=True)
 
     def _progress(self, attempt: TraceAttempt) -> int:
         """Return the number of points that an attempt is known to have passed."""
@@ -267,7 +304,7 @@ class _Path:
         numbers = self.captured(attempt)
         if attempt.outcome is ProbeOutcome.DROPPED:
             return max(numbers, default=-1) + 1
-        # Any hop can send a reset in the target's name.
+        # Any hop can send a reset with the target's source address, so a captured reset shows no progress.
         return min(FIRST_REPLY, max((each for each in numbers if each <= FIRST_REPLY), default=-1) + 1)
 
     def _bypassed(self) -> set[int]:
@@ -276,11 +313,15 @@ class _Path:
         return {number for each in attempts for number in range(self._progress(each)) - self.captured(each).keys()}
 
     def _is_misrouted(self, packet: TracedPacket, *, arrived: bool) -> bool:
-        """Return whether a packet left its node unlike the flows that work or, without any, outside the tunnel."""
+        """Return whether a packet left its node for another tunnel endpoint than the flows that work.
+
+        If no flow works, it is misrouted if it left outside the planned tunnel and did not reach the other node.
+        """
         if not self._trace.flow.target.node:
             return False
         working = [each for each in (*self._trace.controls, *self._trace.attempts) if each.outcome is ProbeOutcome.OPEN]
-        if endpoints := {each.tunnel_endpoint for each in _packets(working) if each.point == packet.point}:
+        endpoints = {each.tunnel_endpoint for each in _packets(working) if each.point == packet.point}
+        if endpoints:
             return packet.tunnel_endpoint not in endpoints
         return self._trace.tunnelled and packet.tunnel_endpoint is None and not arrived
 

@@ -1,8 +1,9 @@
-"""Place a loss without capture, from the ICMP errors that probes with a low TTL cause. Pure.
+"""Locate a loss without capture, from the ICMP errors that probes with a low TTL cause. Pure.
 
 Linux sends "time exceeded" after it has found a route for a packet, and before its forwarding filter. That error
-therefore shows that the packet has reached the node. Its absence shows nothing by itself: eBPF datapaths and cloud
-routers send none, and Linux sends six at once and then one per second. It counts only if later probes were answered.
+therefore shows that the packet has reached the node. A missing error shows nothing by itself: eBPF datapaths and cloud
+routers send none, and Linux sends six at once and then one per second. A probe without an answer counts as lost only if
+later probes were answered.
 """
 
 from collections.abc import Callable, Sequence
@@ -50,9 +51,10 @@ class Segment:
 
 
 def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]:
-    """Return where the failed attempts are lost, and whether it is their reply.
+    """Return where the failed attempts are lost, and whether it is their reply that is lost.
 
-    If that is None, the request has reached the segment, and is lost there or its reply anywhere.
+    The second value is None if the direction is unknown. The request has then reached the segment. Either it is lost
+    there, or its reply is lost anywhere on the way back.
     """
     flow = trace.flow
     failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
@@ -85,7 +87,7 @@ class _Direction:
         tunnelled: bool,
     ) -> None:
         self._probes, self._address, self._rate, self._tunnelled = probes, address, rate, tunnelled
-        # In this order, a node that has both pods is the sending one.
+        # If both pods are on one node, the second entry replaces the first.
         self._nodes = {
             Place(receiver.region, receiver.node): Position.RECEIVING_NODE,
             Place(sender.region, sender.node): Position.SENDING_NODE,
@@ -97,12 +99,12 @@ class _Direction:
         if segment := self._misrouting() or self._rejection():
             return segment
         ttl, first = self._furthest_answer()
-        segment = Segment(first, max(first, self._bound_beyond(ttl)))
+        segment = Segment(first, max(first, self._last_possible_position(ttl)))
         is_loop = any(each.expired and each.ttl == FULL_TTL for each in self._flow)
         return replace(segment, misrouted=True, layer=Layer.FIB) if is_loop else segment
 
     def are_lost(self) -> bool:
-        """Return whether the probes with a full TTL fail too. Only then do those with a low one meet the fault."""
+        """Return whether the probes with a full TTL fail too. If not, those with a low TTL cannot show the fault."""
         probes = [each for each in self._flow if each.ttl == FULL_TTL]
         return not any(map(_is_delivered, probes)) or _count_missing(probes, _is_delivered) >= MIN_EVIDENCE
 
@@ -113,12 +115,16 @@ class _Direction:
         """Return where the probe's ICMP error came from; None if there was none, or if that is unknown."""
         if probe.sender == self._address:
             return Position.RECEIVING_POD
-        if probe.sender is None or (probe.node and not probe.node.node):
+        if probe.sender is None:
             return None
-        return self._nodes.get(probe.node, Position.NETWORK) if probe.node else Position.NETWORK
+        if probe.node is None:  # a router
+            return Position.NETWORK
+        if not probe.node.node:  # only the cluster is known
+            return None
+        return self._nodes.get(probe.node, Position.NETWORK)
 
     def _at(self, probe: TtlProbe) -> Segment:
-        """Return the sender of a probe's ICMP error as a segment. Requires its `_position`."""
+        """Return the sender of a probe's ICMP error as a segment. Its `_position` must be known."""
         position = self._position(probe)
         assert position is not None
         return Segment(position, position, transit_node=probe.node if position is Position.NETWORK else None)
@@ -131,29 +137,44 @@ class _Direction:
             if position in (None, Position.RECEIVING_POD):
                 continue
             sent_on = previous.first is Position.RECEIVING_NODE and position is not Position.RECEIVING_NODE
-            if (sent_on and probe.expired) or self._is_outside_tunnel(probe):
+            expired_beyond_receiver = sent_on and probe.expired
+            if expired_beyond_receiver or self._is_outside_tunnel(probe):
                 return replace(previous, misrouted=True, layer=Layer.FIB, error=probe)
             previous = self._at(probe)
         return None
 
     def _is_outside_tunnel(self, probe: TtlProbe) -> bool:
-        """A router cannot see the TTL of a tunnelled packet. But if flows that work meet routers too, so it must be."""
+        """Return whether a router answered a probe that should have been in a tunnel.
+
+        A router cannot see the TTL of a tunnelled packet, so its answer shows that the probe was not encapsulated.
+        That is no fault if routers also answer the controls and the controls are delivered.
+        """
         if probe.node or not self._tunnelled:
             return False
-        meet_routers = any(each.expired and not each.node for each in self._controls)
-        return not (meet_routers and any(map(_is_delivered, self._controls)))
+        routers_answer_controls = any(each.expired and not each.node for each in self._controls)
+        return not (routers_answer_controls and any(map(_is_delivered, self._controls)))
 
     def _rejection(self) -> Segment | None:
-        """Return the sender of "destination unreachable". A route rejects all protocols, but sends few errors."""
+        """Return the sender of "destination unreachable".
+
+        A route that rejects packets does so for all protocols, but its errors are rate limited and may all go to the
+        controls. Their errors therefore count too, unless a control was delivered.
+        """
+        candidates = list(self._flow)
         controls = [each for each in self._controls if each.ttl == FULL_TTL]
-        no_route = [each for each in controls if self._may_be_from_route(each)]
-        for probe in self._flow if any(map(_is_delivered, controls)) else (*self._flow, *no_route):
-            if probe.outcome is ProbeOutcome.PROHIBITED and not probe.expired and self._position(probe) is not None:
+        if not any(map(_is_delivered, controls)):
+            candidates += filter(self._may_be_from_route, controls)
+        for probe in filter(_is_rejected, candidates):
+            if self._position(probe) is not None:
                 return replace(self._at(probe), layer=self._layer_of(probe), error=probe)
         return None
 
     def _may_be_from_route(self, error: TtlProbe) -> bool:
-        """A filter sends the code of a `prohibit` route too. But with that route, no packet expires at the node."""
+        """Return whether a route, and not a filter, may have sent an ICMP error.
+
+        Both can send the code of a `prohibit` route. It came from a filter if a probe has expired at the same node,
+        because such a route rejects a packet before its TTL is checked.
+        """
         if error.icmp is None:
             return False
         if error.icmp.filtered and error.icmp.code == _PROHIBIT_ROUTE:
@@ -164,10 +185,14 @@ class _Direction:
         return any(each.expired and each.sender == sender for each in self._flow)
 
     def _layer_of(self, error: TtlProbe) -> Layer | None:
-        """Routes and filters can send the same codes. A route does so before the TTL is checked, and a filter after."""
+        """Return FIB if a route sent an ICMP error, POLICY if a filter did, and None if that is unknown.
+
+        Both can send the same codes. A route does so before the TTL is checked, and a filter afterwards.
+        """
         assert error.icmp is not None
         if self._expires_at(error.sender):
-            return None if error.icmp.unreachable else Layer.POLICY  # or a neighbour does not answer ARP
+            # "Unreachable" can also mean that a neighbour does not answer ARP.
+            return None if error.icmp.unreachable else Layer.POLICY
         if error.icmp.unreachable:
             return Layer.FIB
         return None if error.icmp.code == _PROHIBIT_ROUTE else Layer.POLICY
@@ -175,21 +200,24 @@ class _Direction:
     def _furthest_answer(self) -> tuple[int, Position]:
         """Return the highest TTL with which the flow is known to reach a hop, and that hop."""
         furthest = 0, Position.SENDING_POD
-        for ttl, probes in sorted(grouped((each.ttl, each) for each in self._flow if each.ttl < FULL_TTL).items()):
-            positions = [position for each in probes if each.expired and (position := self._position(each))]
-            if positions and self._escape_loss(probes, _has_expired):
+        by_ttl = grouped((each.ttl, each) for each in self._flow if each.ttl < FULL_TTL)
+        for ttl, probes in sorted(by_ttl.items()):
+            senders = [self._position(each) for each in probes if each.expired]
+            positions = [position for position in senders if position is not None]
+            if positions and self._avoid_loss(probes, _has_expired):
                 furthest = ttl, max(furthest[1], min(positions))
         return furthest
 
-    def _bound_beyond(self, reached_ttl: int) -> Position:
-        """Return the last position that can lose the packet: no further than a node that should have answered it."""
-        silent = set()
-        own = (each for each in self._probes if each.role is not ProbeRole.PEER and reached_ttl < each.ttl < FULL_TTL)
-        for probes in grouped((each.ttl, each) for each in own).values():
-            answers = [index for index, each in enumerate(probes) if each.expired]
-            earlier = probes[: answers[-MIN_EVIDENCE]] if len(answers) >= MIN_EVIDENCE else []
-            if sum(each.role is ProbeRole.FLOW and _is_stopped(each) for each in earlier) >= MIN_EVIDENCE:
-                silent.add(frozenset(self._position(probes[index]) for index in answers))
+    def _last_possible_position(self, reached_ttl: int) -> Position:
+        """Return the last position that can lose the packet.
+
+        If a node answers other probes but not those of the flow, the flow is lost at that node or before it.
+        """
+        own = [each for each in self._probes if each.role is not ProbeRole.PEER]
+        by_ttl = grouped((each.ttl, each) for each in own if reached_ttl < each.ttl < FULL_TTL)
+        silent = []
+        for probes in filter(_flow_is_unanswered, by_ttl.values()):
+            silent.append({self._position(each) for each in probes if each.expired})
         if {Position.SENDING_NODE} in silent:
             return Position.SENDING_NODE
         if {Position.RECEIVING_NODE} in silent:
@@ -197,8 +225,11 @@ class _Direction:
         return Position.RECEIVING_POD
 
     def _receiver_admits_such_traffic(self) -> bool:
-        """A node can also drop a packet before routing it. Not so if it admits both this sender and this traffic."""
-        return self._reach_receiver(self._controls, self._escape_loss) and self._reach_receiver(self._peer, _all_pass)
+        """Return whether the receiving node admits other traffic of this sender, and this traffic from a peer.
+
+        A node can drop a packet before it routes it, and then sends no error. That is ruled out if it admits both.
+        """
+        return self._reach_receiver(self._controls, self._avoid_loss) and self._reach_receiver(self._peer, _all_pass)
 
     def _reach_receiver(self, probes: Sequence[TtlProbe], test: Callable[[Sequence[TtlProbe], "_Test"], bool]) -> bool:
         def reaches(probe: TtlProbe) -> bool:
@@ -208,8 +239,8 @@ class _Direction:
             return any(map(reaches, probes))
         return test([each for each in probes if each.ttl == FULL_TTL], reaches)
 
-    def _escape_loss(self, probes: Sequence[TtlProbe], is_answered: "_Test") -> bool:
-        """Return whether the probes cannot have passed the place of the loss."""
+    def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: "_Test") -> bool:
+        """Return whether so many probes were answered that their path cannot include the place of the loss."""
         answered = sum(map(is_answered, probes))
         if self._rate == 1:
             return answered > 0
@@ -226,6 +257,18 @@ def _all_pass(probes: Sequence[TtlProbe], is_answered: _Test) -> bool:
     return any(map(is_answered, probes)) and not _count_missing(probes, is_answered)
 
 
+def _flow_is_unanswered(probes: Sequence[TtlProbe]) -> bool:
+    """Return whether the flow's probes with one TTL were stopped, although later probes with that TTL expired.
+
+    The later errors show that the hop answers, and that its rate limit had not been reached.
+    """
+    answers = [index for index, each in enumerate(probes) if each.expired]
+    if len(answers) < MIN_EVIDENCE:
+        return False
+    earlier = [each for each in probes[: answers[-MIN_EVIDENCE]] if each.role is ProbeRole.FLOW]
+    return sum(map(_is_stopped, earlier)) >= MIN_EVIDENCE
+
+
 def _count_missing(probes: Sequence[TtlProbe], is_answered: _Test) -> int:
     """Count the unanswered probes before the last answered one. A rate limit explains those after it."""
     answered = [index for index, each in enumerate(probes) if is_answered(each)]
@@ -238,6 +281,10 @@ def _has_expired(probe: TtlProbe) -> bool:
 
 def _is_delivered(probe: TtlProbe) -> bool:
     return probe.outcome in (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)
+
+
+def _is_rejected(probe: TtlProbe) -> bool:
+    return probe.outcome is ProbeOutcome.PROHIBITED and not probe.expired
 
 
 def _is_stopped(probe: TtlProbe) -> bool:

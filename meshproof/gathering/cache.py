@@ -250,11 +250,11 @@ class Prefetch:
         if database := self._threads.get("database"):
             database.join(DATABASE_TIMEOUT.total_seconds())
 
-    def is_in_doubt(self, failure: Failure, names: Collection[str]) -> bool:
+    def is_pending_retry(self, failure: Failure, names: Collection[str]) -> bool:
         """Return whether a change may explain a failure in the facts of these families."""
         if not all(name in self._observations for name in names):
             return True
-        return self._repeater.is_in_doubt(failure, self._observation(failure, names))
+        return self._repeater.is_pending_retry(failure, self._observation(failure, names))
 
     def _observation(self, failure: Failure, names: Collection[str]) -> Observation:
         """Return when the facts of a failed check were gathered, and what they depend on."""
@@ -280,10 +280,10 @@ class Prefetch:
         with locks, ignore_errors("repeating observations", CancelledError, OSError):
             self._await_observers()
             changes = ChangeLog(self._run)
-            while changes.read().changes and (names := self._doubtful_families()):
+            while changes.read().changes and (names := self._families_to_retry()):
                 self._repeat(names | {name for name in self._observations if families()[name].covers_run})
 
-    def _doubtful_families(self) -> set[str]:
+    def _families_to_retry(self) -> set[str]:
         failures = {} if self._stopped.is_set() else self._find_failures()
         observations = {failure: self._observation(failure, names) for failure, names in failures.items()}
         return {name for failure in self._repeater.select(observations) for name in failures[failure]}

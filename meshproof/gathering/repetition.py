@@ -1,6 +1,7 @@
 """Decide whether a failure may be due to a change of the clusters, and wait until it can be observed again.
 
-Nothing is repeated for a check that passes, or for a violation whose components, path and time no change concerns.
+A failure is retried only if a change happened while it was observed, and can affect its components and its path.
+Any other failure is reported at once. A check that passes is never repeated.
 """
 
 import time
@@ -58,7 +59,12 @@ def combine(observations: Iterable[Observation]) -> Observation:
 
 @dataclass(frozen=True)
 class _Symptom:
-    """One violation of a check or, without `finding`, its missing facts; with the changes that could explain that."""
+    """One violation of a check or, if `finding` is None, its missing facts.
+
+    Attributes:
+        key: identifies the same symptom in a later observation.
+        causes: the changes that could explain it.
+    """
 
     key: Hashable
     finding: Finding | None
@@ -67,12 +73,12 @@ class _Symptom:
 
     @property
     def events(self) -> set[tuple[str, datetime]]:
-        """The identities of the causes, which stay the same when they are completed."""
+        """An identifier for each cause. Unlike the change itself, it stays the same when the change ends."""
         return {(str(cause), cause.start) for cause in self.causes}
 
     @property
     def may_depend_on_changed_member(self) -> bool:
-        """Whether a database pod changed, and the facts rest on a quorum or a name that can involve any region."""
+        """Whether a database pod changed, and the facts depend on a quorum or a DNS name in any region."""
         return not self.observation.direct and any(cause.dependency is Dependency.DATABASE for cause in self.causes)
 
 
@@ -91,8 +97,13 @@ def _symptoms(failure: Failure, observation: Observation, changes: Iterable[Clus
 
 
 @dataclass
-class _Doubt:
-    """A symptom that was first observed again at `since`, and its occurrences during distinct changes."""
+class _PendingRetry:
+    """The history of a symptom that is being retried.
+
+    Attributes:
+        since: when its first retry began.
+        occurrences: one for each time that it appeared during a different change.
+    """
 
     since: datetime
     occurrences: list[_Symptom]
@@ -109,7 +120,7 @@ class _Doubt:
             return False
         location = locate(symptom.finding.subject)
         retries = 1
-        if any(cause.is_at(location) for cause in symptom.causes):  # two changes can have the same effect there
+        if any(cause.is_at(location) for cause in symptom.causes):  # the failing node or pod itself changed
             retries += 1
         if symptom.may_depend_on_changed_member:
             retries += 1
@@ -118,7 +129,8 @@ class _Doubt:
     def has_outlasted(self, symptom: _Symptom) -> bool:
         """Return whether a symptom has outlasted the changes during which it first appeared."""
         start = symptom.observation.start
-        during_change = any(cause.end > start for cause in symptom.causes if cause.dependency < Dependency.WORKLOADS)
+        causes = [cause for cause in symptom.causes if cause.dependency < Dependency.WORKLOADS]
+        during_change = any(cause.end > start for cause in causes)
         return start >= self.since + RECOVERY_TIME and not during_change
 
 
@@ -142,51 +154,66 @@ class Repeater:
         self._now = now
         self._repetitions = 0
         self._final: set[Hashable] = set()
-        self._doubts: dict[Hashable, _Doubt] = {}
+        self._pending: dict[Hashable, _PendingRetry] = {}
 
     def select(self, failures: Mapping[Failure, Observation]) -> list[Failure]:
         """Return the failures to observe again, once the clusters have settled. The others are final."""
-        changes = self._await_certainty() if failures else ()
-        doubtful = {
-            failure: symptoms
-            for failure, observation in failures.items()
-            if (symptoms := self._settle(failure, list(_symptoms(failure, observation, changes))))
-        }
-        if not doubtful:
+        if not failures:
+            return []
+        changes = self._await_confirmed_changes()
+        to_retry: dict[Failure, list[_Symptom]] = {}
+        for failure, observation in failures.items():
+            if symptoms := self._report_or_retry(failure, _symptoms(failure, observation, changes)):
+                to_retry[failure] = symptoms
+        if not to_retry:
             return []
         if self._repetitions == MAX_REPETITIONS:
-            self._log.add_unsettled(*(failure.check for failure in doubtful))
+            self._log.add_unsettled(*(failure.check for failure in to_retry))
             return []
         self._repetitions += 1
-        self._log.add_discarded(*(_discard(failure, symptoms) for failure, symptoms in doubtful.items()))
-        self._prepare([symptom for symptoms in doubtful.values() for symptom in symptoms])
-        return list(doubtful)
+        self._log.add_discarded(*(_discard(failure, symptoms) for failure, symptoms in to_retry.items()))
+        self._prepare([symptom for symptoms in to_retry.values() for symptom in symptoms])
+        return list(to_retry)
 
-    def is_in_doubt(self, failure: Failure, observation: Observation) -> bool:
+    def is_pending_retry(self, failure: Failure, observation: Observation) -> bool:
         """Return whether a change may explain part of a failure, without waiting or recording anything."""
         symptoms = _symptoms(failure, observation, self._log.read().changes)
         return any(each.causes and each.key not in self._final for each in symptoms)
 
-    def _await_certainty(self) -> tuple[ClusterChange, ...]:
-        """Return the changes, once a watch that is interrupted now has had time to resume."""
-        if starts := [change.start for change in self._log.read().changes if change.tentative]:
+    def _await_confirmed_changes(self) -> tuple[ClusterChange, ...]:
+        """Return the changes. If a watch is interrupted, which is a tentative change, first give it time to resume."""
+        starts = [change.start for change in self._log.read().changes if change.tentative]
+        if starts:
             poll(lambda: self._now() >= max(starts) + RESUME_TIME, wait=POLL_INTERVAL, sleep=self._sleep)
         return self._log.read().changes
 
-    def _settle(self, failure: Failure, symptoms: list[_Symptom]) -> list[_Symptom]:
-        """Record the violations that stand, and return the symptoms that remain in doubt."""
-        standing, doubtful = [], []
-        for symptom in [each for each in symptoms if each.key not in self._final]:
-            doubt = self._doubts.get(symptom.key)
-            if not symptom.causes or (doubt and doubt.is_recurrence(symptom)):
-                standing.append(symptom)
-            elif not (doubt and doubt.has_outlasted(symptom)):
-                doubtful.append(symptom)
-                continue
-            self._final.add(symptom.key)
-        if failure.violation and (findings := [each.finding for each in standing if each.finding]):
+    def _report_or_retry(self, failure: Failure, symptoms: Iterable[_Symptom]) -> list[_Symptom]:
+        """Record the violations that no change explains, and return the symptoms to retry."""
+        undecided = [each for each in symptoms if each.key not in self._final]
+        to_report: list[_Symptom] = []
+        to_retry: list[_Symptom] = []
+        for symptom in undecided:
+            if self._is_independent_of_changes(symptom):
+                to_report.append(symptom)
+                self._final.add(symptom.key)
+            elif self._has_outlasted_changes(symptom):
+                self._final.add(symptom.key)  # not recorded, so the check's last result decides
+            else:
+                to_retry.append(symptom)
+        findings = [each.finding for each in to_report if each.finding]
+        if failure.violation and findings:
             self._log.add_violation(FinalViolation.of(failure.check, with_violations(failure.violation, findings)))
-        return doubtful
+        return to_retry
+
+    def _is_independent_of_changes(self, symptom: _Symptom) -> bool:
+        if not symptom.causes:
+            return True
+        pending = self._pending.get(symptom.key)
+        return pending is not None and pending.is_recurrence(symptom)
+
+    def _has_outlasted_changes(self, symptom: _Symptom) -> bool:
+        pending = self._pending.get(symptom.key)
+        return pending is not None and pending.has_outlasted(symptom)
 
     def _prepare(self, symptoms: list[_Symptom]) -> None:
         """Wait until the symptoms can be observed again, and remember them."""
@@ -194,15 +221,15 @@ class Repeater:
         self._await_quiet(max(each.observation.dependency for each in symptoms))
         self._log.set_wait("")
         for symptom in symptoms:
-            doubt = self._doubts.setdefault(symptom.key, _Doubt(self._now(), []))
-            if doubt.is_new(symptom):
-                doubt.occurrences.append(symptom)
+            pending = self._pending.setdefault(symptom.key, _PendingRetry(self._now(), []))
+            if pending.is_new(symptom):
+                pending.occurrences.append(symptom)
 
     def _await_recovery(self, symptoms: list[_Symptom]) -> None:
-        """If all symptoms have been seen before, an immediate repetition would only show them once more."""
+        """Wait for `RECOVERY_TIME` if every symptom has been retried before: an immediate retry would fail again."""
         self._announce(cause for each in symptoms for cause in each.causes)
-        if all(each.key in self._doubts for each in symptoms):
-            recovered = max(self._doubts[each.key].since for each in symptoms) + RECOVERY_TIME
+        if all(each.key in self._pending for each in symptoms):
+            recovered = max(self._pending[each.key].since for each in symptoms) + RECOVERY_TIME
             poll(lambda: self._now() >= recovered, wait=POLL_INTERVAL, sleep=self._sleep)
 
     def _announce(self, changes: Iterable[ClusterChange]) -> None:
@@ -211,8 +238,8 @@ class Repeater:
     def _await_quiet(self, dependency: Dependency) -> None:
         """Wait until each change is complete or stuck. Workloads may never stop changing, so later ones are ignored.
 
-        A pod that is Ready in a crash loop has to fail again or prove stable. Its back-off may be short, so no quiet
-        period follows that.
+        For a pod in a crash loop, wait until it fails again or has stayed Ready long enough. Its back-off may be
+        shorter than `QUIET_PERIOD`, so that period is not added.
         """
         start = self._now()
 
@@ -223,11 +250,13 @@ class Repeater:
 
         def is_quiet() -> bool:
             changes = list(filter(matters, self._log.read().changes))
-            if unfinished := [change for change in changes if change.end > self._now()]:
+            unfinished = [change for change in changes if change.end > self._now()]
+            if unfinished:
                 self._announce(unfinished)
             ends = (change.end if change.crash_loop else change.end + QUIET_PERIOD for change in changes)
-            # The test pods of the last observation need a moment to disappear, too.
-            return self._now() >= min(max([start + QUIET_PERIOD, *ends]), start + SETTLE_TIMEOUT)
+            earliest = start + QUIET_PERIOD  # the test pods of the last observation need time to disappear
+            quiet_from = max([earliest, *ends])
+            return self._now() >= min(quiet_from, start + SETTLE_TIMEOUT)
 
         poll(is_quiet, wait=POLL_INTERVAL, sleep=self._sleep)
 

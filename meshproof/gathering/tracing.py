@@ -19,6 +19,7 @@ from meshproof.model.subjects import Location, Place
 from meshproof.probes.observers.observer import families
 from meshproof.probes.observers.trace.failures import FailedFlow, FailureFinder
 from meshproof.probes.observers.trace.tracer import trace_flow
+from meshproof.probes.observers.trace.ttl import NodeAddresses
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import ipv4_of
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -42,6 +43,14 @@ class ViolatedCheck:
         """Return whether a violation is in a region of the flow, or has no place."""
         return not self._regions or not self._regions.isdisjoint((flow.source.region, flow.target.region))
 
+    def first_family_of(self, candidates: Iterable[str]) -> str:
+        """Return the first of the `candidates` that the check read; "" if it read none.
+
+        Only that family's failures count for it. Many checks also read the reachability matrix, but only to rule out
+        a partition.
+        """
+        return next((family for family in candidates if family in self.families), "")
+
     @cached_property
     def _regions(self) -> set[str]:
         return {place.region for each in self.locations for place in (*each.places, *each.targets)}
@@ -64,17 +73,24 @@ def trace_failures(run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Se
 
 
 def choose_flows(flows: Iterable[TracedFlow]) -> list[TracedFlow]:
-    """Return up to `MAX_TRACES` flows that have as little in common as possible, so that they meet different faults."""
+    """Return up to `MAX_TRACES` flows that have little in common, so that they can show different faults."""
 
     def features(flow: TracedFlow) -> tuple[object, ...]:
         nodes = (flow.source.region, flow.source.node), (flow.target.region, flow.target.node)
         regions = frozenset((flow.source.region, flow.target.region))
         return regions, *nodes, flow.source_address, flow.target_address, flow.protocol, flow.port
 
-    remaining, used, chosen = {flow: features(flow) for flow in flows}, Counter[object](), list[TracedFlow]()
+    remaining = {flow: features(flow) for flow in flows}
+    used: Counter[object] = Counter()
+    chosen: list[TracedFlow] = []
+
+    def overlap_with_chosen(flow: TracedFlow) -> int:
+        return sum(used[feature] for feature in remaining[flow])
+
     while remaining and len(chosen) < MAX_TRACES:
-        chosen.append(min(remaining, key=lambda flow: sum(used[each] for each in remaining[flow])))
-        used.update(remaining.pop(chosen[-1]))
+        best = min(remaining, key=overlap_with_chosen)
+        chosen.append(best)
+        used.update(remaining.pop(best))
     return chosen
 
 
@@ -103,27 +119,39 @@ class _Tracing:
     def _find_failures(self) -> None:
         policies = self._clusters.policies() or Policies((), ())
         readers = FailureFinder(self._clusters.fleet, policies, self._probe_set).readers
-        # Many checks also need the reachability matrix, but only to rule out a partition.
-        by_family = grouped((next((x for x in readers if x in check.families), ""), check) for check in self._checks)
-        for family in (x for x in readers if x in by_family and facts_file(self._run.facts, x).exists()):
-            checks = by_family[family]
-            for each in readers[family](read_facts(facts_file(self._run.facts, family), families()[family].kind)):
-                if requirements := {check.requirement for check in checks if check.concerns(each.flow)}:
-                    self._failures.setdefault(each.flow, each)
-                    self._requirements.setdefault(each.flow, set()).update(requirements)
+        checks_by_family = grouped((check.first_family_of(readers), check) for check in self._checks)
+        for family, read_failures in readers.items():
+            path = facts_file(self._run.facts, family)
+            if family not in checks_by_family or not path.exists():
+                continue
+            for failure in read_failures(read_facts(path, families()[family].kind)):
+                self._add_failure(failure, checks_by_family[family])
+
+    def _add_failure(self, failure: FailedFlow, checks: Iterable[ViolatedCheck]) -> None:
+        """Remember a failed flow if one of the checks has a violation that concerns it."""
+        requirements = {check.requirement for check in checks if check.concerns(failure.flow)}
+        if requirements:
+            self._failures.setdefault(failure.flow, failure)
+            self._requirements.setdefault(failure.flow, set()).update(requirements)
 
     def _trace_some(self) -> None:
-        senders = {flow: pod for flow in self._failures if self._has_target(flow) and (pod := self._sender(flow))}
+        senders: dict[TracedFlow, ProbePod] = {}
+        for flow in filter(self._has_target, self._failures):
+            if pod := self._sender(flow):
+                senders[flow] = pod
         if not senders:
             self.add_gap("the pods of the failed flows no longer exist; `meshproof probe` starts new ones")
 
-        def trace(_cluster: Cluster, flow: TracedFlow) -> None:
-            traced = trace_flow(self._clusters, self._probe_set, flow, senders[flow])
-            self.traces[flow] = replace(traced, policy=policy[flow], requirements=(*sorted(self._requirements[flow]),))
+        policies = {flow: self._failures[flow].policy() for flow in choose_flows(senders)}
+        node_addresses = NodeAddresses(self._clusters)
 
-        policy = {flow: self._failures[flow].policy() for flow in choose_flows(senders)}
-        self.traces = dict.fromkeys(policy)
-        for _, error in self._clusters.each(policy, lambda flow: flow.source.region, trace):
+        def trace(_cluster: Cluster, flow: TracedFlow) -> None:
+            traced = trace_flow(self._clusters, self._probe_set, flow, senders[flow], node_addresses)
+            requirements = tuple(sorted(self._requirements[flow]))
+            self.traces[flow] = replace(traced, policy=policies[flow], requirements=requirements)
+
+        self.traces = dict.fromkeys(policies)
+        for _, error in self._clusters.each(policies, lambda flow: flow.source.region, trace):
             if error:
                 self.add_gap(error)
 
@@ -132,7 +160,9 @@ class _Tracing:
         if source in self._probes:
             return self._probes[source]
         host = self._probe_set.entering(flow.source.region, flow.source.node)
-        return host.inside(flow.source.pod, flow.source_address) if host and source in self._workloads else None
+        if host and source in self._workloads:
+            return host.inside(flow.source.pod, flow.source_address)
+        return None
 
     def _has_target(self, flow: TracedFlow) -> bool:
         target = flow.target, flow.target_address
@@ -140,7 +170,7 @@ class _Tracing:
 
     @cached_property
     def _workloads(self) -> set[tuple[Place, IPv4Address | None]]:
-        """The user's pods as they are now: an address in the facts may belong to another team's pod meanwhile."""
+        """The user's pods as they are now: an address in the facts may since have gone to another team's pod."""
         listed = self._clusters.observe_regions(lambda cluster: cluster.items("/api/v1/pods"), self.gaps, "pods")
         return {
             (Place(region, pod["spec"]["nodeName"], pod["metadata"]["name"]), ipv4_of(pod))

@@ -33,10 +33,10 @@ _GROUNDS = {
 
 @dataclass(frozen=True)
 class Context:
-    """What decides the findings of a requirement, apart from the findings. None of it depends on the selection.
+    """What `decide` needs to know besides a finding. None of it depends on which checks are selected.
 
     Attributes:
-        waivers: all those of the environment file.
+        waivers: all waivers of the environment file.
         today: the day (UTC) against which waivers expire.
         verdicts_of: returns the verdicts of the checks of a control, by its id.
     """
@@ -54,7 +54,7 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
     if _is_only_a_risk(finding, context.requirement):
         return Decision(advisory, "it concerns only a risk")
-    if controls := _overruling_controls(finding, context, is_gap=is_gap):
+    if controls := _met_controls_of(finding, context, is_gap=is_gap):
         return Decision(advisory, f"{format_list(controls)} measured that the traffic works")
     if is_gap:
         return Decision(Status.UNDECIDED, "facts are missing")
@@ -66,7 +66,7 @@ def _waivers_for(finding: Finding, context: Context, *, is_gap: bool) -> list[Wa
     valid = [waiver for waiver in own if context.today <= waiver.expiry]
     if not is_gap:
         return [waiver for waiver in valid if _matches(waiver.object, finding.subject)]
-    if finding.reason:  # a failure of the run itself can hide any object
+    if finding.reason:  # the run itself failed, which can hide a violation of any object
         return []
     return [waiver for waiver in valid if waiver.object == finding.subject]
 
@@ -85,19 +85,22 @@ def _is_only_a_risk(finding: Finding, requirement: Requirement) -> bool:
 def _ground_of(finding: Finding, requirement: Requirement) -> Ground | None:
     if finding.setting:
         return Ground.PROVEN
-    if requirement.level is Level.SHOULD:  # only a budget in the environment file makes it binding
+    if requirement.level is Level.SHOULD:  # a SHOULD fails only by a budget in the environment file
         return Ground.DECLARED
     return requirement.ground
 
 
 def _controls_of(finding: Finding, requirement: Requirement, *, is_gap: bool) -> tuple[str, ...]:
-    """A gap has only the controls that its check gives it, because it may hide a violation that has none."""
+    """Return the finding's own controls or, for a violation that does not set them, those of its requirement.
+
+    A gap does not inherit the requirement's controls, because it may hide a violation that has no control.
+    """
     if finding.controls is not None:
         return finding.controls
     return () if is_gap else requirement.controls
 
 
-def _overruling_controls(finding: Finding, context: Context, *, is_gap: bool) -> list[str]:
+def _met_controls_of(finding: Finding, context: Context, *, is_gap: bool) -> list[str]:
     """Return the controls of a finding that apply, if all are met and they measured what the finding is about."""
     controls = _controls_of(finding, context.requirement, is_gap=is_gap)
     outcomes: dict[str, Outcome] = {}
@@ -184,7 +187,7 @@ def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision
 def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:
     """Remove the findings that concern only other places. No places means no limit.
 
-    A verdict that loses all its findings is not covered. It is never met: a check can stop at the first fault.
+    If no finding remains, the result is "not covered" and not "met", because a check can stop at the first fault.
     """
     if not places or verdict.outcome not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return verdict
@@ -195,7 +198,10 @@ def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:
 
 
 def _concerns(finding: Finding, places: Collection[Place]) -> bool:
-    """A finding without a place concerns all, and one about a cluster or pod concerns every node of its region."""
+    """Return whether a finding is about one of the places.
+
+    A finding without a place concerns all places. One about a cluster or a pod concerns every node of its region.
+    """
     location = locate(finding.subject)
     named = (*location.places, *location.targets)
     return _has_any(places, named) or _has_any(named, places)

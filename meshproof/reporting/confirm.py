@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.underlay.nodes import CONTROL_PLANE
-from meshproof.model.facts import Inventory, Node
+from meshproof.model.facts import Inventory, Node, Pod
 from meshproof.model.fleet import LAB_LABEL, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
@@ -28,7 +28,8 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
     targets = [each for each in location.targets if each.region in regions]
     peer = _node(targets[0], fleet.plan, inventory) if targets else None
     lines = []
-    for place, *_ in grouped((each.region, each) for each in places or map(Place, regions)).values():
+    by_region = grouped((each.region, each) for each in places or map(Place, regions))
+    for place, *_ in by_region.values():
         node = _node(place, fleet.plan, inventory)
         values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, place.region, node, peer)}
         lines.append(_fill(templates, values))
@@ -60,7 +61,10 @@ def _node(place: Place, plan: Plan, inventory: Inventory) -> Node | None:
 
 
 def _lab_name(inventory: Inventory) -> str:
-    """A lab's addresses, contexts and cloud regions mean something else on the user's machine."""
+    """Return the name of the lab that has these nodes; "" for real clusters.
+
+    A lab needs its own commands: its addresses, contexts and cloud regions mean something else on the user's machine.
+    """
     return next(filter(None, (node.label(LAB_LABEL) for node in inventory.registered_nodes)), "")
 
 
@@ -79,7 +83,8 @@ def _kubectl(fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
         return [*_shell(inventory, server), "kubectl"]
     cluster, words = fleet.cluster(region), ["kubectl"]
     # Name the kubeconfig if the regions have their own: their contexts can have the same name.
-    if cluster.kubeconfig and len({each.kubeconfig for each in fleet.clusters}) > 1:
+    kubeconfigs = {each.kubeconfig for each in fleet.clusters}
+    if cluster.kubeconfig and len(kubeconfigs) > 1:
         words = ["env", f"KUBECONFIG={cluster.kubeconfig}", *words]  # unlike --kubeconfig, it can be a list
     return [*words, "--context", cluster.context] if cluster.context else words
 
@@ -87,6 +92,7 @@ def _kubectl(fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
 def _placeholders(
     fleet: Fleet, inventory: Inventory, region: str, node: Node | None, peer: Node | None
 ) -> Iterator[tuple[str, list[str]]]:
+    """Yield the name and the words of each placeholder whose value is known."""
     plan = fleet.plan
     kubectl = _kubectl(fleet, inventory, region)
     yield "kubectl", kubectl
@@ -94,9 +100,7 @@ def _placeholders(
     yield "dns_config_maps", list(plan.dns.config_maps)
     if plan.cni is not Cni.NATIVE:
         yield "kubectl_calico" if plan.cni is Cni.CALICO_BGP else "kubectl_cilium", kubectl
-    agents = (pod for pod in inventory.pods if pod.host_network and ("k8s-app", "cilium") in pod.labels)
-    observed = next((pod.namespace for pod in agents if pod.region == region), "kube-system")
-    yield "cilium_namespace", [plan.cni_settings.namespace or observed]
+    yield "cilium_namespace", [plan.cni_settings.namespace or _cilium_namespace(inventory, region)]
     if plan.database:
         yield "kubectl_database", [*kubectl, "-n", plan.database.namespace(region)]
     if plan.underlay.cloud == "aws" and not _lab_name(inventory):
@@ -108,7 +112,25 @@ def _placeholders(
     yield "node", [node.name]
     if shell := _shell(inventory, node):
         yield "ssh", shell
-    for pod in (pod for pod in inventory.pods if (pod.region, pod.node, pod.phase) == (region, node.name, "Running")):
-        for name, (label, container) in _AGENTS.items():
-            if ("k8s-app", label) in pod.labels and pod.host_network:  # any tenant can copy the label
-                yield name, [*kubectl, "-n", pod.namespace, "exec", pod.name, "-c", container, "--"]
+    for pod in inventory.pods:
+        if (pod.region, pod.node, pod.phase) == (region, node.name, "Running"):
+            yield from _agent_placeholders(pod, kubectl)
+
+
+def _agent_placeholders(pod: Pod, kubectl: list[str]) -> Iterator[tuple[str, list[str]]]:
+    """Yield the words that run a command in a pod, if it is a CNI's agent."""
+    for name, (label, container) in _AGENTS.items():
+        if _is_agent(pod, label):
+            yield name, [*kubectl, "-n", pod.namespace, "exec", pod.name, "-c", container, "--"]
+
+
+def _cilium_namespace(inventory: Inventory, region: str) -> str:
+    for pod in inventory.pods:
+        if pod.region == region and _is_agent(pod, "cilium"):
+            return pod.namespace
+    return "kube-system"
+
+
+def _is_agent(pod: Pod, label: str) -> bool:
+    """Any tenant can copy the label, so the pod must also be on the host network."""
+    return pod.host_network and ("k8s-app", label) in pod.labels

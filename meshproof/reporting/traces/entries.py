@@ -1,4 +1,4 @@
-"""Make the traces of a run entries of compliance.json, each with a figure, a text and any capture as evidence."""
+"""Write each trace's figure, text and capture as evidence, and return its entry for compliance.json."""
 
 from base64 import b64decode
 from collections.abc import Collection
@@ -20,9 +20,11 @@ def write_traces(run: Run, facts: Traces, violated: Collection[str]) -> list[Tra
     """Write the evidence of the traces that concern violated requirements. One that cannot be written is left out."""
     entries = []
     for number, trace in enumerate(facts.traces, start=1):
-        if requirements := tuple(each for each in trace.requirements if each in violated):
-            with contain_errors("reporting a trace"):
-                entries.append(_write_trace(run, f"trace-{number}", replace(trace, requirements=requirements)))
+        requirements = tuple(each for each in trace.requirements if each in violated)
+        if not requirements:
+            continue
+        with contain_errors("reporting a trace"):
+            entries.append(_write_trace(run, f"trace-{number}", replace(trace, requirements=requirements)))
     return entries
 
 

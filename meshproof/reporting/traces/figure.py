@@ -15,9 +15,12 @@ TEXT, MUTED, OK, FAILED = "#1c2329", "#59636e", "#0b5f9b", "#a63500"
 
 def draw_trace(trace: Trace, result: TraceResult) -> str:
     """Return the document. Requests run to the right, and replies below them to the left."""
-    shapes = [shape for column, hop in enumerate(result.hops) for shape in _box(result, hop, column * (BOX + GAP))]
+    shapes: list[str] = []
+    for column, hop in enumerate(result.hops):
+        shapes += _box(result, hop, column * (BOX + GAP))
     for point in result.points:
-        right = ROUND_TRIP[point.number + (point.number < FIRST_REPLY)]
+        is_request = point.number < FIRST_REPLY
+        right = ROUND_TRIP[point.number + 1] if is_request else ROUND_TRIP[point.number]
         shapes += _arrow(trace, point, result.hops.index(right) * (BOX + GAP) - GAP)
     if not result.points:
         shapes += (_link(column * (BOX + GAP) - GAP) for column in range(1, len(result.hops)))
@@ -41,12 +44,17 @@ def _box(result: TraceResult, hop: Hop, left: int) -> Iterator[str]:
     if any(hop in change.hops for change in result.changes):
         yield _text(middle, HEIGHT - 25, "headers changed", MUTED)
     if loss:
-        yield _text(middle, HEIGHT - 10, f"{'? possibly' if loss.hops[1:] else '✕'} {loss.kind.value}", FAILED)
+        mark = "? possibly" if len(loss.hops) > 1 else "✕"
+        yield _text(middle, HEIGHT - 10, f"{mark} {loss.kind.value}", FAILED)
 
 
 def _arrow(trace: Trace, point: PointResult, left: int) -> Iterator[str]:
-    reply, colour = point.number >= FIRST_REPLY, OK if point.packets else MUTED
-    start, end, y, head = (left + GAP - 4, left + 4, 76, 7) if reply else (left + 4, left + GAP - 4, 28, -7)
+    reply = point.number >= FIRST_REPLY
+    colour = OK if point.packets else MUTED
+    if reply:
+        start, end, y, head = left + GAP - 4, left + 4, 76, 7
+    else:
+        start, end, y, head = left + 4, left + GAP - 4, 28, -7
     style = 'stroke-width="2"' if point.packets else 'stroke-dasharray="2 4"'
     yield f'<path d="M{start} {y}H{end + head}" stroke="{colour}" {style}/>'
     yield f'<path d="M{end} {y}l{head} -4v8z" fill="{colour}"/>'

@@ -15,7 +15,7 @@ from meshproof.analysis.trace import (
     routes_at,
 )
 from meshproof.model.facts import ProbeOutcome
-from meshproof.model.facts.trace import Trace, TracedFlow
+from meshproof.model.facts.trace import Trace, TracedFlow, TracedPacket
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import NodeRef, Place, PodRef
@@ -34,8 +34,9 @@ def format_trace(trace: Trace) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
-    if trace.ttl and trace.ttl.arrived is not None and result.loss:
-        yield f"  the target received {trace.ttl.arrived} of the {result.lost} requests that failed"
+    arrived = trace.ttl.arrived if trace.ttl else None
+    if result.loss and arrived is not None:
+        yield f"  the target received {arrived} of the {result.lost} requests that failed"
     yield from (f"  changed: {_describe_change(trace.flow, change)}" for change in result.changes)
     yield from (f"  {gap.subject}: {gap.error}" for gap in trace.gaps)
     if trace.policy:
@@ -48,20 +49,22 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     if loss is None:
         return f"{sum(each.outcome is ProbeOutcome.OPEN for each in trace.attempts)} of {total} probes answered"
     share = f" ({result.lost} of {total} probes)" if result.lost < total else ""
-    changes = result.changes[:1] if flow.target.node else ()  # SNAT is usual on the way out of the clusters
-    return "; ".join(
-        (
-            f"{_describe_loss(trace, loss)}{share}",
-            *([describe_error(result.error)] if result.error else []),
-            *(f"ip rule {rule}" for rule in _suspect_rules(trace, loss)),
-            *(f"changed: {_describe_change(flow, change)}" for change in changes),
-            *([NOT_CAPTURED] if trace.ttl else []),
-        )
-    )
+    parts = [f"{_describe_loss(trace, loss)}{share}"]
+    if result.error:
+        parts.append(describe_error(result.error))
+    parts += (f"ip rule {rule}" for rule in _suspect_rules(trace, loss))
+    if result.changes and flow.target.node:  # SNAT is usual on the way out of the clusters
+        parts.append(f"changed: {_describe_change(flow, result.changes[0])}")
+    if trace.ttl:
+        parts.append(NOT_CAPTURED)
+    return "; ".join(parts)
 
 
 def _suspect_rules(trace: Trace, loss: Loss) -> list[str]:
-    """A rule matters only if the route is wrong. One without selectors also routes the flows that work."""
+    """Return the `ip rule` entries that may have selected a wrong route.
+
+    Rules with a selector are preferred, because a rule "from all" also routes the flows that work.
+    """
     if loss.layer is not Layer.FIB:
         return []
     rules = [rule for each in routes_at(trace, loss) for rule in each.rules]
@@ -99,7 +102,11 @@ def _describe_hops(flow: TracedFlow, hops: Sequence[Hop]) -> str:
         if hop is Hop.NETWORK:
             return f"in the network between {name_hop(flow, Hop.SOURCE_NODE)} and {name_hop(flow, Hop.TARGET_NODE)}"
         place = place_of(flow, hop)
-        return f"{'at' if place is None else 'in pod' if place.pod else 'on node'} {name_hop(flow, hop)}"
+        if place is None:
+            return f"at {name_hop(flow, hop)}"
+        if place.pod:
+            return f"in pod {name_hop(flow, hop)}"
+        return f"on node {name_hop(flow, hop)}"
 
     return " or ".join(map(describe, hops))
 
@@ -113,9 +120,8 @@ def _describe_point(trace: Trace, point: PointResult) -> tuple[str, str, str, st
     """Return the event, its pod or node, the count, and the interface with the route that leads there."""
     reply, position = point.number >= FIRST_REPLY, point.number % FIRST_REPLY
     details = []
-    for packet in point.packets[:1]:
-        tunnel = f", {_TUNNELS[packet.encapsulation]} to {packet.tunnel_endpoint}" if packet.tunnel_endpoint else ""
-        details.append(packet.interface + (tunnel or ", not encapsulated" * (packet.point.uplink and trace.tunnelled)))
+    if point.packets:
+        details.append(_describe_interface(trace, point.packets[0]))
     for each in trace.routes:
         if (each.reply, Place(each.region, each.node)) == (reply, place_of(trace.flow, ROUND_TRIP[point.number])):
             details += [f"route {each.route}", *(f"ip rule {rule}" for rule in each.rules)]
@@ -125,6 +131,14 @@ def _describe_point(trace: Trace, point: PointResult) -> tuple[str, str, str, st
         format_count(trace, point),
         "; ".join(details),
     )
+
+
+def _describe_interface(trace: Trace, packet: TracedPacket) -> str:
+    if packet.tunnel_endpoint:
+        return f"{packet.interface}, {_TUNNELS[packet.encapsulation]} to {packet.tunnel_endpoint}"
+    if packet.point.uplink and trace.tunnelled:
+        return f"{packet.interface}, not encapsulated"
+    return packet.interface
 
 
 def format_count(trace: Trace, point: PointResult) -> str:

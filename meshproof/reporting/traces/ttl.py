@@ -31,12 +31,20 @@ def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
     rows: list[tuple[str, ...]] = []
     for name, sent in (("request", probes.requests), ("like a reply", probes.replies)):
         by_ttl = grouped((each.ttl, each) for each in sent if each.role is not ProbeRole.PEER)
-        last_answered = max((each.ttl for each in sent if each.expired and each.ttl < FULL_TTL), default=0)
-        for ttl in sorted(each for each in by_ttl if each <= last_answered + 1 or each == FULL_TTL):
+        for ttl in _ttls_to_show(sent):
             flow = [each for each in by_ttl[ttl] if each.role is ProbeRole.FLOW]
             controls = [each for each in by_ttl[ttl] if each.role is ProbeRole.CONTROL]
             rows.append((f"{name}, TTL {ttl}", _count_answers(flow), f"controls: {_count_answers(controls)}"))
     return rows
+
+
+def _ttls_to_show(sent: Sequence[TtlProbe]) -> list[int]:
+    """Return the low TTLs up to the one after the last that caused "time exceeded", and the full TTL."""
+    expired = {each.ttl for each in sent if each.expired}
+    last_answered = max(expired - {FULL_TTL}, default=0)
+    ttls = {each.ttl for each in sent if each.role is not ProbeRole.PEER}
+    hidden = range(last_answered + 2, FULL_TTL)
+    return sorted(ttls.difference(hidden))
 
 
 def _count_answers(probes: Sequence[TtlProbe]) -> str:

@@ -25,7 +25,7 @@ from meshproof.probes.observers.observer import node_results
 from meshproof.probes.observers.policy.flows import ONE_SYN_S
 from meshproof.probes.observers.trace.flows import SOURCE_PORTS, is_tunnelled, probe_of
 from meshproof.probes.observers.trace.packets import Frame, decode, encode_pcapng, find_exchange
-from meshproof.probes.observers.trace.ttl import trace_with_ttl
+from meshproof.probes.observers.trace.ttl import NodeAddresses, trace_with_ttl
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_probe, run_without_control
 from meshproof.probes.runtime.clusters import Clusters
@@ -46,14 +46,18 @@ def may_capture(fleet: Fleet) -> bool:
     return {Capability.PACKET_CAPTURE, Capability.NODE_PROBES} <= fleet.effective_capabilities
 
 
-def trace_flow(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> Trace:
+def trace_flow(
+    clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod, nodes: NodeAddresses | None = None
+) -> Trace:
     """Trace a flow that `source` sends: with captures if the nodes `may_capture`, and otherwise with a low TTL.
+
+    Pass the same `nodes` to several traces, so that they list the nodes only once.
 
     Raises:
         ProbeError: the source could not send, or no node could capture.
     """
     if not may_capture(clusters.fleet):
-        return trace_with_ttl(clusters, probe_set, flow, source)
+        return trace_with_ttl(clusters, probe_set, flow, source, nodes or NodeAddresses(clusters))
     return _Tracer(clusters, probe_set, flow, source).run()
 
 

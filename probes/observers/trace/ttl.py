@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 from itertools import count
+from threading import Lock
 
 from meshproof.analysis.routing.expected import TUNNEL_ADDRESS_ANNOTATIONS
 from meshproof.kube.cluster import Cluster
@@ -42,13 +43,45 @@ UNUSED_PORT = 33434
 _Results = list[tuple[TtlProbe, BatchSpec]]
 
 
-def trace_with_ttl(clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod) -> Trace:
+class NodeAddresses:
+    """The addresses of all clusters' nodes. They are listed once, on first use; concurrent traces can share them."""
+
+    def __init__(self, clusters: Clusters) -> None:
+        self._clusters = clusters
+        self._lock = Lock()
+        self._listed: list[tuple[str, list[tuple[str, str]] | ProbeError]] | None = None
+
+    def by_region(self) -> list[tuple[str, list[tuple[str, str]] | ProbeError]]:
+        """Return each region with its (address, node name) pairs, or with the error of listing them."""
+        with self._lock:
+            if self._listed is None:
+                self._listed = self._clusters.each_region(self._read_addresses)
+            return self._listed
+
+    def _read_addresses(self, cluster: Cluster) -> list[tuple[str, str]]:
+        """Return (address, node name). A node sends errors from the address of the device that leads back."""
+        found = []
+        for node in cluster.items("/api/v1/nodes"):
+            name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
+            found += [(each["address"], name) for each in node.get("status", {}).get("addresses") or ()]
+            found += [(annotations[key], name) for key in TUNNEL_ADDRESS_ANNOTATIONS if key in annotations]
+        if self._clusters.fleet.plan.cni is not Cni.CILIUM_CLUSTERMESH:
+            return found
+        for node in cilium_objects(cluster, "ciliumnodes"):
+            addresses = node.get("spec", {}).get("addresses") or ()
+            found += [(each.get("ip", ""), node["metadata"]["name"]) for each in addresses]
+        return found
+
+
+def trace_with_ttl(
+    clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod, nodes: NodeAddresses
+) -> Trace:
     """Trace a flow that `source` sends. The probes are sent together, so this takes little more than one timeout.
 
     Raises:
         ProbeError: an end of the flow could not send, or the nodes could not be listed.
     """
-    return _TtlTracer(clusters, probe_set, flow, source).run()
+    return _TtlTracer(clusters, probe_set, flow, source).run(nodes)
 
 
 @dataclass(frozen=True, eq=False)
@@ -73,7 +106,7 @@ class _TtlTracer:
         has_peers = flow.target.node and len(ends) > 1 and self._plan.underlay.probe_traffic
         self._peers = [pod for pod in first_on_each_node(probe_set) if has_peers and pod.node_key not in ends]
 
-    def run(self) -> Trace:
+    def run(self, node_addresses: NodeAddresses) -> Trace:
         """Send the probes, ask the target which of them have arrived, and name the senders of the errors."""
         senders = [*self._senders(reply=False), *(self._senders(reply=True) if self._target else ())]
         errors = self._send_all(senders, _send_one_way)
@@ -86,7 +119,7 @@ class _TtlTracer:
             raise ProbeError(f"{self._source.identity}: every probe was inconclusive")
         dropped = [spec for probe, spec in attempts if probe.outcome is ProbeOutcome.DROPPED]
         arrived = self._count_arrivals(dropped, meanwhile.result())
-        nodes, requests, replies = self._nodes_by_address(), list[TtlProbe](), list[TtlProbe]()
+        nodes, requests, replies = self._nodes_by_address(node_addresses), list[TtlProbe](), list[TtlProbe]()
         for sender, result in results.items():
             probes = replies if sender.reply else requests
             probes += self._with_nodes(sender.pod, [probe for probe, _ in result], nodes)
@@ -178,27 +211,15 @@ class _TtlTracer:
         # The source address may have been translated, and another client may use one of the ports.
         return max(Counter(address for address, port in clients if port in ports).values(), default=0)
 
-    def _nodes_by_address(self) -> dict[str, Place]:
+    def _nodes_by_address(self, node_addresses: NodeAddresses) -> dict[str, Place]:
         """Return the nodes of all clusters by each of their addresses. Raises ProbeError for a cluster of the flow."""
         nodes: dict[str, Place] = {}
-        for region, result in self._clusters.each_region(self._read_addresses):
+        for region, result in node_addresses.by_region():
             if not isinstance(result, ProbeError):
                 nodes |= {address: Place(region, name) for address, name in result}
             elif region in (self._flow.source.region, self._flow.target.region):
                 raise result
         return nodes
-
-    def _read_addresses(self, cluster: Cluster) -> list[tuple[str, str]]:
-        """Return (address, node name). A node sends errors from the address of the device that leads back."""
-        found = []
-        for node in cluster.items("/api/v1/nodes"):
-            name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
-            found += [(each["address"], name) for each in node.get("status", {}).get("addresses") or ()]
-            found += [(annotations[key], name) for key in TUNNEL_ADDRESS_ANNOTATIONS if key in annotations]
-        for node in cilium_objects(cluster, "ciliumnodes") if self._plan.cni is Cni.CILIUM_CLUSTERMESH else ():
-            addresses = node.get("spec", {}).get("addresses") or ()
-            found += [(each.get("ip", ""), node["metadata"]["name"]) for each in addresses]
-        return found
 
     def _with_nodes(self, pod: ProbePod, probes: Sequence[TtlProbe], nodes: dict[str, Place]) -> Iterator[TtlProbe]:
         """Add `TtlProbe.node`. A pod's interface has no address on its node, which then uses any of its others."""

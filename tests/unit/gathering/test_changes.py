@@ -325,7 +325,7 @@ def test_change_excuses_only_the_paths_that_depend_on_it(log, tracker, deleted, 
     tracker.update(PODS, deleted | {"spec": deleted["spec"] | {"nodeName": on}}, None, START)
     log.set_changes(tuple(tracker.changes))
     observation = Observation(START, at(5), Dependency.DATABASE, direct)
-    assert Repeater(log).is_in_doubt(violated(subject), observation) is excused
+    assert Repeater(log).is_pending_retry(violated(subject), observation) is excused
 
 
 @pytest.mark.parametrize(
@@ -340,7 +340,7 @@ def test_change_excuses_only_the_paths_that_depend_on_it(log, tracker, deleted, 
 def test_kube_proxy_excuses_no_connection_to_a_pod(log, tracker, name, subject, excused):
     tracker.update(PODS, pod(name) | {"spec": {"hostNetwork": True, "nodeName": "node-2"}}, None, START)
     log.set_changes(tuple(tracker.changes))
-    assert Repeater(log).is_in_doubt(violated(subject), Observation(START, at(5), Dependency.WORKLOADS)) is excused
+    assert Repeater(log).is_pending_retry(violated(subject), Observation(START, at(5), Dependency.WORKLOADS)) is excused
 
 
 def test_new_pod_is_placed_once_it_is_scheduled(tracker):

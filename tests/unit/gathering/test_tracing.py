@@ -40,7 +40,7 @@ def trace_with(facts, monkeypatch):
         clusters.policies = lambda: read_facts(facts_file(facts, "policies"), Policies)
         ends = read_facts(facts_file(facts, "reachability"), ReachabilityMatrix).endpoints
         pods = tuple(ProbePod(end.region, end.node, "", end.name, end.on_host, end.address) for end in ends)
-        monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source: tracer(flow))
+        monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source, _nodes: tracer(flow))
         monkeypatch.setattr(tracing, "TIME_LIMIT", timedelta(minutes=0 if cancel else 5))
         checks = [tracing.ViolatedCheck("NET-POD-002", [family], ())]
         tracing.trace_failures(SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks)
