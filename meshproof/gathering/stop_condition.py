@@ -78,7 +78,8 @@ class _LastingSymptom:
 
     def evaluate(self, samples: Samples, now: float) -> str:
         """Add a poll. Return a description of the symptom if it has lasted too long, or ""."""
-        if {sample.region for sample in samples.pods or ()} != self._regions:  # the next listing shows any restart
+        listed = {sample.region for sample in samples.pods or ()}
+        if listed != self._regions:  # the next listing shows any restart
             return ""
         values = {each.node: getattr(each, self._symptom.gauge) for each in samples.ranges or ()}
         total = sum(filter(None, values.values()))
@@ -98,11 +99,13 @@ class _LastingSymptom:
 
     def _follow_members(self, samples: Samples) -> bool:
         """Remember the pods. Return whether they are those of the last poll, and all nodes are Ready and live."""
-        pods = {(sample.region, pod) for sample in samples.pods or () for pod in sample.pods}
+        listings = samples.pods or ()
+        pods = {(sample.region, pod) for sample in listings for pod in sample.pods}
         is_unchanged = not self._pods or pods == self._pods
         self._pods = pods
         ready = sum(pod.ready for _, pod in pods)
-        live = [each.live_nodes for each in samples.ranges or () if each.live_nodes is not None]
+        ranges = samples.ranges or ()
+        live = [each.live_nodes for each in ranges if each.live_nodes is not None]
         return is_unchanged and min([ready, *live]) >= max(len(pods), self._planned)
 
 
@@ -147,7 +150,8 @@ class StopCondition:
         samples = sum((each.samples for _, each in self._polls), Samples())
         window = Window(since, now, unobserved=unobserved, only_new=True, polled=True)
         for each in measure_service(self._plan, self._baseline, samples, window):
-            if each.crashes > MAX_CRASHES or (each.streak and each.seconds >= self._limit):
+            has_lasted = each.streak and each.seconds >= self._limit
+            if has_lasted or each.crashes > MAX_CRASHES:
                 return f"the service degraded: {each.subject}: {each.describe()}"
         for symptom in self._lasting:
             if description := symptom.evaluate(poll.samples, now):

@@ -29,13 +29,14 @@ def unavailable_nodes(
     `nodes` and `pods` are all those of the region's cluster. A reason completes a sentence about the node.
     """
     ready = _ready_names(nodes)
-    bound = [pod for pod in pods if _node_of(pod) and not has_terminated(pod)]
+    bound = [pod for pod in filter(_node_of, pods) if not has_terminated(pod)]
     labels = {node["metadata"]["name"]: _labels(node) for node in nodes}
     names = sorted({*labels, *map(_node_of, bound)} - ready)
     if not (ready and names):
         return dict.fromkeys(names, "leaves its cluster without a Ready node")
     reasons = {name: _role(plan, Node(region, name, None, ready=False, labels=labels.get(name, ()))) for name in names}
-    running = (pod for pod in bound if _node_of(pod) in ready and pod.get("status", {}).get("phase") == "Running")
+    on_ready_nodes = [pod for pod in bound if _node_of(pod) in ready]
+    running = (pod for pod in on_ready_nodes if pod.get("status", {}).get("phase") == "Running")
     elsewhere = set(map(_shared_component, running))
     for pod in (pod for pod in bound if _node_of(pod) not in ready):
         if plan.database and may_be_member(pod, plan.database, region):

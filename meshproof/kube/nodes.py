@@ -31,7 +31,8 @@ def is_cordoned(node: KubeObject) -> bool:
 def became_unschedulable(node: KubeObject, *, after: datetime) -> bool:
     """Return whether `spec.unschedulable` may have been set after a time. Its taint, which has the time, follows it."""
     spec = node.get("spec") or {}
-    added = next((each.get("timeAdded") for each in spec.get("taints") or () if each["key"] == UNSCHEDULABLE_TAINT), "")
+    taints = spec.get("taints") or ()
+    added = next((each.get("timeAdded") for each in taints if each["key"] == UNSCHEDULABLE_TAINT), "")
     return bool(spec.get("unschedulable")) and (not added or datetime.fromisoformat(added) > after)
 
 
@@ -70,7 +71,8 @@ def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
     spec, labels = node.get("spec") or {}, node["metadata"].get("labels") or {}
     if not (pod_spec.get("nodeSelector") or {}).items() <= labels.items():
         return False
-    taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in BLOCKING_EFFECTS]
+    all_taints = spec.get("taints") or ()
+    taints = [taint for taint in all_taints if taint.get("effect") in BLOCKING_EFFECTS]
     if spec.get("unschedulable"):
         taints.append({"key": UNSCHEDULABLE_TAINT, "effect": "NoSchedule"})
     tolerations = pod_spec.get("tolerations") or ()
@@ -82,7 +84,9 @@ def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
         return False
     if toleration.get("operator") == "Exists":
         return toleration.get("key") in (None, "", taint["key"])
-    return toleration.get("key") == taint["key"] and (toleration.get("value") or "") == (taint.get("value") or "")
+    if toleration.get("key") != taint["key"]:
+        return False
+    return (toleration.get("value") or "") == (taint.get("value") or "")
 
 
 def matches_node_affinity(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:

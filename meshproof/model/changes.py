@@ -61,16 +61,23 @@ class ClusterChange:
     def is_at(self, location: Location) -> bool:
         """Return whether the object may be at one of the places. Without places, it may."""
         places = (*location.places, *location.targets)
-        local = (each.node for each in places if each.region == self.region)
-        return not places or any(not self.node or node in ("", self.node) for node in local)
+        if not places:
+            return True
+        local_nodes = {each.node for each in places if each.region == self.region}
+        if not self.node:
+            return bool(local_nodes)
+        return self.node in local_nodes or "" in local_nodes
 
     def is_on_path(self, location: Location) -> bool:
         """Return whether packets between the ends of a path may depend on the object."""
-        to_pods = location.has_both_ends and all(each.node or each.pod for each in location.targets)
-        if self.services_only and to_pods and location.traffic:  # a probe of a NodePort names no traffic
+        if not location.has_both_ends:
+            return True
+        to_pods = all(each.node or each.pod for each in location.targets)
+        bypasses_services = to_pods and location.traffic  # a probe of a NodePort names no traffic
+        if self.services_only and bypasses_services:
             return False
         affected = self if self.node_only else replace(self, node="")
-        return not location.has_both_ends or affected.is_at(location)
+        return affected.is_at(location)
 
     def __str__(self) -> str:
         return f"{self.region}: {self.description}"

@@ -314,16 +314,14 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
 
 
 def _addresses_in_several_clusters(nodes: Iterable[Node]) -> list[Finding]:
-    return [
-        Finding(
-            "nodes " + format_list(NodeRef(node.region, node.name) for node in holders),
-            "distinct InternalIPs",
-            f"each has {address}",
-            "the clusters are in separate networks with the same CIDR",
-        )
-        for address, holders in grouped((node.internal_ip, node) for node in nodes if node.internal_ip).items()
-        if len({node.region for node in holders}) > 1
-    ]
+    by_address = grouped((node.internal_ip, node) for node in nodes if node.internal_ip)
+    findings = []
+    for address, holders in by_address.items():
+        if len({node.region for node in holders}) > 1:
+            subject = "nodes " + format_list(NodeRef(node.region, node.name) for node in holders)
+            cause = "the clusters are in separate networks with the same CIDR"
+            findings.append(Finding(subject, "distinct InternalIPs", f"each has {address}", cause))
+    return findings
 
 
 @requirement("NET-ADDR-010")
@@ -401,9 +399,12 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
 def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding]:
     """Report each node once. A region has a finding only if those of its nodes do not account for their number."""
     nodes = [node for node in inventory.counted_nodes if node.region == region.name]
-    absent = [each for each in inventory.absent_nodes if each.unexpected and each.node.region == region.name]
-    registered, staying = len(nodes) + len(absent), sum(node.ready and not node.leaving for node in nodes)
-    if nodes and (registered < region.node_count or staying > region.node_counts[-1]):
+    unexpected = [each for each in inventory.absent_nodes if each.unexpected]
+    absent = [each for each in unexpected if each.node.region == region.name]
+    registered = len(nodes) + len(absent)
+    staying = sum(node.ready and not node.leaving for node in nodes)
+    has_wrong_count = registered < region.node_count or staying > region.node_counts[-1]
+    if nodes and has_wrong_count:
         yield Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(registered, 'node')} registered")
     for node in nodes:
         if not node.ready:
@@ -422,8 +423,8 @@ def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding
 
 def _nodes_with_identity(inventory: Inventory) -> list[Node]:
     """Return the verified nodes, and the absent ones that may return with their name and address."""
-    absent = (each.node for each in inventory.absent_nodes if each.unexpected and each.node.internal_ip)
-    return [*inventory.nodes, *absent]
+    absent = [each.node for each in inventory.absent_nodes if each.unexpected]
+    return [*inventory.nodes, *(node for node in absent if node.internal_ip)]
 
 
 def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:

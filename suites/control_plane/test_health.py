@@ -133,14 +133,17 @@ def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory
 
 
 def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
-    if inventory.gaps or not item.ready or item.ready >= (item.desired or 0):
+    if inventory.gaps or not item.ready:
+        return False
+    if item.desired is None or item.ready >= item.desired:
         return False
     absent = [each for each in inventory.absent_nodes if each.node.region == item.region]
     if item.name not in NEWEST_RELEASES:
         return item.ready + sum(each.unready_components.count(item.name) for each in absent) == item.desired
     # A DaemonSet's status can still count a deleted node, even one to which no pod was bound.
     nodes = [node for node in inventory.counted_nodes if node.region == item.region]
-    agents = (pod for pod in inventory.pods if pod.region == item.region and ("k8s-app", item.name) in pod.labels)
+    pods = [pod for pod in inventory.pods if pod.region == item.region]
+    agents = [pod for pod in pods if ("k8s-app", item.name) in pod.labels]
     served = {pod.node for pod in agents if pod.ready}
     verified = {node.name for node in inventory.nodes if node.region == item.region}
     return bool(verified) and verified <= served and item.ready >= len(nodes)
@@ -376,11 +379,11 @@ def test_all_sessions_are_established(
     planned = {region.name for region in plan.regions}
     absent = {each.node.internal_ip for each in inventory.absent_nodes if each.node.internal_ip}
     absent -= {node.internal_ip for node in inventory.counted_nodes}  # a successor may have the same address
-    sessions = [
-        session
-        for session in routing.sessions
-        if session.region in planned and (session.established or session.peer_address not in absent)
-    ]
+    sessions = []
+    for session in routing.sessions:
+        is_down_with_absent_peer = not session.established and session.peer_address in absent
+        if session.region in planned and not is_down_with_absent_peer:
+            sessions.append(session)
     nodes = {(node.region, node.name): node for node in planned_nodes(plan, inventory)}
     observed = {(session.region, session.node) for session in sessions}
     unauthenticated = Counter(peering.region for peering in configuration.peerings if not peering.authenticated)

@@ -178,7 +178,9 @@ def _resolves(dns: Dns, region: str, owner: str) -> bool:
 def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
     """Return a gap if a check of the forwards has none to examine, because the zones resolve by other means."""
     resolved = all(_resolves(dns, client.name, owner.name) for client, owner in plan.ordered_pairs())
-    if not resolved or plan.uses_clusterset or any(planned_forwards(plan, dns)):
+    if not resolved:
+        return []
+    if plan.uses_clusterset or any(planned_forwards(plan, dns)):
         return []
     return [Finding("the remote zones", "to be forwarded", "they resolve without a forward", controls=_RESOLUTION)]
 
@@ -332,17 +334,19 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
             found.gaps.append(_intermediary_gap(subject, other.name, rule.forward))
             continue
         pods = {server.address for server in dns.servers if server.region == other.name}
+        has_usable_target = not usable.isdisjoint(rule.forward.targets)
         for target in rule.forward.targets:
             found.examined += 1
             path = subject + f" to {_format_target(target)}"
-            if target not in usable and target[0] in pods and usable.intersection(rule.forward.targets):
+            is_unknown = bool(usable) and target not in usable
+            is_spare_pod = has_usable_target and target[0] in pods
+            if is_unknown and is_spare_pod:
                 found.warnings.append(f"{path}: {_describe_wrong_upstream(dns, target)}")
-                found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
-            elif usable and target not in usable and not _may_be_load_balancer(dns, other.name, target[0]):
+            elif is_unknown and not _may_be_load_balancer(dns, other.name, target[0]):
                 expected = f"a DNS address of {other.name}: {format_list(map(_format_target, sorted(usable)))}"
                 found.violations.append(Finding(path, expected, _describe_wrong_upstream(dns, target)))
-            else:
-                found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
+                continue
+            found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
         found.gaps += _unsupported_upstreams(subject, rule.forward)
         found.violations += _file_upstreams(subject, rule.forward, other.name)
     found.gaps += _resolved_without_forwards(plan, dns)
@@ -358,7 +362,9 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:
-    if regions := sorted({each.region for each in dns.frontends if each.balancer and each.address.is_global}):
+    balancers = [each for each in dns.frontends if each.balancer]
+    regions = sorted({each.region for each in balancers if each.address.is_global})
+    if regions:
         yield f"the DNS load balancer of {format_list(regions)} has a public address; see NET-DNS-017"
 
 

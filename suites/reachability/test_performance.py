@@ -132,7 +132,8 @@ def test_latency_within_budget_and_like_peers(plan: Plan, performance: PathPerfo
         advisory=not budgets.declares("rtt_spread"),
     )
     # One delay can exceed both limits, and is reported for the one that fails the gate.
-    violations = (over_budget or over_peers) if budgets.declares("rtt") else (over_peers or over_budget)
+    preferred, other = (over_budget, over_peers) if budgets.declares("rtt") else (over_peers, over_budget)
+    violations = preferred or other
     by_regions = group_by_regions((sample.pair, rtt) for sample in samples for rtt in sample.microseconds)
     return conclude(
         expected=f"pod RTT has a {expected}, and no node pair is slower than its peers",
@@ -183,11 +184,13 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
     slow = set()
     undecided = set()
     for pair, sample in samples.items():
-        if (sample.ceiling < limits[pair] and sample.transfers > 1) or window_limit(sample) < limits[pair]:
+        is_repeatedly_slow = sample.ceiling < limits[pair] and sample.transfers > 1
+        if is_repeatedly_slow or window_limit(sample) < limits[pair]:
             slow.add(pair)
         elif sample.steady < limits[pair]:
             undecided.add(pair)
-    fast = [sample for pair, sample in samples.items() if pair not in slow and pair not in undecided]
+    not_fast = slow | undecided
+    fast = [sample for pair, sample in samples.items() if pair not in not_fast]
     slow_places = localize({pair: (pair in slow, 1) for pair in samples if pair not in undecided})
     unclear = localize({pair: (pair in undecided, 1) for pair in samples})
     rates = group_by_regions((pair, sample.rate) for pair, sample in samples.items())
@@ -233,14 +236,12 @@ def _throughput_findings(
         # Nodes of different sizes have different bandwidths.
         only_below_peers = all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
         rate = median(min(sample.rate, window_limit(sample)) for sample in found)
-        suspects = [each.value for each in Rewrite if each not in harmless and all(each in rewrites(x) for x in found)]
         if any(window_limit(sample) < limits[sample.pair] for sample in found):
             cause, stalled = f"the path {Rewrite.WINDOW_SCALE.value}, which limits the data in flight", False
         elif stalled:
             cause = "full-size TCP segments are dropped"
         else:
-            cause = "traffic shaping, a saturated link or packet loss"
-            cause += f"; unlike faster ones, this path {format_list(suspects)}" if suspects else ""
+            cause = _describe_slow_path(found, harmless)
         yield Finding(
             place.name,
             f"at least {_mbit(min(limits[pair] for pair in place.pairs))}",
@@ -310,3 +311,13 @@ def _ms(time: float | timedelta) -> str:
 
 def _mb(bytes_per_second: float) -> str:
     return f"{bytes_per_second / 1e6:.3g} MB/s"
+
+
+def _describe_slow_path(samples: Iterable[ThroughputSample], harmless: set[Rewrite]) -> str:
+    """Return the likely cause, with the header rewrites that all `samples` show and no fast path does."""
+    common = set(Rewrite).intersection(*map(rewrites, samples)) - harmless
+    suspects = [each.value for each in Rewrite if each in common]
+    cause = "traffic shaping, a saturated link or packet loss"
+    if suspects:
+        cause += f"; unlike faster ones, this path {format_list(suspects)}"
+    return cause

@@ -267,9 +267,8 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     planned = {region.name for region in plan.regions}
     border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
-    peerings = [
-        each for each in configuration.peerings if each.region in planned and _is_cross_cluster(plan, each, owners)
-    ]
+    in_plan = [each for each in configuration.peerings if each.region in planned]
+    peerings = [each for each in in_plan if _is_cross_cluster(plan, each, owners)]
     violations: list[Finding] = []
     peered: set[tuple[str, str]] = set()
     for peering in peerings:
@@ -385,7 +384,8 @@ class _SessionIndex:
     def _wrong_as(self, node: Node, peer: Node, configured: int | None, planned: int) -> str:
         cause = f"the peer ASN is {configured}, but {planned} is planned"
         peerings = (each for each in self._peerings if each.as_number == configured)
-        if names := [each.name for each in peerings if peer_covers(each, node, peer)]:
+        names = [each.name for each in peerings if peer_covers(each, node, peer)]
+        if names:
             cause += f": see spec.asNumber of the BGPPeer {format_list(names)} in {node.region}"
         return cause
 
@@ -402,8 +402,8 @@ class _SessionIndex:
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
         """Return the ASN in the BGPPeers for the peer's address, if they agree."""
-        peerings = (each for each in self._peerings if each.peer_ip == peer.internal_ip and is_local(each, node))
-        numbers = {each.as_number for each in peerings}
+        to_peer = [each for each in self._peerings if each.peer_ip == peer.internal_ip]
+        numbers = {each.as_number for each in to_peer if is_local(each, node)}
         return numbers.pop() if len(numbers) == 1 else None
 
 
@@ -430,7 +430,8 @@ def _is_cross_cluster(plan: Plan, peering: BgpPeering, owners: Mapping[IPv4Addre
     if peering.peer_ip is None:
         return peering.peer_selector is None  # an unfinished BGPPeer
     region, others = plan.region(peering.region), plan.others(peering.region)
-    if peering.as_number != region.as_number and any(peering.as_number == other.as_number for other in others):
+    remote_as_numbers = {other.as_number for other in others} - {region.as_number}
+    if peering.as_number in remote_as_numbers:
         return True
     if not any(covers(other.node_cidrs, peering.peer_ip) for other in others):
         return False

@@ -97,7 +97,8 @@ def _unsupported(subject: str, reason: str) -> Finding:
 
 def _explain(plan: Plan, inventory: Inventory, federation: Federation, local: str, remote: str) -> _Explanation:
     """Return why `local` cannot read the kvstore of `remote`."""
-    ready = {pod.region for pod in inventory.pods if ("k8s-app", _KVSTORE) in pod.labels and pod.ready}
+    replicas = [pod for pod in inventory.pods if ("k8s-app", _KVSTORE) in pod.labels]
+    ready = {pod.region for pod in replicas if pod.ready}
     if ready and not inventory.gaps:  # otherwise the mesh may use external kvstores
         for region in (remote, local):  # with KVStoreMesh, the agents read the local one
             if region not in ready:
@@ -105,7 +106,8 @@ def _explain(plan: Plan, inventory: Inventory, federation: Federation, local: st
                 return _Explanation(f"no replica of {_KVSTORE} is Ready in {region}", Layer.CONTROL, remedy)
     name = mesh_name(plan.region(remote))
     probes = [each for each in federation.connects if (each.region, each.remote) == (local, name)]
-    if not probes or not all(each.outcome in OUTCOME_TEXT for each in probes):
+    all_failed = all(each.outcome in OUTCOME_TEXT for each in probes)
+    if not probes or not all_failed:
         return _Explanation()
     endpoints = format_list(f"{each.address}:{each.port} ({OUTCOME_TEXT[each.outcome]})" for each in probes)
     is_dropped = all(each.outcome is ProbeOutcome.DROPPED for each in probes)
@@ -136,7 +138,8 @@ def test_published_nodes_are_current_and_reached(
             violations.append(Finding(subject, f"address {node.internal_ip}", observed, cause, Layer.ADDRESSING))
     probed = probed_addresses(reachability)
     gaps += probe_gaps(plan, inventory, reachability, probed)
-    if failing := [node for node, results in probed.items() if results.failed - results.reached]:
+    failing = [node for node, results in probed.items() if results.failed - results.reached]
+    if failing:
         gaps.append(_unsupported(describe_nodes(failing, inventory), _PROBES_FAILED))
     return conclude(
         expected="every CiliumNode has the address of its node, and the other clusters reach the pods on that node",

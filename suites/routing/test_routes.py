@@ -512,7 +512,8 @@ class _Fib:
         if foreign := [hop for hop in hops if hop not in self.hosts or self.hosts[hop].region != remote.name]:
             return f"next hop {format_list(foreign)}, outside {remote.name}"
         outside = self.devices_outside_tunnel([node], route, remote.name)
-        if bypassing := [device for _, device, kind in outside if kind is not None]:
+        bypassing = [device for _, device, kind in outside if kind is not None]
+        if bypassing:
             return f"output device {format_list(bypassing)} (not the {self.plan.encapsulation.value} tunnel)"
         return None
 
@@ -588,7 +589,9 @@ class _Fib:
                 more_specific = routes.more_specific.get(block.cidr, ())
                 if not block.vacated:
                     yield nodes, block, _lowest_metric(routes.table.longest(block.cidr)), more_specific
-                elif borrowed := [route for route in more_specific if route.prefix in self.address_hosts]:
+                    continue
+                borrowed = [route for route in more_specific if route.prefix in self.address_hosts]
+                if borrowed:
                     yield nodes, block, None, borrowed
 
     def unrouted_addresses(self) -> Iterator[_Deviation]:
@@ -618,7 +621,8 @@ class _Fib:
         if address.vacated:
             return "no /32 route for the borrowed address"
         hops = self.next_hops(node, route) if route else ()
-        if wrong := [self.describe_host(hop) for hop in hops if hop and hop not in address.endpoints]:
+        wrong = [self.describe_host(hop) for hop in filter(None, hops) if hop not in address.endpoints]
+        if wrong:
             return f"no /32 route for the borrowed address, so the next hop is {format_list(wrong)}"
         return ""
 

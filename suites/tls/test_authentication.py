@@ -54,7 +54,9 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
             gaps.append(Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail))
     gaps += _coverage_gaps(plan, tls, {handshake.region for handshake in handshakes})
     gaps += gap_findings(gap for gap in tls.gaps if "console_cas" in gap.parts)
-    declared = [handshake for handshake in handshakes if tls.console_cas or not _is_separate(tls, handshake)]
+    declared = handshakes
+    if not tls.console_cas:
+        declared = [handshake for handshake in handshakes if not _is_separate(tls, handshake)]
     return conclude(
         expected=expected,
         examined=sum(bool(handshake.chain) for handshake in handshakes),
@@ -68,7 +70,8 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
 
 def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
     """Return whether a port presents another certificate than a node's, to which `ca_file` applies."""
-    of_nodes = {each.chain[0].fingerprint for each in tls.presented if each.port is DatabasePort.SQL and each.chain}
+    sql_chains = [each.chain for each in tls.presented if each.port is DatabasePort.SQL]
+    of_nodes = {chain[0].fingerprint for chain in sql_chains if chain}
     return bool(handshake.chain) and handshake.chain[0].fingerprint not in of_nodes
 
 
@@ -78,7 +81,8 @@ def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
         return f"TLS handshake failed: {handshake.detail}" if handshake.verified is False else ""
     if not handshake.chain[0].server and _is_separate(tls, handshake):
         return f"the client certificate of {handshake.chain[0].subject}, which lacks serverAuth"
-    if not chains_to(handshake.chain, {ca.key for ca in tls.console_cas or tls.trusted_cas}):
+    trusted = tls.console_cas or tls.trusted_cas
+    if not chains_to(handshake.chain, {ca.key for ca in trusted}):
         return f"certificate issued by an untrusted CA ({handshake.chain[-1].issuer})"
     return ""
 

@@ -161,14 +161,16 @@ def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate
     public, namespace = database.public_service_in(region), database.namespace(region)
     missing = sorted(name for name in dialled if not matches_hostname(certificate, name))
     for_clients = (f"{public}.{database.zone(region)}", f"{public}.{namespace}.svc", f"{public}.{namespace}", public)
-    if public != database.service_in(region) and not any(matches_hostname(certificate, name) for name in for_clients):
+    has_client_name = any(matches_hostname(certificate, name) for name in for_clients)
+    if public != database.service_in(region) and not has_client_name:
         missing.append(for_clients[0])
     if missing:
         observed = f"{format_list(missing, limit=8)} missing"
         return Findings(violations=[Finding(location, "a SAN for each name that peers and clients dial", observed)])
     usual = [name for name in planned_sans(plan, region) if not matches_hostname(certificate, name)]
     # With cert-manager, the Helm chart requests the address as a DNS name.
-    if "127.0.0.1" not in certificate.names and not any(address.is_loopback for address in certificate.addresses):
+    has_loopback_address = any(address.is_loopback for address in certificate.addresses)
+    if "127.0.0.1" not in certificate.names and not has_loopback_address:
         usual.append("127.0.0.1")
     harm = "an added pod" if database.pod_fqdn(region, "*") in usual else "a client that uses such a name"
     remark = f"{location}: {format_list(usual, limit=8)} missing, so {harm} would fail verification"
@@ -397,7 +399,8 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
 def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
     """Return whether pods have a root client key that no Secret holds. Their successors could not mount it."""
     stored = {entry.private_key for entry in tls.secrets if entry.region == region}
-    keys = (file.key for file in tls.files if file.region == region and file.path.endswith(f"/client.{ROOT}.key"))
+    files = [file for file in tls.files if file.region == region]
+    keys = [file.key for file in files if file.path.endswith(f"/client.{ROOT}.key")]
     return not stored.issuperset(keys)
 
 

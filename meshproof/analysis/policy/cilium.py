@@ -381,9 +381,12 @@ def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
         return []
     port = int(snapshot.options.settings.get("cluster-health-port") or _DEFAULT_HEALTH_PORT)
     probes = (Protocol.TCP, port), (Protocol.ICMP, _ICMP_TYPES["EchoRequest"])
-    rules = (rule for spec in specs for rule in spec.rules if _may_allow_nodes(rule, snapshot.options))
-    if any(_has_port(rule, *probe) for rule in rules for probe in probes):
-        return []
+    rules = [rule for spec in specs for rule in spec.rules]
+    for rule in rules:
+        if not _may_allow_nodes(rule, snapshot.options):
+            continue
+        if any(_has_port(rule, *probe) for probe in probes):
+            return []
     return sorted({spec.policy.name for spec in specs if Direction.INGRESS in spec.isolates})
 
 
@@ -396,16 +399,19 @@ def _selects_health(spec: Mapping[str, Any]) -> bool:
 def _may_allow_nodes(rule: AdditiveRule, options: EngineOptions) -> bool:
     if rule.deny or rule.direction is not Direction.INGRESS:
         return False
-    if rule.peers is None or rule.peers.unresolved or (rule.peers.blocks and options.cidrs_match("nodes")):
+    if rule.peers is None or rule.peers.unresolved:
+        return True
+    if rule.peers.blocks and options.cidrs_match("nodes"):
         return True
     nodes = {REMOTE_NODE: ""}, {REMOTE_NODE: "", API_SERVER: ""}
     return any(matches(selector, labels) for selector in rule.peers.selectors for labels in nodes)
 
 
 def _has_port(rule: AdditiveRule, protocol: Protocol, number: int) -> bool:
-    return rule.ports is None or any(
-        port.protocol is protocol and not port.name and port.first <= number <= port.last for port in rule.ports
-    )
+    if rule.ports is None:
+        return True
+    numbered = [port for port in rule.ports if not port.name]
+    return any(port.protocol is protocol and port.first <= number <= port.last for port in numbered)
 
 
 def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple[PortMatch, ...] | None:

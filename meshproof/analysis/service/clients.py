@@ -46,11 +46,7 @@ def _measure_client(
     # After a failover, both the leaseholder and its quorum may be a round trip farther away.
     limit = 2 * usual + max(MIN_EXTRA_LATENCY_S, 2 * plan.budgets.rtt.total_seconds())
     expected = _expected_downtime(plan, first, window)
-    held = [
-        (op, (op.invoked, end))
-        for op, end in _with_end_times(operations, window, limit)
-        if end > window.since and op.invoked < window.until and not is_within(op.invoked, expected)
-    ]
+    held = list(_unexpected_intervals(_with_end_times(operations, window, limit), window, expected))
 
     def is_down(op: Operation) -> bool:
         return is_error(op) or _latency(op) > limit + JITTER_S
@@ -59,8 +55,9 @@ def _measure_client(
         return not is_down(op) and _latency(op) > limit
 
     def indicator(kind: Kind, symptom: str, shows: Callable[[Operation], bool]) -> Indicator:
-        seen = [interval for op, interval in held if shows(op)]
-        proven = [interval for op, interval in held if shows(op) and not refusal_of(op)]
+        affected = [(op, interval) for op, interval in held if shows(op)]
+        seen = [interval for _, interval in affected]
+        proven = [interval for op, interval in affected if not refusal_of(op)]
         if kind is Kind.AVAILABILITY:
             proven += [(each.since, each.until) for each in join_interruptions(proven)]
         seconds = window.seconds(proven, [*expected, *window.unobserved.get(first.region, ())])
@@ -71,14 +68,25 @@ def _measure_client(
     errors = [op for op, _ in held if is_error(op)]
     down = indicator(Kind.AVAILABILITY, f"unavailable (errors: {format_errors(errors)})", is_down)
     yield replace(down, unknown=next(filter(None, map(refusal_of, errors)), ""))
-    slow = median([_latency(op) for op, _ in held if is_slow(op)] or [usual])
-    latency = indicator(Kind.LATENCY, _describe_latency(slow, usual), is_slow)
+    slow_latencies = [_latency(op) for op, _ in held if is_slow(op)]
+    latency = indicator(Kind.LATENCY, _describe_latency(median(slow_latencies or [usual]), usual), is_slow)
     yield replace(latency, slower=_final_slowdown(operations, usual, window.until))
+
+
+def _unexpected_intervals(
+    ended: Iterable[tuple[Operation, float]], window: Window, expected: list[Interval]
+) -> Iterator[tuple[Operation, Interval]]:
+    """Yield the operations that overlap the window, with their intervals, unless they began in `expected` downtime."""
+    for op, end in ended:
+        overlaps_window = end > window.since and op.invoked < window.until
+        if overlaps_window and not is_within(op.invoked, expected):
+            yield op, (op.invoked, end)
 
 
 def _final_slowdown(operations: Iterable[Operation], usual: float, until: float) -> str:
     """Describe the median latency of the last seconds if it is too high without a failover; otherwise return ""."""
-    last = [_latency(op) for op in operations if until - STABLE_S <= op.completed <= until and not is_error(op)]
+    recent = [op for op in operations if until - STABLE_S <= op.completed <= until]
+    last = [_latency(op) for op in recent if not is_error(op)]
     if last and median(last) > 2 * usual + FINAL_EXTRA_LATENCY_S:
         return _describe_latency(median(last), usual)
     return ""
@@ -104,7 +112,10 @@ def _with_end_times(operations: Sequence[Operation], window: Window, limit: floa
 
 def _expected_downtime(plan: Plan, operation: Operation, window: Window) -> list[Interval]:
     loses_quorum = operation.is_canary and operation.key not in spared_canaries(plan, window.impact)
-    lost = (interval for region, interval in window.lost.items() if loses_quorum or region == operation.region)
+    if loses_quorum:
+        lost = list(window.lost.values())
+    else:
+        lost = [interval for region, interval in window.lost.items() if region == operation.region]
     return [*lost, *window.ignored.get(operation.region, ())]
 
 
@@ -125,7 +136,8 @@ class Performance:
     @classmethod
     def of(cls, operations: Iterable[Operation], since: float, until: float) -> "Performance":
         """Measure the operations that completed in an interval (s, monotonic)."""
-        latencies = [_latency(op) for op in operations if since < op.completed <= until and not is_error(op)]
+        completed = [op for op in operations if since < op.completed <= until]
+        latencies = [_latency(op) for op in completed if not is_error(op)]
         return cls(median(latencies), len(latencies) / (until - since)) if latencies else cls()
 
     def compare(self, baseline: "Performance") -> str:

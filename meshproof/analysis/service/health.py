@@ -110,7 +110,8 @@ def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
     for region in (each.name for each in plan.regions):
         planned = database_of(plan).replicas_in(region)
         live = len(nodes[region, True])
-        if live + unlocated >= planned or nodes[region, None] or nodes["", None]:
+        has_unknown_liveness = nodes[region, None] or nodes["", None]
+        if live + unlocated >= planned or has_unknown_liveness:
             continue
         dead = format_list(describe_database_node(plan, node) for node in nodes[region, False])
         observed = pluralize(live, "live node") + (f"; {dead} not live" if dead else "")
@@ -167,7 +168,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
     for (source_region, target_region), links in pairs.items():
         subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
         reported = [known.get(link) for link in links]
-        broken = [link for link in reported if link and link.healthy is False]
+        broken = [link for link in filter(None, reported) if link.healthy is False]
         unreported = sum(link is None or link.healthy is None for link in reported)
         if broken:
             observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"

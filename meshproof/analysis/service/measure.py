@@ -35,11 +35,13 @@ class Samples:
 
     def between(self, since: float, until: float) -> "Samples":
         """Return those that were completed in an interval (s, monotonic)."""
-        return Samples(
-            [op for op in self.operations if since <= op.completed <= until],
-            self.ranges and [each for each in self.ranges if since <= each.at <= until],
-            self.pods and [each for each in self.pods if since <= each.at <= until],
-        )
+        operations = [op for op in self.operations if since <= op.completed <= until]
+        ranges, pods = self.ranges, self.pods
+        if ranges:
+            ranges = [each for each in ranges if since <= each.at <= until]
+        if pods:
+            pods = [each for each in pods if since <= each.at <= until]
+        return Samples(operations, ranges, pods)
 
     def __add__(self, other: "Samples") -> "Samples":
         """Return the observations of both."""

@@ -68,7 +68,8 @@ def measure_ranges(
         for snapshot in snapshots:
             predicted = window.impact.ranges if len(snapshot.survivors) < len(plan.regions) else 0
             # Any number of requests and replicas may wait for a range that was predicted to lose its quorum.
-            value = count(snapshot) if snapshot.survivors and (of_ranges or not predicted) else 0
+            is_comparable = of_ranges or not predicted
+            value = count(snapshot) if snapshot.survivors and is_comparable else 0
             levels.append((snapshot.at, value and max(0, value - predicted)))
         return levels
 
@@ -97,15 +98,22 @@ def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
     if live is None:
         return _by_node(snapshot.surviving) if snapshot.is_complete else []
     everyone = _by_node([sample for samples in snapshot.samples.values() for sample in samples])
-    nodes = [each for each in everyone if each.live_nodes is None or 2 * each.live_nodes > live]
+
+    def sees_majority(sample: RangeSample) -> bool:
+        return sample.live_nodes is None or 2 * sample.live_nodes > live
+
+    nodes = list(filter(sees_majority, everyone))
     return nodes if len(nodes) >= live else []
 
 
 def _sum(gauge: str, snapshot: _Snapshot[RangeSample]) -> int | None:
-    """One node suffices to show a symptom. Its absence needs all of them."""
+    """Return the sum of a gauge over the surviving nodes. If it is 0 and a node was not read, return None."""
     values = [getattr(sample, gauge) for sample in _by_node(snapshot.surviving)]
     total: int = sum(filter(None, values))
-    return total if total or (None not in values and _majority(snapshot)) else None
+    if total:
+        return total
+    all_were_read = None not in values and _majority(snapshot)
+    return 0 if all_were_read else None
 
 
 def _leaderless(snapshot: _Snapshot[RangeSample]) -> int | None:
@@ -144,7 +152,10 @@ def measure_pods(
 
 def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], window: Window) -> Counter[str]:
     """Count the restarts of containers by pod. A rollout or an eviction replaces the pod instead."""
-    unready = {pod.uid for sample in baseline for pod in sample.pods if window.only_new and not pod.ready}
+    unready: set[str] = set()
+    if window.only_new:
+        for sample in baseline:
+            unready.update(pod.uid for pod in sample.pods if not pod.ready)
     crashed: Counter[str] = Counter()
     for region, own in grouped((x.region, x) for x in sorted({*baseline, *samples}, key=lambda x: x.at)).items():
         for earlier, later in pairwise(own):
@@ -180,7 +191,8 @@ def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Wind
 def _describe_unread(times: Sequence[float], window: Window) -> str:
     within = [window.since, *(at for at in times if at > window.since), window.until]
     longest = max(later - at for at, later in pairwise(within))
+    is_stale = not times or window.until - times[-1] > MAX_AGE_S
     # In the middle, allow for a sample to expire, and for the liveness of a lost node to catch up with that.
-    if not times or window.until - times[-1] > MAX_AGE_S or longest > 2 * MAX_AGE_S:
+    if is_stale or longest > 2 * MAX_AGE_S:
         return f"not read in all regions for {longest:.0f} s"
     return ""

@@ -47,8 +47,9 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     others = {node for node, pod in pods.items() if pod in database.pods and pod not in first}
     spared = others if mode in SINGLE_POD_MODES else None
     units = [unit for unit in database.placement if loses_quorum(plan, database, unit, regions, spared)]
-    lost = grouped((name, unit.unit) for unit in units if not unit.dropped for name in _databases(unit))
-    required = [unit for unit in units if not (unit.dropped or is_declared(plan, unit))]
+    in_use = [unit for unit in units if not unit.dropped]
+    lost = grouped((name, unit.unit) for unit in in_use for name in _databases(unit))
+    required = [unit for unit in in_use if not is_declared(plan, unit)]
     exempt = tuple(sorted(set(lost).difference(*map(_databases, required))))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
     if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
@@ -98,7 +99,9 @@ def unavailable_ranges(
     latest: dict[str, int] = {}
     totals: dict[float, int] = {}
     for sample in sorted(samples, key=lambda sample: sample.at):
-        if sample.region in regions and since <= sample.at < until and sample.unavailable is not None:
+        if sample.unavailable is None:
+            continue
+        if sample.region in regions and since <= sample.at < until:
             latest[sample.node] = sample.unavailable
             totals[sample.at] = sum(latest.values())
     return list(totals.items())
@@ -140,7 +143,8 @@ def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataF
     partly_exempt = _partly_exempt_canaries(database_of(plan), impact)
     for canary in measure_data(outage, outage.canaries, surviving_regions(plan, outage)):
         found.canaries[canary.data] = max(canary.downtime, found.canaries.get(canary.data, 0.0))
-        if canary.data in spared | partly_exempt and (canary.downtime > budget or not canary.resumed):
+        misses_rto = canary.downtime > budget or not canary.resumed
+        if misses_rto and canary.data in spared | partly_exempt:
             queries = [op for op in outage.canaries if (op.key, op.region) == (canary.data, canary.region)]
             observed = f"unavailable for {canary.downtime:.1f} s (errors: {format_errors(queries)})"
             if canary.data in partly_exempt:

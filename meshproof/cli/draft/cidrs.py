@@ -91,7 +91,10 @@ def omit_remote_pools(surveys: Sequence[Survey]) -> None:
         if PODS not in survey.region:
             continue
         local, remote = pod_addresses(survey), [*pod_addresses(other), *other.used.get(SERVICES, ())]
-        if own := [cidr for cidr in survey.used[PODS] if overlaps(local, cidr) or not overlaps(remote, cidr)]:
+        unused = [cidr for cidr in survey.used[PODS] if not overlaps(local, cidr)]
+        foreign = [cidr for cidr in unused if overlaps(remote, cidr)]
+        own = [cidr for cidr in survey.used[PODS] if cidr not in foreign]
+        if own:
             survey.used[PODS], survey.region[PODS] = own, replace(survey.region[PODS], value=_value(own))
 
 
@@ -141,11 +144,19 @@ def _shared_subnets(survey: Survey, other: Survey) -> set[str]:
     pair = (survey, other)
     # A subnet is in one cloud region. In two, similar addresses mean VPCs with the same CIDR.
     one_region = survey.node_values(REGION_LABEL) & other.node_values(REGION_LABEL)
-    if one_region and all(_allocates_per_pod(each) and each.cni["kind"].value == Cni.NATIVE.value for each in pair):
+    if one_region and all(map(_has_native_pod_addresses, pair)):
         return {NODES, PODS}
-    if any(_allocates_per_pod(each) and overlaps(each.used.get(PODS, ()), *_node_addresses(each)) for each in pair):
+    if any(map(_has_pods_in_node_subnet, pair)):
         return set()
     return {NODES}
+
+
+def _has_native_pod_addresses(survey: Survey) -> bool:
+    return _allocates_per_pod(survey) and survey.cni["kind"].value == Cni.NATIVE.value
+
+
+def _has_pods_in_node_subnet(survey: Survey) -> bool:
+    return _allocates_per_pod(survey) and overlaps(survey.used.get(PODS, ()), *_node_addresses(survey))
 
 
 def _share_node_subnet(survey: Survey, other: Survey) -> bool:

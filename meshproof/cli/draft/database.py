@@ -16,7 +16,7 @@ from typing import Any
 from meshproof.analysis.parsers.cockroach import expanded_start
 from meshproof.analysis.policy.model import Direction
 from meshproof.cli.draft.document import Entries, Entry, assumed, estimated, merge, observed
-from meshproof.cli.draft.policies import read_cluster_policies
+from meshproof.cli.draft.policies import ClusterPolicies, read_cluster_policies
 from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.database import command_of, database_container, literal_environment, select_database_pods
@@ -93,11 +93,11 @@ def _mapped_region(survey: Survey) -> str:
 
 def _locality_mappings(pod: KubeObject) -> list[KubeObject]:
     """Source: manifests/crdb_node.go in https://github.com/cockroachdb/cockroachdb-operator."""
-    words = [word for container in pod["spec"].get("initContainers") or () for word in command_of(container)]
+    containers = pod["spec"].get("initContainers") or ()
+    words = [word for container in containers for word in command_of(container)]
+    arguments = [text for flag, text in pairwise(words) if flag == "-locality-mappings"]
     with ignore_errors("reading the locality mappings", ValueError, TypeError):
-        return [
-            dict(each) for flag, text in pairwise(words) if flag == "-locality-mappings" for each in json.loads(text)
-        ]
+        return [dict(each) for text in arguments for each in json.loads(text)]
     return []
 
 
@@ -122,7 +122,8 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
     section["namespaces"] = observed(namespaces, "the pods")
     for key in REGIONAL_KEYS:
         values = {name: survey.database[key].value for name, survey in found.items()}
-        if others := {name: value for name, value in values.items() if value != section[key].value}:
+        others = {name: value for name, value in values.items() if value != section[key].value}
+        if others:
             section[f"{key}_by_region"] = observed(others, "remove it if the regions should not differ")
     section["single_region"] = assumed([], "every SQL database must survive a region's loss; list the exceptions")
     for name in regions.keys() - found.keys():
@@ -135,17 +136,12 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
     survey = next(each for each in regions.values() if each.members)
     clusters = [read_cluster_policies(each) for each in regions.values() if each.members]
     with survey.reading(f"the annotation {POLICY_INTENT}"):
-        if intent := _installed_intent([policy for each in clusters for policy in each.objects]):
+        policies = [policy for each in clusters for policy in each.objects]
+        if intent := _installed_intent(policies):
             return _describe_intent(intent), True
     directions = {direction for each in clusters for direction in each.directions}
     region_label = _region_label(regions)
-    labels = sorted(_service_selector(survey).items(), key=lambda label: (label[0] == region_label, label))
-    # A label with the name of a Helm release may differ by region.
-    selectors = [_service_selector(each).items() for each in regions.values() if each.members]
-    labels = [label for label in labels if all(label in selector for selector in selectors)] or labels
-    candidates = (*labels, *_common_labels(regions))
-    selected = (label for label in candidates if any(each.selects_by(label[0]) for each in clusters))
-    key, value = next(selected, labels[0])
+    key, value = _database_label(regions, clusters, region_label)
     ports = database["ports"].value
     roles = {
         DATABASE: observed(f"{key}={value}", "the label by which policies or the headless Service select it"),
@@ -160,6 +156,22 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
     if directions == {Direction.INGRESS}:
         section["ingress_only"] = observed(True, "no policy restricts the database's egress")
     return section, bool(directions)
+
+
+def _database_label(
+    regions: Mapping[str, Survey], clusters: Sequence[ClusterPolicies], region_label: str
+) -> tuple[str, str]:
+    """Return the label for the database's role: one by which a policy selects, or else one of the headless Service."""
+    selectors = [_service_selector(each).items() for each in regions.values() if each.members]
+    labels = sorted(selectors[0], key=lambda label: (label[0] == region_label, label))
+    # A label with the name of a Helm release may differ by region.
+    in_all_regions = set(labels).intersection(*selectors)
+    if in_all_regions:
+        labels = [label for label in labels if label in in_all_regions]
+    for key, value in (*labels, *_common_labels(regions)):
+        if any(each.selects_by(key) for each in clusters):
+            return key, value
+    return labels[0]
 
 
 def _common_labels(regions: Mapping[str, Survey]) -> list[tuple[str, str]]:

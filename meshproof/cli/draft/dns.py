@@ -46,7 +46,10 @@ def read_dns(survey: Survey) -> None:
         if domain and not servers.pods
         else load_configuration(read_configuration(survey.cluster, servers))
     )
-    if domain and all(rule.zone == "." for rule in zone_forwards(survey.corefile)):
+    if not domain:
+        return
+    has_stub_domains = any(rule.zone != "." for rule in zone_forwards(survey.corefile))
+    if not has_stub_domains:
         basis = "Cloud DNS, because kube-dns has a custom domain and no stub domains"
         survey.region.setdefault("node_local_dns", estimated(str(CLOUD_DNS), basis))
 

@@ -53,7 +53,8 @@ def _designs(survey: Survey) -> Iterator[str]:
 def _advertises_host_port(pod: KubeObject) -> bool:
     """A host port alone may serve only clients, and the node's address alone may be that of a monitoring agent."""
     container = database_container(pod["spec"], DatabasePlan())
-    if not any(port.get("hostPort") for port in container.get("ports") or ()):
+    ports = container.get("ports") or ()
+    if not any(port.get("hostPort") for port in ports):
         return False
     command = " ".join(command_of(container))
     for variable in container.get("env") or ():
@@ -87,7 +88,8 @@ def _is_external(survey: Survey, address: str) -> bool:
         return True
     labels = host.split(".")
     is_short_name = labels[1:-1] == [survey.database["service"].value]
-    if is_short_name or "svc" in labels or host.endswith(".cluster.local"):
+    is_service_name = "svc" in labels or host.endswith(".cluster.local")
+    if is_short_name or is_service_name:
         return False
     namespace = survey.members[0]["metadata"]["namespace"]
     return len(labels) > 2 and labels[-1].isalpha() and labels[-1] != namespace
@@ -95,5 +97,7 @@ def _is_external(survey: Survey, address: str) -> bool:
 
 def _exposes_each_pod(survey: Survey) -> bool:
     exposed = [each for each in survey.services if each["spec"].get("type") in ("LoadBalancer", "NodePort")]
-    backends = [[pod for pod in survey.members if service_selects(service, pod)] for service in exposed]
+    backends = []
+    for service in exposed:
+        backends.append([pod for pod in survey.members if service_selects(service, pod)])
     return all([pod] in backends for pod in survey.members)

@@ -245,8 +245,12 @@ class Watcher:
         self._show(states)
 
     def _describe_missing_pods(self, region: str) -> list[str]:
-        last = next((each for each in reversed(self._window.pods or ()) if each.region == region), None)
-        if self._plan.database and last and last.ready < (planned := database_of(self._plan).replicas_in(region)):
+        listings = self._window.pods or ()
+        last = next((each for each in reversed(listings) if each.region == region), None)
+        if last is None or self._plan.database is None:
+            return []
+        planned = database_of(self._plan).replicas_in(region)
+        if last.ready < planned:
             return [f"{last.ready} of {planned} database pods Ready"]
         return []
 
@@ -260,7 +264,9 @@ class Watcher:
 
     def _check_rejoin(self) -> bool:
         """Return, and remember, whether all nodes are back and the database is healthy and about as fast as before."""
-        if self._is_degraded() or any(each.worse for each in self._recent_indicators()):
+        if self._is_degraded():
+            return False
+        if any(each.worse for each in self._recent_indicators()):
             return False
         self._rejoined = not self._end_state_problem()
         self._collect()  # the health check can take long

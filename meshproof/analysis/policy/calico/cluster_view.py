@@ -101,7 +101,7 @@ class ClusterView:
         self._snapshot = snapshot
         self.resources = _selectable_resources(snapshot, cluster)
         self.has_pods = any(isinstance(resource, Endpoint) for resource in self.resources)
-        self.remote_pods = tuple(pod for pod in snapshot.endpoints if is_selectable(pod) and pod.cluster != cluster)
+        self.remote_pods = tuple(pod for pod in filter(is_selectable, snapshot.endpoints) if pod.cluster != cluster)
         self.index = LabelIndex([_labels(resource, snapshot) for resource in self.resources])
         self._positions = {_key(resource): position for position, resource in enumerate(self.resources)}
         self._local = to_bitset(position for position, endpoint in self._endpoints() if endpoint.cluster == cluster)
@@ -250,9 +250,11 @@ class ClusterView:
 
 def _selectable_resources(snapshot: PolicySnapshot, cluster: str) -> tuple[Selectable, ...]:
     """Federation shares the endpoints of other clusters, but not their network sets."""
-    federated = snapshot.options.federation
-    pods = (pod for pod in snapshot.endpoints if is_selectable(pod) and (federated or pod.cluster == cluster))
-    hosts = (host for host in snapshot.host_endpoints if federated or host.cluster == cluster)
+    pods = list(filter(is_selectable, snapshot.endpoints))
+    hosts = list(snapshot.host_endpoints)
+    if not snapshot.options.federation:
+        pods = [pod for pod in pods if pod.cluster == cluster]
+        hosts = [host for host in hosts if host.cluster == cluster]
     sets = (network_set for network_set in snapshot.network_sets if network_set.cluster == cluster)
     return (*pods, *hosts, *sets)
 
