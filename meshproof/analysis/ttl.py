@@ -58,7 +58,7 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     """
     flow = trace.flow
     failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
-    rate = len(failed) / len(trace.attempts)
+    rate = _failure_rate(trace, probes)
     requests = _Direction(probes.requests, flow.source, flow.target, flow.target_address, rate, trace.tunnelled)
     replies = _Direction(probes.replies, flow.target, flow.source, flow.source_address, rate, trace.tunnelled)
     request, reply = requests.locate(), replies.locate()
@@ -72,6 +72,15 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     if probes.arrived == 0 or request.last < Position.RECEIVING_POD:
         return request, False
     return request, None
+
+
+def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
+    """Return the share of the flow's requests that fail. Those with a low TTL count too, if it suffices to arrive."""
+    limited = [each for each in probes.requests if each.role is ProbeRole.FLOW and each.ttl < FULL_TTL]
+    sufficient = {each.ttl for each in limited if each.outcome is ProbeOutcome.OPEN}
+    outcomes = [each.outcome for each in trace.attempts]
+    outcomes += [each.outcome for each in limited if each.ttl in sufficient]
+    return 1 - outcomes.count(ProbeOutcome.OPEN) / len(outcomes)
 
 
 class _Direction:
