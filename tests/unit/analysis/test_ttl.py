@@ -57,8 +57,8 @@ CASES = {
     "an unknown address in the pod CIDR": ("XX/++/++ aa/aa XX/xx", f"{ANY} target-pod"),
     "some, and the rate limit": (".+.+/++++++++/++ aa bbbbbb..........", ANY),
     "some, and no rate limit": (".+.+/++++++++/++ aa bbbbbbbbbbbbbbbb", "target-node"),
-    "few of the attempts, by chance": (".+++/++++++++/++ aa bbbbbbbbbbbbbbbb", ANY),
-    "few of the attempts, and more with a TTL that suffices": (".+++ aa bbbbbbbbbbbbbbbb .+.+", "target-node"),
+    "too few to rule out chance": ("..++++++ aa bbbbbbbbbbbbbbbb", ANY),
+    "few, and more with a TTL that suffices": ("..++++++ aa bbbbbbbbbbbbbbbb .+.+.+.+", "target-node"),
     "some, before the target node": (".+.+/++++++++/++ aa b.b..bbb.b......", "source-node network"),
     "some of all traffic": (".+.+/+.++.+++/++ aa b.b..bbb.b......", ANY),
 }
