@@ -37,7 +37,7 @@ questions:
   mtu:
     title: MTU and encapsulation
     essential:
-      NET-MTU-001: "{packets} fit the paths between the clusters{tunnel}"
+      NET-MTU-001: "{size_fits} the paths between the clusters{tunnel}"
       NET-MTU-002: The probed paths between the clusters handle large packets
       NET-MTU-003: Bulk transfers between the {regions} clusters arrive unchanged
       NET-MTU-004: Pod traffic between the clusters is in the planned tunnel
@@ -57,7 +57,7 @@ questions:
     essential:
       NET-DNS-006: All {regions} clusters resolve every database pod
       NET-DNS-005: Each cluster reaches the DNS servers of {other_clusters}
-    related: [NET-DNS]
+    related: [NET-DNS, NET-POL-009]
     refuted_by:
       NET-DNS-006: A database name does not resolve correctly
       NET-DNS-007: Database pods do not resolve each other

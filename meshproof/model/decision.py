@@ -24,7 +24,7 @@ from meshproof.model.verdict import (
 )
 
 _GROUNDS = {
-    Ground.MEASURED: "it was measured",
+    Ground.MEASURED: "the run observed the failure",
     Ground.DECLARED: "it differs from the environment file",
     Ground.PROVEN: "the objects prove it",
     None: "the requirement is a MUST",

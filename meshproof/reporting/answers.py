@@ -8,7 +8,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import FILE, Question
-from meshproof.model.facts import Inventory, Mtu, ProbeProtocol, ProbeScope, ReachabilityMatrix
+from meshproof.model.facts import Enforcement, Inventory, Mtu, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.fleet import Capability, reads_kernel_routes
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import DATABASE, Cni, Plan
@@ -32,23 +32,27 @@ class Measured:
         nodes: those of all clusters, including any that the run excluded.
         probed_nodes: those whose probe pods sent to another cluster.
         packet_size: the largest IP packet, in bytes, that passed every probed path between pods of two clusters.
+        full_scan: whether every database pod that was scanned for ingress was scanned on all its TCP ports.
     """
 
     nodes: int = 0
     probed_nodes: int = 0
     packet_size: int = 0
+    full_scan: bool = False
 
     @classmethod
-    def of(cls, inventory: Inventory, matrix: ReachabilityMatrix, mtu: Mtu) -> Self:
+    def of(cls, inventory: Inventory, matrix: ReachabilityMatrix, mtu: Mtu, enforcement: Enforcement) -> Self:
         """Return the numbers in the facts of a run."""
         probes = matrix.select(ProbeScope.BETWEEN_CLUSTERS, ProbeProtocol.TCP)
         senders = [matrix.endpoints[index] for index in set(probes.source)]
         pod_paths = [path for path in mtu.paths if not path.source.on_host]
         sizes = [path.largest or 0 for path in pod_paths]
+        ingress_scans = [each for each in enforcement.sweeps if each.control is not None]
         return cls(
             nodes=len(inventory.nodes) + len(inventory.excluded_nodes),
             probed_nodes=len({(each.region, each.node) for each in senders}),
             packet_size=min(sizes, default=0),
+            full_scan=bool(ingress_scans) and not any(each.ports for each in ingress_scans),
         )
 
 
@@ -75,8 +79,9 @@ def answer_questions(
         file: the environment file, as the next steps name it.
         whole_run: the command that repeats the run without filters.
     """
-    evidence = {} if access is None else _describe_evidence(results, plan, access)
-    fields = _sentence_fields(results, plan, measured or Measured())
+    measured = measured or Measured()
+    evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
+    fields = _sentence_fields(results, plan, measured)
     run = _Run(results, plan, evidence, stand_ins, outages, fields, file, whole_run)
     return tuple(_answer(_Basis.of(question, results), run) for question in results.questions)
 
@@ -221,7 +226,7 @@ def _sentence_fields(results: RunResults, plan: Plan, measured: Measured) -> dic
         "regions": str(len(plan.regions)),
         "other_clusters": _describe_other_clusters(len(plan.regions) - 1),
         "nodes": _describe_nodes(measured),
-        "packets": f"Packets of {measured.packet_size} bytes" if measured.packet_size else "Full-size packets",
+        "size_fits": f"Packets of {measured.packet_size} bytes fit" if measured.packet_size else "The pods' MTU fits",
         "tunnel": ", in the planned tunnel" if "NET-MTU-004" in met else "",
     }
 
@@ -311,18 +316,21 @@ def _stand_in_note(question: Question, stand_ins: Collection[str]) -> str:
     return f"{format_list(names)} {noun}"
 
 
-def _describe_evidence(results: RunResults, plan: Plan, access: Collection[Capability]) -> dict[str, str]:
+def _describe_evidence(
+    results: RunResults, plan: Plan, access: Collection[Capability], measured: Measured
+) -> dict[str, str]:
     """Say by question where the evidence is from, and what a reader might wrongly take to be part of it."""
     decided = {row.requirement.id for row in results.rows if row.verdict in _DECIDED}
     enters_pods = Capability.WORKLOAD_PROBES in access
     senders = "the database's pods" if enters_pods else "test pods"
+    sampled = "other nodes and egress sampled" if measured.full_scan else "ports sampled"
     return {
         "routes": _route_evidence(plan, access, decided),
         "pods": _pod_evidence(plan, from_database=enters_pods and "NET-POL-005" in decided),
         "mtu": _tunnel_evidence(access, decided),
         "dns": _pod_evidence(plan, from_database=Capability.SECRETS in access and "NET-DNS-007" in decided),
         SURVIVAL: "" if Capability.DISRUPTION in access else "from the placement of replicas; no outage",
-        "ports": f"from the policies and {senders}; other nodes and egress sampled",
+        "ports": f"from the policies and {senders}; {sampled}",
     }
 
 

@@ -219,6 +219,7 @@ def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tu
         read_family(run, "inventory", Inventory((), (), ())),
         read_family(run, "reachability", ReachabilityMatrix((), (), ())),
         read_family(run, "mtu", Mtu()),
+        read_family(run, "enforcement", Enforcement((), ())),
     )
     return answer_questions(
         report.gate.results,

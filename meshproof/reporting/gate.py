@@ -48,7 +48,7 @@ class GateEffect:
 
     @property
     def text(self) -> str:
-        """Such as "fails the gate because it was measured"; "" without a reason."""
+        """Such as "fails the gate because the run observed the failure"; "" without a reason."""
         effect = "fails" if self.exit_code else "does not fail"
         return f"{effect} the gate because {self.reason}" if self.reason else ""
 

@@ -357,6 +357,15 @@ class Compliance(_Model):
         first = {self.cause_label: self.root_cause} if self.root_cause else {}
         return first | {f"{self.cause_label} {number}": each for number, each in enumerate(self.other_causes, start=2)}
 
+    def traced(self, cause: RootCauseEntry) -> str:
+        """Return where the first flow that a cause can explain was lost; "" if none was traced or it has a setting."""
+        if cause.setting:  # which is more exact than a hop
+            return ""
+        explained = {cause.requirement, *cause.explains}
+        traces = [each for each in self.traces if explained.intersection(each.requirements)]
+        traces.sort(key=lambda each: each.loss is None)
+        return traces[0].summary if traces else ""
+
     def consequences(self, cause: RootCauseEntry) -> list[RequirementEntry]:
         """Return the violated and the inconclusive requirements that follow from a cause, in this order."""
         undecided = (row for row in self.requirements if row.verdict is Outcome.INCONCLUSIVE)

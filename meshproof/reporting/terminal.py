@@ -268,6 +268,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         priority, colour = _Priority.NORMAL, "yellow"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], 2, priority, colour)
+        yield _Field("  remedy", [cause.remedy], None, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
@@ -288,8 +289,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     yield _Field("  violates", [f"{row.id}; {row.gate}"], 2)
     yield _Field("  risk", [row.risk], None, _Priority.HIGH)
     yield _Field(f"  {cause.text_label}", [cause.text], None)
-    if not cause.setting:  # which is more exact than a hop
-        yield _traces(compliance, cause)
+    yield _Field("  traced", [compliance.traced(cause)], 3, _Priority.HIGH)
     yield _Field("  remedy", [cause.remedy], None)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
@@ -306,14 +306,6 @@ def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> It
     yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], 2, _Priority.NORMAL, "yellow")
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)
     yield _Field("  remedy", [cause.remedy], None, _Priority.NORMAL)
-
-
-def _traces(compliance: Compliance, cause: RootCauseEntry) -> _Field:
-    """Return where the first flow that this cause can explain was lost."""
-    explained = {cause.requirement, *cause.explains}
-    traces = [each for each in compliance.traces if explained.intersection(each.requirements)]
-    traces.sort(key=lambda each: each.loss is None)
-    return _Field("  traced", [each.summary for each in traces[:1]], 3, _Priority.HIGH)
 
 
 def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:

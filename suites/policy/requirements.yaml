@@ -18,7 +18,7 @@ requirements:
         A probe is blocked, and either a policy rule denies it or other traffic passes between the same nodes.
       inconclusive: >-
         A region pair has no result, no traffic at all passes between two nodes, or a default deny isolates a test pod.
-    remedy: Find the network policy or host firewall rule that applies to pods without a role, and narrow it.
+    remedy: Narrow the policy that denies the reported traffic, so that it selects only the pods that it is meant for.
     layer: policy
     end_to_end: true
     symptom_of: [pod-traffic-loss]

@@ -33,7 +33,7 @@ requirements:
     per_path: true
     symptom_of: [pod-traffic-loss]
     causes: [pod-traffic-loss]
-    explains: [cross-region-flows-denied, NET-POL-001, NET-POL-015, NET-POL-017]
+    explains: [cross-region-flows-denied, NET-POD-010, NET-POD-011, NET-POL-001, NET-POL-015, NET-POL-017]
 
   NET-POD-004:
     title: Pod traffic between clusters keeps the pod IP as its source address (no SNAT).

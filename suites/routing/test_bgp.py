@@ -45,6 +45,8 @@ RECOMMENDED_REFLECTORS = 2
 
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
 
+_WRONG_AS_REMEDY = "Set the peer ASN to the planned one or, if the plan is wrong, correct `regions[].as_number`."
+
 
 @requirement("NET-ROUTE-002", skip_if=[_FULL_MESH])
 def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
@@ -318,6 +320,7 @@ class _SessionFault:
     observed: str
     cause: str | None
     misconfigured: bool = False
+    remedy: str = ""
 
 
 class _SessionIndex:
@@ -362,24 +365,26 @@ class _SessionIndex:
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
             observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
             cause = self._wrong_as(node, peer, session.peer_as, planned.peer_as)
-            return _SessionFault(node, peer, expected, observed, cause, misconfigured=True)
+            return _SessionFault(node, peer, expected, observed, cause, misconfigured=True, remedy=_WRONG_AS_REMEDY)
         if session.restarts >= FLAPPING_RESTARTS:
             observed = f"flapping: it had just restarted, and did so {pluralize(session.restarts, 'more time')}"
             cause = (
                 "BIRD kept running at both ends: automation, a changing BGPPeer or a device on the path may reset it"
             )
             return _SessionFault(node, peer, f"{expected} that stays up", observed, cause)
-        if not session.established:
-            return _SessionFault(node, peer, expected, describe_state(session), self._down_cause(planned, session))
-        return None
+        if session.established:
+            return None
+        if wrong_as := self._wrong_as_at_peer(planned):
+            return _SessionFault(node, peer, expected, describe_state(session), wrong_as, remedy=_WRONG_AS_REMEDY)
+        return _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
 
-    def _down_cause(self, planned: ExpectedSession, session: BgpSession) -> str | None:
+    def _wrong_as_at_peer(self, planned: ExpectedSession) -> str:
         """The other end is not reported itself while it has a session with another reflector of this cluster."""
         node, peer = planned.node, planned.peer
         own_as, configured = self._plan.region(node.region).as_number, self._configured_as(peer, node)
         if own_as and configured and configured != own_as:
             return self._wrong_as(peer, node, configured, own_as)
-        return down_cause(session)
+        return ""
 
     def _wrong_as(self, node: Node, peer: Node, configured: int | None, planned: int) -> str:
         cause = f"the peer ASN is {configured}, but {planned} is planned"
@@ -420,6 +425,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             fault.observed,
             fault.cause,
             Layer.SESSION,
+            remedy=fault.remedy,
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]

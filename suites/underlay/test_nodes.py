@@ -14,6 +14,7 @@ from statistics import median
 from typing import NamedTuple, TypeAlias
 
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
+from meshproof.analysis.diagnosis.partition import find_dead_paths
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
 from meshproof.analysis.underlay.nodes import (
     PORTS,
@@ -241,6 +242,10 @@ def test_required_ports_are_unfiltered(
     )
 
 
+_PATH_DOWN = "pod traffic between these nodes is lost too, so the fault is probably not limited to this port"
+_PATH_DOWN_REMEDY = "Check the route tables and the peering between the two networks, then their firewalls."
+
+
 def _needs_no_probes_from_pods(plan: Plan, fleet: Fleet) -> Verdict | None:
     if Capability.NODE_PROBES in fleet.effective_capabilities:
         return not_applicable("", "the nodes send the probes themselves")
@@ -251,7 +256,7 @@ def _needs_no_probes_from_pods(plan: Plan, fleet: Fleet) -> Verdict | None:
 
 @requirement("NET-UNDR-011", needs=["federation"], supplementary=True, skip_if=[_needs_no_probes_from_pods])
 def test_pods_reach_the_mesh_control_plane(
-    plan: Plan, fleet: Fleet, inventory: Inventory, underlay: Underlay
+    plan: Plan, fleet: Fleet, inventory: Inventory, underlay: Underlay, reachability: ReachabilityMatrix
 ) -> Verdict:
     """Verify that a pod which reaches the mesh control plane of one other cluster reaches all (NET-UNDR-011).
 
@@ -265,12 +270,16 @@ def test_pods_reach_the_mesh_control_plane(
     gaps = gap_findings(underlay.gaps, "pod_port_probes")
     if not results and not gaps:
         return not_tested(expected, "needs a pod that may connect to a remote mesh control plane", opt_in=True)
+    violations = list(_filtered_ports(plan, inventory, Routing((), ()), underlay, results))
+    failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
+    if failed <= find_dead_paths(reachability):
+        violations = [replace(each, cause=_PATH_DOWN, remedy=_PATH_DOWN_REMEDY) for each in violations]
     return conclude(
         expected=expected,
         examined=len(results),
         what="connections from probe pods to the mesh control plane",
         measured=format_groups((connection.label, outcome.value) for connection, (outcome, _) in results.items()),
-        violations=_filtered_ports(plan, inventory, Routing((), ()), underlay, results),
+        violations=violations,
         gaps=gaps,
     )
 

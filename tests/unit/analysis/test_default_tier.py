@@ -229,6 +229,18 @@ def test_global_services_from_endpoint_slices(second, third, outcome):
     ],
 )
 def test_a_pod_that_reaches_no_mesh_control_plane_shows_nothing_about_its_node(outcomes, expected):
+    assert mesh_control_plane_verdict(outcomes).outcome is expected
+
+
+@pytest.mark.parametrize(("pods_reach", "remedy"), [(True, ""), (False, "Check the route tables")])
+def test_a_port_is_not_blamed_if_the_whole_path_is_down(monkeypatch, pods_reach, remedy):
+    path = ("us-east-1", "a"), ("us-west-1", "a")
+    monkeypatch.setattr(nodes, "find_dead_paths", lambda _matrix: set() if pods_reach else {path})
+    (finding,) = mesh_control_plane_verdict(("open", "dropped")).violations
+    assert finding.remedy.partition(" and ")[0] == remedy
+
+
+def mesh_control_plane_verdict(outcomes):
     plan = aws_calico("unit").plan
     source, *targets = (ProbeEndpoint(each.name, "a", "a", IPv4Address("10.0.0.1"), True) for each in plan.regions)
     probes = tuple(
@@ -236,7 +248,8 @@ def test_a_pod_that_reaches_no_mesh_control_plane_shows_nothing_about_its_node(o
         for target, outcome in zip(targets, outcomes, strict=True)
     )
     inputs = SimpleNamespace(inventory=facts.Inventory((), (), ()), underlay=Underlay(pod_port_probes=probes))
-    assert nodes.test_pods_reach_the_mesh_control_plane(plan, default_fleet(plan), **vars(inputs)).outcome is expected
+    inputs.reachability = facts.ReachabilityMatrix((), (), ())
+    return nodes.test_pods_reach_the_mesh_control_plane(plan, default_fleet(plan), **vars(inputs))
 
 
 @pytest.mark.parametrize(

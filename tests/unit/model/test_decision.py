@@ -40,7 +40,7 @@ def statuses(found, given):
 @pytest.mark.parametrize(
     ("requirement", "fields", "expected", "reason"),
     [
-        (MUST, {}, BINDING, "it was measured"),
+        (MUST, {}, BINDING, "the run observed the failure"),
         (replace(MUST, ground=Ground.PROVEN), {}, BINDING, "the objects prove it"),
         (MUST, {"setting": Setting("a", "IPPool", "b", "spec", "", "", ())}, BINDING, "the objects prove it"),
         (replace(MUST, ground=None), {}, BINDING, "the requirement is a MUST"),
@@ -48,12 +48,12 @@ def statuses(found, given):
         (SHOULD, {}, ADVISORY, "it concerns only a risk"),
         (SHOULD, {"advisory": False}, BINDING, "it differs from the environment file"),
         (CONTROLLED, {}, (Status.ADVISORY, Status.UNDECIDED), "met measured that the traffic works"),
-        (CONTROLLED, {"controls": ()}, BINDING, "it was measured"),
+        (CONTROLLED, {"controls": ()}, BINDING, "the run observed the failure"),
         (MUST, {"controls": ("met", "not-applicable")}, ADVISORY, "met measured that the traffic works"),
-        (MUST, {"controls": ("not-applicable",)}, BINDING, "it was measured"),
-        (MUST, {"controls": ("met", "not-tested")}, BINDING, "it was measured"),
-        (MUST, {"controls": ("met inconclusive",)}, BINDING, "it was measured"),
-        (MUST, {"controls": ("",)}, BINDING, "it was measured"),
+        (MUST, {"controls": ("not-applicable",)}, BINDING, "the run observed the failure"),
+        (MUST, {"controls": ("met", "not-tested")}, BINDING, "the run observed the failure"),
+        (MUST, {"controls": ("met inconclusive",)}, BINDING, "the run observed the failure"),
+        (MUST, {"controls": ("",)}, BINDING, "the run observed the failure"),
     ],
 )
 def test_rules(requirement, fields, expected, reason):

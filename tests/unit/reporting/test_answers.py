@@ -11,6 +11,7 @@ from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands.doctor import predict_answers
 from meshproof.cli.coverage import predict_coverage
 from meshproof.model.catalogue import Level, load_catalogue
+from meshproof.model.facts import Enforcement, Inventory, Mtu, PortSweep, ReachabilityMatrix
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import AllowedFlow, Canary, GateScope
 from meshproof.model.tier import Tier
@@ -76,9 +77,22 @@ def test_a_sentence_is_that_of_a_requirement_which_is_met():
         assert len(sentences) == len(question.essential)
 
 
+@pytest.mark.parametrize(
+    ("scans", "sampled"),
+    [([()], "other nodes and egress sampled"), ([(), (22, 80)], "ports sampled"), ([], "ports sampled")],
+)
+def test_the_answer_says_whether_all_ports_were_scanned(scans, sampled):
+    sweeps = tuple(PortSweep(0, 1, "TCP", 1, 65535, (), ports=ports, control=True) for ports in scans)
+    between_members = PortSweep(1, 2, "TCP", 1, 65535, (), ports=(22,))
+    enforcement = Enforcement((), (), (*sweeps, between_members))
+    measured = Measured.of(Inventory((), (), ()), ReachabilityMatrix((), (), ()), Mtu(), enforcement)
+    ports = answer_questions(results(), PLAN, access=(), measured=measured)[-1]
+    assert ports.notes[0].endswith(f"; {sampled}")
+
+
 def test_the_tunnel_is_claimed_only_if_it_was_verified():
     found = answer("mtu", row("NET-MTU-004", Outcome.INCONCLUSIVE))
-    assert found.text == "Full-size packets fit the paths between the clusters (NET-MTU-004 is inconclusive)"
+    assert found.text == "The pods' MTU fits the paths between the clusters (NET-MTU-004 is inconclusive)"
 
 
 @pytest.mark.parametrize(
@@ -260,7 +274,7 @@ NODE_ACCESS = {Capability.CNI_AGENTS, Capability.NODE_PROBES}
         ("dns", {Capability.SECRETS}, (), "from probe pods and the database's pods"),
         ("dns", {Capability.SECRETS}, ("NET-DNS-007",), "from probe pods, not the database's pods"),
         ("survival", (), ("DB-SURV-001",), "from the placement of replicas; no outage"),
-        ("ports", (), (), "from the policies and test pods; other nodes and egress sampled"),
+        ("ports", (), (), "from the policies and test pods; ports sampled"),
     ],
 )
 def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):

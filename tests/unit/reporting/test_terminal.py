@@ -53,7 +53,7 @@ def test_each_cause_appears_once_in_order(tmp_path):
         f"Root cause 2  {compliance.other_causes[0].requirement}: {compliance.other_causes[0].observed}",
         f"Other causes  {compliance.other_causes[1].requirement}; see the report",
     ]
-    assert "  violates    NET-POD-002; fails the gate because it was measured" in lines
+    assert "  violates    NET-POD-002; fails the gate because the run observed the failure" in lines
 
 
 @pytest.mark.parametrize(

@@ -70,6 +70,11 @@ def test_control_layer_explains_session_loss():
     assert diagnose("NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-012") == (Layer.CONTROL, "NET-ROUTE-007")
 
 
+def test_loss_between_existing_pods_explains_that_a_new_pod_is_not_reached():
+    (cause,) = find_root_causes(violated("NET-POD-002", "NET-POD-010", "NET-POD-011"))
+    assert (cause.requirement, cause.explains) == ("NET-POD-002", ("NET-POD-010", "NET-POD-011"))
+
+
 def test_missing_agent_state_explains_missing_routes():
     found = violated("NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-002", "MESH-CP-015")
     assert diagnose(*(item.requirement.id for item in found)) == (Layer.RIB, "NET-ROUTE-019")
