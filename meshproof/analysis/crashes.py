@@ -6,6 +6,8 @@ from meshproof.model.formatting import pluralize
 from meshproof.model.subjects import PodRef
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
+_REMEDY = "Read the container's log with `kubectl logs --previous`. The load of the run's probes may have contributed."
+
 
 def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
     """Report a crash during the run as a violation, and a recent one as a remark."""
@@ -14,13 +16,13 @@ def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
     if not pods and not facts.gaps:
         return not_tested(expected, f"needs a run that has watched the {what}", opt_in=True)
     crashes = [(PodRef(pod.region, pod.name), crash) for pod in pods for crash in pod.crashes]
-    cause = "see `kubectl logs --previous`; the run's own probes may have contributed"
+    during_run = [(pod, crash) for pod, crash in crashes if crash.during_run]
     return conclude(
         expected=expected,
         examined=len(pods),
         what=what,
         measured="no crash during the run",
-        violations=[Finding(pod, "no crash", _describe(each), cause) for pod, each in crashes if each.during_run],
+        violations=[Finding(pod, "no crash", _describe(crash), remedy=_REMEDY) for pod, crash in during_run],
         gaps=gap_findings(facts.gaps),
         warnings=[f"{pod}: {_describe(each)}" for pod, each in crashes if not each.during_run],
     )
