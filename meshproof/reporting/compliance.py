@@ -216,7 +216,7 @@ def _data(report: Report) -> dict[str, Any]:
 def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tuple[AnswerEntry, ...]:
     run = report.run
     measured = Measured.of(
-        read_family(run, "inventory", Inventory((), (), ())),
+        report._inventory,
         read_family(run, "reachability", ReachabilityMatrix((), (), ())),
         read_family(run, "mtu", Mtu()),
         read_family(run, "enforcement", Enforcement((), ())),
