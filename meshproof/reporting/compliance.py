@@ -5,11 +5,11 @@ import os
 import platform
 import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
@@ -107,6 +107,13 @@ class Report:
     stopped: str = ""
     file: str = FILE
     whole_run: str = f"meshproof run {FILE}"
+    _families: dict[str, object] = field(default_factory=dict, init=False, repr=False, compare=False)
+
+    def family(self, name: str, default: F) -> F:
+        """Return a family of facts, or the default if it is missing or unreadable. Each is parsed once."""
+        if name not in self._families:
+            self._families[name] = read_family(self.run, name, default)
+        return cast(F, self._families[name])
 
     @property
     def headline(self) -> str:
@@ -131,25 +138,25 @@ class Report:
         if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
             return ""
         if setting := _setting(findings or check.violations):
-            return show_setting_command(setting, self.fleet, self._inventory)
+            return show_setting_command(setting, self.fleet, self.inventory)
         location = findings[0].location if findings else next(iter(check.locations), Location())
-        return confirm_command(row.requirement.confirm, location, self.fleet, self._inventory)
+        return confirm_command(row.requirement.confirm, location, self.fleet, self.inventory)
 
     @cached_property
     def probe_bytes(self) -> int:
         """The traffic that counts towards the cap: see docs/reference/areas/gray-failures.md."""
-        run = self.run
         return (
-            read_family(run, "performance", PathPerformance(())).sent_bytes
-            + read_family(run, "loss", PacketLoss()).sent_bytes
-            + read_family(run, "idle", IdleConnections()).sent_bytes
-            + read_family(run, "database_ports", DatabasePorts()).sent_bytes
-            + sum(transfer.sent for transfer in read_family(run, "mtu", Mtu()).transfers)
+            self.family("performance", PathPerformance(())).sent_bytes
+            + self.family("loss", PacketLoss()).sent_bytes
+            + self.family("idle", IdleConnections()).sent_bytes
+            + self.family("database_ports", DatabasePorts()).sent_bytes
+            + sum(transfer.sent for transfer in self.family("mtu", Mtu()).transfers)
         )
 
-    @cached_property
-    def _inventory(self) -> Inventory:
-        return read_family(self.run, "inventory", Inventory((), (), ()))
+    @property
+    def inventory(self) -> Inventory:
+        """The nodes and pods; empty if they were not gathered."""
+        return self.family("inventory", Inventory((), (), ()))
 
 
 def build_compliance(report: Report) -> Compliance:
@@ -162,7 +169,7 @@ def _data(report: Report) -> dict[str, Any]:
     plan = (describe_file(run, run.fleet),) if fleet else ()
     outages = [OutageEntry.model_validate(each) for each in outages_data(fleet.plan, run)] if fleet else []
     violated = {row.requirement.id for row in gate.results.rows if row.verdict is Outcome.VIOLATED}
-    traced = read_family(run, TRACES, Traces()) if violated else Traces()
+    traced = report.family(TRACES, Traces()) if violated else Traces()
     traces = write_traces(run, traced, violated)
     return {
         "schema_version": 1,
@@ -205,7 +212,7 @@ def _data(report: Report) -> dict[str, Any]:
         "requirements": [_row(row, report, (*_trace_files(row, traces), *plan)) for row in gate.results.rows],
         "root_cause": _cause_data(gate.causes[0], report) if gate.causes else None,
         "other_causes": [_cause_data(cause, report) for cause in gate.causes[1:]],
-        "contradictions": _contradictions(run, fleet, traced) if fleet and gate.results.root_cause else (),
+        "contradictions": _contradictions(report, fleet, traced) if fleet and gate.results.root_cause else (),
         "traces": traces,
         "untraced": list(dict.fromkeys(gap.error for gap in traced.gaps)),
         "outages": outages,
@@ -214,12 +221,11 @@ def _data(report: Report) -> dict[str, Any]:
 
 
 def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tuple[AnswerEntry, ...]:
-    run = report.run
     measured = Measured.of(
-        report._inventory,
-        read_family(run, "reachability", ReachabilityMatrix((), (), ())),
-        read_family(run, "mtu", Mtu()),
-        read_family(run, "enforcement", Enforcement((), ())),
+        report.inventory,
+        report.family("reachability", ReachabilityMatrix((), (), ())),
+        report.family("mtu", Mtu()),
+        report.family("enforcement", Enforcement((), ())),
     )
     return answer_questions(
         report.gate.results,
@@ -330,24 +336,24 @@ def _commit(root: Path) -> str | None:
     return process.stdout.strip()
 
 
-def _contradictions(run: Run, fleet: Fleet, traced: Traces) -> tuple[Contradiction, ...]:
+def _contradictions(report: Report, fleet: Fleet, traced: Traces) -> tuple[Contradiction, ...]:
     """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
     found: list[Contradiction] = []
-    if _gathered(run, "inventory", "addressing", "reachability"):
+    if _gathered(report.run, "inventory", "addressing", "reachability"):
         observed = MeshFacts(
-            read_family(run, "inventory", Inventory((), (), ())),
-            read_family(run, "addressing", Addressing((), ())),
-            read_family(run, "reachability", ReachabilityMatrix((), (), ())),
-            read_family(run, "routing", Routing((), ())),
-            read_family(run, "forwarding", Forwarding((), ())),
-            read_family(run, "federation", Federation()),
+            report.inventory,
+            report.family("addressing", Addressing((), ())),
+            report.family("reachability", ReachabilityMatrix((), (), ())),
+            report.family("routing", Routing((), ())),
+            report.family("forwarding", Forwarding((), ())),
+            report.family("federation", Federation()),
         )
         found += find_contradictions(fleet.plan, observed, traced_losses(traced.traces))
-    if _gathered(run, "policies", "enforcement"):
-        policies = read_family(run, "policies", Policies((), ()))
+    if _gathered(report.run, "policies", "enforcement"):
+        policies = report.family("policies", Policies((), ()))
         # NET-POL-022 reports invalid policy objects.
         with ignore_errors("comparing policies with probes", ValueError, TypeError, LookupError):
-            found += find_disagreements(fleet.plan, policies, read_family(run, "enforcement", Enforcement((), ())))
+            found += find_disagreements(fleet.plan, policies, report.family("enforcement", Enforcement((), ())))
     return tuple(found)
 
 
