@@ -63,8 +63,9 @@ jobs:
             printenv SIGNING_KEY_DATA >"$MESHPROOF_SIGNING_KEY"
           fi
           unset KUBECONFIG_DATA SIGNING_KEY_DATA
-          # The job fails if one of these questions goes untested. Add survival if it may inject outages.
-          exec meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns,ports
+          # The job fails if one of these questions is not fully tested. The file from `init` allows all four.
+          # Add ports if `meshproof doctor` shows that your access allows it, and survival if the job may inject outages.
+          exec meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns
 
       - name: Summarize
         id: summary

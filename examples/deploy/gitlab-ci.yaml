@@ -23,8 +23,9 @@ meshproof:
         echo >>"$SIGNING_KEY" # OpenSSH requires a final newline
         export MESHPROOF_SIGNING_KEY="$SIGNING_KEY"
       fi
-    # The job fails if one of these questions goes untested. Add survival if it may inject outages.
-    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns,ports
+    # The job fails if one of these questions is not fully tested. The file from `init` allows all four.
+    # Add ports if `meshproof doctor` shows that your access allows it, and survival if the job may inject outages.
+    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 14 --require-answers=routes,pods,mtu,dns
   after_script:
     - cp -RH reports/latest meshproof-run
   artifacts:
