@@ -272,15 +272,20 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
-        yield _Field("Also violated", [format_list(map(_labelled_id, violated))], 1, priority, colour)
+        yield _Field("Also violated", [_first_violation(violated)], 1, priority, colour)
 
 
 def _what_is_wrong(cause: RootCauseEntry) -> str:
     return cause.text if cause.setting else cause.observed
 
 
-def _labelled_id(row: RequirementEntry) -> str:
-    return f"{row.id} (an advisory)" if row.advisory else row.id
+def _first_violation(rows: Sequence[RequirementEntry]) -> str:
+    """Say what is wrong in the first of some requirements, and count the others."""
+    first, *others = rows
+    name = f"{first.id} (an advisory)" if first.advisory else first.id
+    if others:
+        name += f" and {len(others)} more in the report"
+    return f"{name}: {first.reason}"
 
 
 def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:

@@ -56,6 +56,12 @@ def test_each_cause_appears_once_in_order(tmp_path):
     assert "  violates    NET-POD-002; fails the gate because the run observed the failure" in lines
 
 
+def test_a_violation_without_a_cause_says_what_is_wrong(tmp_path):
+    violated = {"NET-POD-002": "lost probes", "SEC-TLS-012": "expired"}
+    compliance = finished_run(tmp_path, violated).compliance.model_copy(update={"other_causes": ()})
+    assert "Also violated SEC-TLS-012: expired" in format_summary(compliance, "report", "", 120, plain)
+
+
 @pytest.mark.parametrize(
     ("result", "blocking", "expected"),
     [
