@@ -37,8 +37,8 @@ class PgServer:
 
     def close(self):
         self.listener.shutdown(socket.SHUT_RDWR)
-        self.listener.close()
         self.thread.join(5)
+        self.listener.close()
 
     def serve(self):
         while True:

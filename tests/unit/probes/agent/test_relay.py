@@ -77,8 +77,8 @@ def echo():
     thread.start()
     yield listener.getsockname()[1]
     listener.shutdown(socket.SHUT_RDWR)
-    listener.close()
     thread.join(5)
+    listener.close()
 
 
 def test_queues_data_until_connected(relay, echo):

@@ -88,16 +88,21 @@ def start_server(server):
     """Accept connections in a thread. `serve_forever` would poll, and delay the end of each test."""
 
     def accept():
-        while server.fileno() != -1:
+        while not server.stopping:
             with suppress(OSError):  # a failed handshake, or `stop_server`
                 server.process_request(*server.get_request())
 
-    threading.Thread(target=accept, daemon=True).start()
+    server.stopping = False
+    server.acceptor = threading.Thread(target=accept, daemon=True)
+    server.acceptor.start()
 
 
 def stop_server(server):
+    """End the thread before closing the socket, or it could accept on the next server to get that file descriptor."""
+    server.stopping = True
     with suppress(OSError):  # already stopped
         server.socket.shutdown(socket.SHUT_RDWR)
+    server.acceptor.join()
     server.server_close()
 
 
