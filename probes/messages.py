@@ -83,6 +83,7 @@ class BatchSpec(_BatchSpec, total=False):
     source_port: int
     connected: bool
     ttl: int
+    overflow_at: int
     spacing: float
     any_sender: Sequence[int]
     mark: str

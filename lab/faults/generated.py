@@ -24,6 +24,9 @@ CLIENT_PORTS = "32768-60999"
 PROBE_PORTS = "20000-25999"
 """The listeners of the probe pods, and no Service."""
 
+HEADER_LENGTHS = 20, 24
+"""Of an IPv4 header without and with the option that traces use, in bytes. A firewall finds the ports after either."""
+
 _FLOW = {"name": "database-to-peers", "from": "database", "to": "database", "port": DATABASE_PORT}
 _ECHO = """
 import socket, sys
@@ -147,7 +150,8 @@ class _Choice:
             hook = "forward" if not self._in_pod else "output" if self._node == sender else "input"
             if (hook, self.action) == ("input", "rewrite"):
                 hook = "prerouting"  # by the input hook, early demux has found a reply's socket
-            yield NftFilter(self._location, chain(hook, self._nft_rule(sender, receiver)))
+            rules = (self._nft_rule(sender, receiver, length) for length in HEADER_LENGTHS)
+            yield NftFilter(self._location, chain(hook, "; ".join(rules)))
             return
         table, gateway = 1000 + self.seed, self.lab.region(self._node.region).gateway
         sport, dport = (self._ports, CLIENT_PORTS) if self.reply else (CLIENT_PORTS, self._ports)
@@ -156,27 +160,30 @@ class _Choice:
         yield ip_add(self._location, "route", f"default {next_hop} table {table}")
         yield ip_add(self._location, "rule", f"{selectors} lookup {table}")
 
-    def _nft_rule(self, sender: LabNode, receiver: LabNode) -> str:
-        """Match by offset, which also works inside the tunnel."""
+    def _nft_rule(self, sender: LabNode, receiver: LabNode, header_length: int) -> str:
+        """Match packets with one length of the IP header by offset, which also works inside the tunnel."""
         tunnel = tunnel_of(self.lab) if self.hop is Hop.NETWORK else None
         start = 0 if tunnel is None else 50 if tunnel.port else 20
 
         def field(offset: int, size: int) -> str:
             return f"@nh,{8 * (start + offset)},{8 * size}"
 
-        server_port, client_port = (field(20, 2), field(22, 2))[:: 1 if self.reply else -1]
+        server_port, client_port = (field(header_length, 2), field(header_length + 2, 2))[:: 1 if self.reply else -1]
         matches = (
             tunnel.nft_match if tunnel else "meta nfproto ipv4",
+            f"{field(0, 1)} {0x40 + header_length // 4}",  # the version and the length in words
             f"{field(9, 1)} {socket.IPPROTO_TCP if self.protocol == 'tcp' else socket.IPPROTO_UDP}",
             f"{field(12, 4)} {_as_range(sender.block)} {field(16, 4)} {_as_range(receiver.block)}",
             f"{server_port} {self._ports} {client_port} {CLIENT_PORTS}",
         )
+        ports_offset = start + header_length - 20 if tunnel else 0  # from the outer transport header
+        server_port_offset = ports_offset + (0 if self.reply else 2)
         statements = {
             "drop": "drop",
             "reject": "reject with icmpx admin-prohibited",
             "lose": "numgen random mod 2 0 drop",
             "misroute": f"ip daddr set {receiver.address + 100}",
-            "rewrite": f"@th,{8 * (start + (0 if self.reply else 2))},16 set 9",  # @nh may write only the IP header
+            "rewrite": f"@th,{8 * server_port_offset},16 set 9",  # @nh may write only the IP header
         }
         return " ".join((*matches, statements[self.action]))
 

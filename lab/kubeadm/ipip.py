@@ -76,6 +76,8 @@ class _Relay:
             # The outer header inherits DF (RFC 2003, section 3.1).
             discovery = _PMTUDISC_DO if packet[6] & _DONT_FRAGMENT else _PMTUDISC_DONT
             self._raw.setsockopt(socket.SOL_IP, _IP_MTU_DISCOVER, discovery)
+            # So does the TTL on the kernel's tunl0, which `ip tunnel` shows as "ttl inherit".
+            self._raw.setsockopt(socket.SOL_IP, socket.IP_TTL, packet[8])
             self._raw.sendto(packet, (gateway, 0))
 
     def _decapsulate(self) -> None:

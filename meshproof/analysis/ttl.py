@@ -4,6 +4,11 @@ Linux sends "time exceeded" after it has found a route for a packet, and before 
 therefore shows that the packet has reached the node. A missing error shows nothing by itself: eBPF datapaths and cloud
 routers send none, and Linux sends six at once and then one per second. A probe without an answer counts as lost only if
 later probes were answered.
+
+An IP-in-IP device copies the TTL to the outer header. If a router lies between the nodes, a probe that should expire at
+the receiving node then expires at that router, whose error does not reach the pod. Probes that count their hops in an
+IP option replace those (`TtlProbe.by_option`). Linux sends their error before its forwarding filter too, but whether or
+not it has a route.
 """
 
 from collections.abc import Callable, Sequence
@@ -58,6 +63,7 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     """
     flow = trace.flow
     failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
+    probes = replace(probes, requests=usable_probes(probes.requests), replies=usable_probes(probes.replies))
     rate = _failure_rate(trace, probes)
     requests = _Direction(probes.requests, flow.source, flow.target, flow.target_address, rate, trace.tunnelled)
     replies = _Direction(probes.replies, flow.target, flow.source, flow.source_address, rate, trace.tunnelled)
@@ -72,6 +78,31 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     if probes.arrived == 0 or request.last < Position.RECEIVING_POD:
         return request, False
     return request, None
+
+
+def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
+    """Return one direction's probes with a TTL, or for a hop that answered none of them, its probes with the option.
+
+    The option moves the ports within the packet, so a filter that reads them at a fixed offset misses these probes.
+    They are therefore used only if the flow is also lost with the option.
+    """
+    by_ttl = [each for each in probes if not each.by_option]
+    by_option = [each for each in probes if each.by_option]
+    if not _are_lost(by_option):
+        return tuple(by_ttl)
+    hops = _answering_hops(by_option) - _answering_hops(by_ttl)
+    kept = [each for each in by_ttl if each.ttl not in hops or each.role is ProbeRole.PEER]
+    return (*kept, *(each for each in by_option if each.ttl in hops))
+
+
+def _answering_hops(probes: Sequence[TtlProbe]) -> set[int]:
+    return {each.ttl for each in probes if each.expired and each.role is not ProbeRole.PEER} - {FULL_TTL}
+
+
+def _are_lost(probes: Sequence[TtlProbe]) -> bool:
+    """Return whether the flow's probes with a full TTL fail."""
+    flow = [each for each in probes if each.role is ProbeRole.FLOW and each.ttl == FULL_TTL]
+    return not any(map(_is_delivered, flow)) or _count_missing(flow, _is_delivered) >= MIN_EVIDENCE
 
 
 def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
@@ -114,8 +145,7 @@ class _Direction:
 
     def are_lost(self) -> bool:
         """Return whether the probes with a full TTL fail too. If not, those with a low TTL cannot show the fault."""
-        probes = [each for each in self._flow if each.ttl == FULL_TTL]
-        return not any(map(_is_delivered, probes)) or _count_missing(probes, _is_delivered) >= MIN_EVIDENCE
+        return _are_lost(self._flow)
 
     def _of(self, role: ProbeRole) -> list[TtlProbe]:
         return [each for each in self._probes if each.role is role]
@@ -187,11 +217,11 @@ class _Direction:
         if error.icmp is None:
             return False
         if error.icmp.filtered and error.icmp.code == _PROHIBIT_ROUTE:
-            return not self._expires_at(error.sender)
+            return not self._expired_at(error.sender)
         return error.icmp.unreachable
 
-    def _expires_at(self, sender: IPv4Address | None) -> bool:
-        return any(each.expired and each.sender == sender for each in self._flow)
+    def _expired_at(self, sender: IPv4Address | None) -> list[TtlProbe]:
+        return [each for each in self._flow if each.expired and each.sender == sender]
 
     def _layer_of(self, error: TtlProbe) -> Layer | None:
         """Return FIB if a route sent an ICMP error, POLICY if a filter did, and None if that is unknown.
@@ -199,11 +229,14 @@ class _Direction:
         Both can send the same codes. A route does so before the TTL is checked, and a filter afterwards.
         """
         assert error.icmp is not None
-        if self._expires_at(error.sender):
+        expired = self._expired_at(error.sender)
+        if any(not each.by_option for each in expired):
             # "Unreachable" can also mean that a neighbour does not answer ARP.
             return None if error.icmp.unreachable else Layer.POLICY
         if error.icmp.unreachable:
-            return Layer.FIB
+            # No TTL runs out at this node, so only the failure of the other protocols points to a route.
+            may_be_filter = expired and any(map(_is_delivered, self._controls))
+            return None if may_be_filter else Layer.FIB
         return None if error.icmp.code == _PROHIBIT_ROUTE else Layer.POLICY
 
     def _furthest_answer(self) -> tuple[int, Position]:

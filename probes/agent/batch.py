@@ -15,6 +15,16 @@ from meshproof.probes.messages import BatchResult, BatchSpec, Column
 DEFAULT_TIMEOUT = 3.0  # seconds
 
 
+def full_timestamp_option(overflow_at: int) -> bytes:
+    """Return an IPv4 timestamp option without room for a timestamp (RFC 791, section 3.1).
+
+    Each hop adds one to its four-bit overflow count. That overflows at hop `overflow_at` (1 to 16), which discards the
+    packet and sends "parameter problem".
+    """
+    kind, length, pointer = 68, 4, 5
+    return bytes([kind, length, pointer, (16 - overflow_at) << 4])
+
+
 class Batch:
     """Probes of one kind, as `probing.probe` specifies them. Subclasses call `finish` for each."""
 
@@ -29,6 +39,7 @@ class Batch:
         self.source_port = spec.get("source_port", 0)
         self.connected = spec.get("connected", False)
         self.ttl: int | None = spec.get("ttl")
+        self.overflow_at: int | None = spec.get("overflow_at")
         self.failed = 0
         size = len(self.targets)
         self.outcome: list[str | None] = [None] * size
@@ -43,11 +54,13 @@ class Batch:
         self.delay_at_start = [0.0] * size
 
     def prepare(self, sock: socket.socket) -> None:
-        """Set a socket's TTL and bind it, as far as the spec asks for that. Raises OSError."""
+        """Set a socket's TTL and IP options, and bind it, as far as the spec asks for that. Raises OSError."""
         if self.ttl is not None and sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, self.ttl)
         elif self.ttl is not None:
             sock.setsockopt(socket.IPPROTO_IP, IP_TTL, self.ttl)
+        if self.overflow_at is not None:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_OPTIONS, full_timestamp_option(self.overflow_at))
         if self.connected:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if self.source:

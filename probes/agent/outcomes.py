@@ -13,7 +13,7 @@ from meshproof.probes.agent.linux import IP_RECVERR, IPV6_RECVERR, MSG_ERRQUEUE
 OPEN, REFUSED, DROPPED, PROHIBITED, INCONCLUSIVE = "open", "refused", "dropped", "prohibited", "inconclusive"
 ORIGIN_LOCAL, ORIGIN_ICMP, ORIGIN_ICMPV6 = 1, 2, 3
 
-ICMP_ECHO_REPLY, ICMP_UNREACHABLE, ICMP_ECHO, ICMP_TIME_EXCEEDED = 0, 3, 8, 11
+ICMP_ECHO_REPLY, ICMP_UNREACHABLE, ICMP_ECHO, ICMP_TIME_EXCEEDED, ICMP_PARAMETER_PROBLEM = 0, 3, 8, 11, 12
 UNREACHABLE = {
     0: "network unreachable",
     1: "host unreachable",
@@ -47,6 +47,8 @@ class IcmpError:
     def __str__(self) -> str:
         if self.kind == ICMP_TIME_EXCEEDED:
             description = "time to live exceeded in transit"
+        elif self.kind == ICMP_PARAMETER_PROBLEM:
+            description = "parameter problem"
         else:
             description = UNREACHABLE.get(self.code, "destination unreachable, code %d" % self.code)
         return "ICMP %s from %s" % (description, self.offender)

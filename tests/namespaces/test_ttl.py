@@ -71,10 +71,36 @@ LOSSES = {
     "changed port": ([rule(A.netns, "udp dport 20257 udp dport set 9")], UDP, Loss(DROPPED, SENT, False)),
     "port before routing": ([rule(B.netns, f"{REQUEST} drop", "prerouting")], TCP, Loss(DROPPED, ALL, False)),
     "tunnel": ([rule(B.netns, f"ip saddr {A.address} drop", "input")], TCP, Loss(DROPPED, ALL, False)),
-    "rejected": (
-        [rule(B.netns, f"{REQUEST} reject with icmpx admin-prohibited")],
+    "port at a fixed offset": (
+        [rule(A.netns, "ip protocol tcp @nh,176,16 20000-25999 drop")],
+        TCP,
+        Loss(DROPPED, ALL, False),
+    ),
+    "IP options dropped too": (
+        [rule(A.netns, "ip hdrlength > 5 drop"), rule(B.netns, f"{REQUEST} drop")],
+        TCP,
+        Loss(DROPPED, ALL, False),
+    ),
+    "rejected by the source node": (
+        [rule(A.netns, f"{REQUEST} reject with icmpx admin-prohibited")],
+        TCP,
+        Loss(REJECTED, SENT[:1], False, Layer.POLICY),
+    ),
+    "rejected with a filter's code": (
+        [rule(B.netns, f"{REQUEST} reject with icmp host-prohibited")],
         TCP,
         Loss(REJECTED, RECEIVED, False, Layer.POLICY),
+    ),
+    # No TTL runs out at the target node, which would tell a filter from a route that sends the same code.
+    "rejected with a prohibit route's code": (
+        [rule(B.netns, f"{REQUEST} reject with icmpx admin-prohibited")],
+        TCP,
+        Loss(REJECTED, RECEIVED, False),
+    ),
+    "rejected with an unreachable route's code": (
+        [rule(B.netns, f"{REQUEST} reject with icmp host-unreachable")],
+        TCP,
+        Loss(REJECTED, RECEIVED, False),
     ),
     "prohibit route": ([ip_add(A.netns, "route", f"prohibit {TARGET}")], TCP, Loss(REJECTED, SENT[:1], False)),
     "no route for the reply": (

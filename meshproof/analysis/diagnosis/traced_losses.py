@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from meshproof.analysis.diagnosis.overlap import End, Extent
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace, places_of
+from meshproof.analysis.ttl import usable_probes
 from meshproof.model.catalogue import Requirement
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import ProbeRole, Trace, TracedFlow
@@ -100,5 +101,5 @@ def _loses_all_traffic(trace: Trace) -> bool:
     """
     if trace.ttl is None or trace.ttl.arrived is None:
         return False
-    to_target = [each for each in trace.ttl.requests if each.role is not ProbeRole.PEER]
+    to_target = [each for each in usable_probes(trace.ttl.requests) if each.role is not ProbeRole.PEER]
     return not any(each.outcome is ProbeOutcome.OPEN for each in to_target)

@@ -15,7 +15,7 @@ TRACES = "traces"
 FULL_TTL = 64
 """Linux's default."""
 
-_TIME_EXCEEDED = 11
+_TIME_EXCEEDED, _PARAMETER_PROBLEM = 11, 12
 
 
 @dataclass(frozen=True)
@@ -102,6 +102,8 @@ class TtlProbe:
     Attributes:
         sender: the source address of the error.
         node: the node that has this address, or only its cluster if the node is unknown. None for a router.
+        by_option: the packet has a full TTL, and `ttl` is the hop at which its IP timestamp option overflows. With
+            `FULL_TTL`, it has the option and can reach the target. A tunnel does not copy options to its outer header.
     """
 
     role: ProbeRole
@@ -110,11 +112,13 @@ class TtlProbe:
     icmp: IcmpMessage | None = None
     sender: IPv4Address | None = None
     node: Place | None = None
+    by_option: bool = False
 
     @property
     def expired(self) -> bool:
-        """Whether the error is "time to live exceeded"."""
-        return self.icmp is not None and self.icmp.type == _TIME_EXCEEDED
+        """Whether the error is "time to live exceeded" or, with `by_option`, "parameter problem"."""
+        expected = _PARAMETER_PROBLEM if self.by_option else _TIME_EXCEEDED
+        return self.icmp is not None and self.icmp.type == expected
 
 
 @dataclass(frozen=True)

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 
+from meshproof.analysis.ttl import usable_probes
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import FULL_TTL, ProbeRole, TtlProbe, TtlProbes
 from meshproof.model.formatting import grouped
@@ -18,7 +19,7 @@ def describe_error(probe: TtlProbe) -> str:
     """Return a probe's ICMP error with its sender: "ICMP host unreachable from 10.0.1.10"."""
     assert probe.icmp is not None
     if probe.expired:
-        name = "time exceeded"
+        name = "parameter problem" if probe.by_option else "time exceeded"
     elif probe.icmp.filtered:
         name = "administratively prohibited"
     else:
@@ -29,12 +30,14 @@ def describe_error(probe: TtlProbe) -> str:
 def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
     """Return a row for each direction and TTL: the probes, the answers to the flow, and those to the controls."""
     rows: list[tuple[str, ...]] = []
-    for name, sent in (("request", probes.requests), ("like a reply", probes.replies)):
+    for name, all_sent in (("request", probes.requests), ("like a reply", probes.replies)):
+        sent = usable_probes(all_sent)
         by_ttl = grouped((each.ttl, each) for each in sent if each.role is not ProbeRole.PEER)
         for ttl in _ttls_to_show(sent):
             flow = [each for each in by_ttl[ttl] if each.role is ProbeRole.FLOW]
             controls = [each for each in by_ttl[ttl] if each.role is ProbeRole.CONTROL]
-            rows.append((f"{name}, TTL {ttl}", _count_answers(flow), f"controls: {_count_answers(controls)}"))
+            limit = f"hop {ttl} (IP option)" if by_ttl[ttl][0].by_option else f"TTL {ttl}"
+            rows.append((f"{name}, {limit}", _count_answers(flow), f"controls: {_count_answers(controls)}"))
     return rows
 
 

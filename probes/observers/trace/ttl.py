@@ -14,7 +14,7 @@ from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import IcmpMessage, ProbeOutcome, ProbeProtocol
 from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TracedFlow, TtlProbe, TtlProbes
-from meshproof.model.plan import Cni
+from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.subjects import Place
 from meshproof.probes.messages import BatchResult, BatchSpec, Target
 from meshproof.probes.observers.cilium.api import cilium_objects
@@ -33,6 +33,12 @@ MANY, FEW = 16, 2
 
 MAX_HOPS, MAX_TUNNELLED_HOPS = 8, 4
 """A tunnel hides the routers, but a route reflector at each end may forward the packet."""
+
+RECEIVING_HOP = 2
+"""The receiving node, if a tunnel leads straight to it."""
+
+MAX_OPTION_HOPS = 16
+"""The overflow count of the IP timestamp option has four bits."""
 
 ONE_WAY_TIMEOUT_S, ONE_WAY_TRIES = 1.3, 13
 """Covers the second for which an earlier error can keep a route from sending another, and a long round trip."""
@@ -162,6 +168,8 @@ class _TtlTracer:
             number = 2 * FEW if ttl == 1 else MANY  # a node sends at most 50 errors at once, for all traces together
             own += ((ProbeRole.FLOW, self._like_flow(pod, ttl, reply=reply)) for _ in range(number))
             own += ((ProbeRole.CONTROL, each) for each in self._controls(pod, str(address), receiver, ttl))
+        if self._tunnelled and self._plan.encapsulation is Encapsulation.IPIP:
+            own += self._probes_with_option(pod, str(address), receiver, reply=reply)
         if peer and peer.region == region:  # a route that discards packets also discards the other controls
             own += [(ProbeRole.CONTROL, _spec(pod, "connect", peer.control, 1))] * FEW
         listener = (str(address), receiver.udp_port, "") if receiver and receiver.ready else None
@@ -169,6 +177,19 @@ class _TtlTracer:
         if peer:
             repeated = (ttl for ttl in ttls for _ in range(MANY if ttl == FULL_TTL else FEW))
             yield _Sender(peer, reply, [(ProbeRole.PEER, self._like_flow(peer, x, reply=reply)) for x in repeated])
+
+    def _probes_with_option(
+        self, pod: ProbePod, address: str, receiver: ProbePod | None, *, reply: bool
+    ) -> Iterator[tuple[ProbeRole, BatchSpec]]:
+        """Yield probes that end at the receiving node although the tunnel copies the TTL, and some that go all the way.
+
+        The latter show whether the flow is also lost with the option.
+        """
+        for hop in (MAX_OPTION_HOPS, RECEIVING_HOP):
+            for _ in range(MANY):
+                yield ProbeRole.FLOW, self._like_flow(pod, FULL_TTL, reply=reply) | {"overflow_at": hop}
+        for control in self._controls(pod, address, receiver, RECEIVING_HOP):
+            yield ProbeRole.CONTROL, control | {"ttl": FULL_TTL, "overflow_at": RECEIVING_HOP}
 
     def _like_flow(self, pod: ProbePod, ttl: int, *, reply: bool) -> BatchSpec:
         """Return a request, or a packet like a reply: from the port next to the listener's, to a closed client port.
@@ -241,7 +262,7 @@ def _spec(pod: ProbePod, kind: str, target: Target, ttl: int) -> BatchSpec:
 
 
 def _is_attempt(probe: TtlProbe) -> bool:
-    return (probe.role, probe.ttl) == (ProbeRole.FLOW, FULL_TTL)
+    return (probe.role, probe.ttl) == (ProbeRole.FLOW, FULL_TTL) and not probe.by_option
 
 
 def _send(cluster: Cluster, sender: _Sender) -> _Results:
@@ -269,6 +290,6 @@ def _send_one_way(cluster: Cluster, sender: _Sender) -> _Results:
 
 def _read(role: ProbeRole, spec: BatchSpec, batch: BatchResult) -> TtlProbe:
     (outcome,), (icmp,), (sender,) = column(batch, "outcome"), column(batch, "icmp"), column(batch, "offender")
-    if not icmp:
-        return TtlProbe(role, spec["ttl"], ProbeOutcome(outcome))
-    return TtlProbe(role, spec["ttl"], ProbeOutcome(outcome), IcmpMessage(*icmp), IPv4Address(sender))
+    ttl = RECEIVING_HOP if spec.get("overflow_at") == RECEIVING_HOP else spec["ttl"]
+    probe = TtlProbe(role, ttl, ProbeOutcome(outcome), by_option="overflow_at" in spec)
+    return replace(probe, icmp=IcmpMessage(*icmp), sender=IPv4Address(sender)) if icmp else probe

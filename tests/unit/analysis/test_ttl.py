@@ -104,6 +104,41 @@ def test_only_a_control_gets_the_error_of_a_prohibit_route(text, hops):
     assert (list(loss.hops), loss.layer) == (hops.split(), None)
 
 
+def with_option(facts, *, all_the_way, second_hop):
+    """Add probes with the IP option. The arguments are words as in `trace`."""
+    probes = [
+        replace(probe(role, ttl, sign), by_option=True)
+        for ttl, word in ((FULL_TTL, all_the_way), (2, second_hop))
+        for role, signs in zip(ProbeRole, word.split("/"), strict=False)
+        for sign in signs
+    ]
+    probes = [replace(each, icmp=each.icmp and IcmpMessage(12, 0)) for each in probes]
+    return replace(facts, ttl=replace(facts.ttl, requests=(*facts.ttl.requests, *probes)))
+
+
+OPTION_CASES = {
+    "the target node answers the flow": ("../..", "..", "bb/bb", "target-node"),
+    "the target node answers only the controls": ("../..", "..", "../bb", "source-node network"),
+    "the option avoids the loss": ("../..", "++", "bb/bb", ANY),
+    "options are dropped": ("../..", "..", "../..", ANY),
+    "the probes with a TTL have used up the rate limit": ("bb/bb", "..", "../..", "target-node"),
+    "answers to a TTL take precedence": ("../bb", "..", "bb/bb", "source-node network"),
+    "the option overflows in a loop": ("../..", "cc", "../bb", "source-node network"),
+}
+
+
+@pytest.mark.parametrize(("ttl_2", "all_the_way", "second_hop", "hops"), OPTION_CASES.values(), ids=OPTION_CASES)
+def test_tunnel_that_copies_the_ttl(ttl_2, all_the_way, second_hop, hops):
+    facts = with_option(trace(f"../++/++ aa/aa {ttl_2}"), all_the_way=all_the_way, second_hop=second_hop)
+    loss = analyse_trace(facts).loss
+    assert (list(loss.hops), loss.layer) == (hops.split(), None)
+
+
+def test_text_says_which_probes_had_the_option():
+    facts = with_option(trace("../++/++ aa/aa ../.."), all_the_way="..", second_hop="bb/bb")
+    assert list(format_trace(facts))[2].startswith("  request, hop 2 (IP option)  2/2 expired at r/b ")
+
+
 def test_other_pods_may_be_at_fault():
     facts = trace("../++/++ ../aa", arrived=None)
     facts = replace(facts, ttl=replace(facts.ttl, from_probe_pod=False))
