@@ -5,11 +5,11 @@ import os
 import platform
 import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
@@ -47,7 +47,7 @@ from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command, show_setting_command
 from meshproof.reporting.gate import Gate, describe_risk
-from meshproof.reporting.loader import read_optional
+from meshproof.reporting.loader import FactReader, read_optional
 from meshproof.reporting.model import (
     AnswerEntry,
     AreaTotals,
@@ -107,13 +107,14 @@ class Report:
     stopped: str = ""
     file: str = FILE
     whole_run: str = f"meshproof run {FILE}"
-    _families: dict[str, object] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def family(self, name: str, default: F) -> F:
-        """Return a family of facts, or the default if it is missing or unreadable. Each is parsed once."""
-        if name not in self._families:
-            self._families[name] = read_family(self.run, name, default)
-        return cast(F, self._families[name])
+        """Return a family of facts, or the default if it is missing or unreadable."""
+        return self._facts.read(name, type(default)) or default
+
+    @cached_property
+    def _facts(self) -> FactReader:
+        return FactReader(self.run.facts)
 
     @property
     def headline(self) -> str:
@@ -359,11 +360,6 @@ def _contradictions(report: Report, fleet: Fleet, traced: Traces) -> tuple[Contr
 
 def _gathered(run: Run, *families: str) -> bool:
     return all(facts_file(run.facts, family).exists() for family in families)
-
-
-def read_family(run: Run, family: str, default: F) -> F:
-    """Return a family of facts, or the default if it is missing or unreadable."""
-    return read_optional(facts_file(run.facts, family), type(default)) or default
 
 
 def _setting(findings: Sequence[LocatedFinding]) -> Setting | None:

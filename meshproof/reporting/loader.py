@@ -1,7 +1,7 @@
 """Read and validate the folder of a finished run."""
 
 import hashlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar, cast
@@ -23,13 +23,26 @@ _INPUTS = (COMPLIANCE_JSON, MANIFEST, "fleet.json", "facts/", "survival/")
 """Prefixes of the paths that reports are rendered from, besides the evidence."""
 
 
+class FactReader:
+    """Reads the facts/ folder of a run whose gathering has ended. Each family is parsed once."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._families: dict[str, Any] = {}
+
+    def read(self, family: str, kind: type[F]) -> F | None:
+        """Return a family of facts; None if it was not gathered or has another version's format."""
+        if family not in self._families:
+            self._families[family] = read_optional(facts_file(self._folder, family), kind)
+        return cast(F | None, self._families[family])
+
+
 @dataclass(frozen=True)
 class FinishedRun:
     """A run folder and its results: the input of every renderer."""
 
     folder: Path
     compliance: Compliance
-    _families: dict[str, Any] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
     def fleet(self) -> Fleet | None:
@@ -37,10 +50,12 @@ class FinishedRun:
         return read_optional(self.folder / "fleet.json", Fleet)
 
     def facts(self, family: str, kind: type[F]) -> F | None:
-        """Read a family of facts, once; None if it was not gathered or has another version's format."""
-        if family not in self._families:
-            self._families[family] = read_optional(facts_file(self.folder / "facts", family), kind)
-        return cast(F | None, self._families[family])
+        """Return a family of facts, as `FactReader.read` does."""
+        return self._facts.read(family, kind)
+
+    @cached_property
+    def _facts(self) -> FactReader:
+        return FactReader(self.folder / "facts")
 
 
 def read_optional(path: Path, kind: type[F]) -> F | None:

@@ -245,7 +245,8 @@ def test_the_manual_and_the_ci_templates_name_the_questions():
     assert table == [(name, ", ".join(each.essential)) for name, each in QUESTIONS.items()]
     for template in ("github-actions.yaml", "gitlab-ci.yaml"):
         [names] = re.findall(r"--require-answers=(\S+)", (ROOT / "examples/deploy" / template).read_text())
-        assert set(names.split(",")) == set(QUESTIONS) - {"survival", "ports"}  # these need more than the default tier
+        # Survival needs outages. The default tier answers ports fully only if the policy applies to the test pods.
+        assert set(names.split(",")) == set(QUESTIONS) - {"survival", "ports"}
 
 
 def test_every_report_has_the_answers_before_the_root_cause(tmp_path):
