@@ -70,8 +70,7 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     request, reply = requests.locate(), replies.locate()
     if request.error or ProbeOutcome.REFUSED in failed:
         return request, False
-    # The target forgets a half-open connection if its reply has no route, so that the request seems not to arrive.
-    if reply.error and reply.layer is Layer.FIB:
+    if _ends_half_open_connection(reply):
         return reply, True
     if (probes.arrived or 0) >= MIN_EVIDENCE:
         return (reply if replies.are_lost() else Segment()), True
@@ -80,15 +79,18 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     return request, None
 
 
-def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
-    """Return one direction's probes with a TTL, or for a hop that answered none of them, its probes with the option.
+def _ends_half_open_connection(reply: Segment) -> bool:
+    """Return whether the reply's error makes the target forget the request, which then seems not to arrive."""
+    if reply.error is None or reply.error.icmp is None:
+        return False
+    return reply.layer is Layer.FIB or reply.error.icmp.unreachable
 
-    The option moves the ports within the packet, so a filter that reads them at a fixed offset misses these probes.
-    They are therefore used only if the flow is also lost with the option.
-    """
+
+def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
+    """Return one direction's probes with a TTL, or for a hop that answered none of them, its probes with the option."""
     by_ttl = [each for each in probes if not each.by_option]
     by_option = [each for each in probes if each.by_option]
-    if not _are_lost(by_option):
+    if not _are_treated_alike(by_ttl, by_option):
         return tuple(by_ttl)
     hops = _answering_hops(by_option) - _answering_hops(by_ttl)
     kept = [each for each in by_ttl if each.ttl not in hops or each.role is ProbeRole.PEER]
@@ -96,13 +98,32 @@ def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
 
 
 def _answering_hops(probes: Sequence[TtlProbe]) -> set[int]:
-    return {each.ttl for each in probes if each.expired and each.role is not ProbeRole.PEER} - {FULL_TTL}
+    return {each.ttl for each in probes if each.icmp and each.role is not ProbeRole.PEER} - {FULL_TTL}
 
 
-def _are_lost(probes: Sequence[TtlProbe]) -> bool:
-    """Return whether the flow's probes with a full TTL fail."""
-    flow = [each for each in probes if each.role is ProbeRole.FLOW and each.ttl == FULL_TTL]
-    return not any(map(_is_delivered, flow)) or _count_missing(flow, _is_delivered) >= MIN_EVIDENCE
+def _are_treated_alike(plain: Sequence[TtlProbe], by_option: Sequence[TtlProbe]) -> bool:
+    """Return whether the option neither avoids the flow's loss nor causes one of its own.
+
+    It moves the ports within the packet, so a filter that reads them at a fixed offset misses these probes.
+    """
+    flow, flow_with_option = _full_path(plain, ProbeRole.FLOW), _full_path(by_option, ProbeRole.FLOW)
+    if min(len(flow), len(flow_with_option)) < MIN_EVIDENCE:
+        return False
+    loss, loss_with_option = _share_lost(flow), _share_lost(flow_with_option)
+    least_loss = 1 if loss == 1 else loss / 3  # two samples of a partial loss differ by chance
+    if loss_with_option < least_loss:
+        return False
+    controls_pass = any(map(_is_delivered, _full_path(plain, ProbeRole.CONTROL)))
+    controls_pass_with_option = any(map(_is_delivered, _full_path(by_option, ProbeRole.CONTROL)))
+    return controls_pass_with_option or not controls_pass
+
+
+def _full_path(probes: Sequence[TtlProbe], role: ProbeRole) -> list[TtlProbe]:
+    return [each for each in probes if each.role is role and each.ttl == FULL_TTL]
+
+
+def _share_lost(probes: Sequence[TtlProbe]) -> float:
+    return 1 - sum(map(_is_delivered, probes)) / len(probes)
 
 
 def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
@@ -145,7 +166,8 @@ class _Direction:
 
     def are_lost(self) -> bool:
         """Return whether the probes with a full TTL fail too. If not, those with a low TTL cannot show the fault."""
-        return _are_lost(self._flow)
+        probes = _full_path(self._flow, ProbeRole.FLOW)
+        return not any(map(_is_delivered, probes)) or _count_missing(probes, _is_delivered) >= MIN_EVIDENCE
 
     def _of(self, role: ProbeRole) -> list[TtlProbe]:
         return [each for each in self._probes if each.role is role]
@@ -200,7 +222,7 @@ class _Direction:
         controls. Their errors therefore count too, unless a control was delivered.
         """
         candidates = list(self._flow)
-        controls = [each for each in self._controls if each.ttl == FULL_TTL]
+        controls = _full_path(self._controls, ProbeRole.CONTROL)
         if not any(map(_is_delivered, controls)):
             candidates += filter(self._may_be_from_route, controls)
         for probe in filter(_is_rejected, candidates):
@@ -229,15 +251,19 @@ class _Direction:
         Both can send the same codes. A route does so before the TTL is checked, and a filter afterwards.
         """
         assert error.icmp is not None
-        expired = self._expired_at(error.sender)
-        if any(not each.by_option for each in expired):
+        if any(not each.by_option for each in self._expired_at(error.sender)):
             # "Unreachable" can also mean that a neighbour does not answer ARP.
             return None if error.icmp.unreachable else Layer.POLICY
         if error.icmp.unreachable:
-            # No TTL runs out at this node, so only the failure of the other protocols points to a route.
-            may_be_filter = expired and any(map(_is_delivered, self._controls))
-            return None if may_be_filter else Layer.FIB
+            all_protocols_fail = not any(map(_is_delivered, self._controls))
+            return Layer.FIB if all_protocols_fail or self._rejects_before_ttl(error.sender) else None
         return None if error.icmp.code == _PROHIBIT_ROUTE else Layer.POLICY
+
+    def _rejects_before_ttl(self, sender: IPv4Address | None) -> bool:
+        """Return whether a hop has rejected a probe whose TTL would have run out there."""
+        last_hop = max((each.ttl for each in self._flow if each.expired and not each.by_option), default=0)
+        rejected = filter(_is_rejected, self._flow)
+        return any(each.sender == sender and each.ttl == last_hop + 1 for each in rejected)
 
     def _furthest_answer(self) -> tuple[int, Position]:
         """Return the highest TTL with which the flow is known to reach a hop, and that hop."""

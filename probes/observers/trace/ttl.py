@@ -183,13 +183,13 @@ class _TtlTracer:
     ) -> Iterator[tuple[ProbeRole, BatchSpec]]:
         """Yield probes that end at the receiving node although the tunnel copies the TTL, and some that go all the way.
 
-        The latter show whether the flow is also lost with the option.
+        The latter show whether the path treats packets with the option like the others.
         """
         for hop in (MAX_OPTION_HOPS, RECEIVING_HOP):
             for _ in range(MANY):
                 yield ProbeRole.FLOW, self._like_flow(pod, FULL_TTL, reply=reply) | {"overflow_at": hop}
-        for control in self._controls(pod, address, receiver, RECEIVING_HOP):
-            yield ProbeRole.CONTROL, control | {"ttl": FULL_TTL, "overflow_at": RECEIVING_HOP}
+            for control in self._controls(pod, address, receiver, hop):
+                yield ProbeRole.CONTROL, control | {"ttl": FULL_TTL, "overflow_at": hop}
 
     def _like_flow(self, pod: ProbePod, ttl: int, *, reply: bool) -> BatchSpec:
         """Return a request, or a packet like a reply: from the port next to the listener's, to a closed client port.

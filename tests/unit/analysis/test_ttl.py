@@ -117,13 +117,16 @@ def with_option(facts, *, all_the_way, second_hop):
 
 
 OPTION_CASES = {
-    "the target node answers the flow": ("../..", "..", "bb/bb", "target-node"),
-    "the target node answers only the controls": ("../..", "..", "../bb", "source-node network"),
-    "the option avoids the loss": ("../..", "++", "bb/bb", ANY),
-    "options are dropped": ("../..", "..", "../..", ANY),
-    "the probes with a TTL have used up the rate limit": ("bb/bb", "..", "../..", "target-node"),
-    "answers to a TTL take precedence": ("../bb", "..", "bb/bb", "source-node network"),
-    "the option overflows in a loop": ("../..", "cc", "../bb", "source-node network"),
+    "the target node answers the flow": ("../..", "../++", "bb/bb", "target-node"),
+    "the target node answers only the controls": ("../..", "../++", "../bb", "source-node network"),
+    "the option avoids the loss": ("../..", "++/++", "bb/bb", ANY),
+    "the option avoids most of the loss": ("../..", "+++.++.+/++", "bb/bb", ANY),
+    "no probe went all the way": ("../..", "/++", "bb/bb", ANY),
+    "the source node drops options": ("../..", "../..", "../..", ANY),
+    "the target node drops options": ("../..", "../..", "bb/bb", ANY),
+    "the probes with a TTL have used up the rate limit": ("bb/bb", "../++", "../..", "target-node"),
+    "answers to a TTL take precedence": ("../bb", "../++", "bb/bb", "source-node network"),
+    "the option overflows in a loop": ("../..", "cc/++", "../bb", "source-node network"),
 }
 
 
@@ -134,8 +137,31 @@ def test_tunnel_that_copies_the_ttl(ttl_2, all_the_way, second_hop, hops):
     assert (list(loss.hops), loss.layer) == (hops.split(), None)
 
 
+@pytest.mark.parametrize(
+    ("text", "second_hop", "layer"),
+    [
+        ("BB/++ aa/aa ../..", "bb/bb", None),
+        ("BB/++ aa/aa ../..", "../..", None),
+        ("BB/++ aa/aa BB/..", "bb/bb", "fib"),
+        ("BB/.. aa/aa ../..", "bb/bb", "fib"),
+    ],
+    ids=["one protocol", "and the rate limit", "before the TTL is checked", "all protocols"],
+)
+def test_unreachable_is_from_a_route_only_with_evidence(text, second_hop, layer):
+    loss = analyse_trace(with_option(trace(text), all_the_way="../++", second_hop=second_hop)).loss
+    assert (loss.hops, loss.layer) == (("target-node",), layer)
+
+
+def test_rejected_reply_is_no_lost_request():
+    """The error makes the target forget the request, so none seems to have arrived."""
+    facts = with_option(trace("../++/++ aa/aa ../.."), all_the_way="../++", second_hop="bb/bb")
+    replies = with_option(trace("AA/++/++ bb/bb ../.."), all_the_way="../++", second_hop="aa/aa").ttl.requests
+    loss = analyse_trace(replace(facts, ttl=replace(facts.ttl, replies=replies))).loss
+    assert (loss.hops, loss.reply) == (("source-node",), True)
+
+
 def test_text_says_which_probes_had_the_option():
-    facts = with_option(trace("../++/++ aa/aa ../.."), all_the_way="..", second_hop="bb/bb")
+    facts = with_option(trace("../++/++ aa/aa ../.."), all_the_way="../++", second_hop="bb/bb")
     assert list(format_trace(facts))[2].startswith("  request, hop 2 (IP option)  2/2 expired at r/b ")
 
 
