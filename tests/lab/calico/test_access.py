@@ -20,6 +20,7 @@ from meshproof.lab.cluster.verifier import verifier_roles
 from meshproof.model.fleet import ClusterHandle
 from meshproof.polling import poll
 from meshproof.probes.runtime import rbac
+from meshproof.storage.facts import read_outage_state
 from tests.lab.access import refusal
 from tests.lab.outages import await_uptime
 from tests.lab.polling import eventually
@@ -89,7 +90,8 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
         return [pod["status"]["containerStatuses"][0]["containerID"] for pod in pods]
 
     def is_down():
-        return admins["us-west-1"].get(STATEFUL_SET)["spec"]["replicas"] == 0
+        """Zero replicas are not enough: an edit before the injection has finished rightly ends the outage."""
+        return "us-west-1 without database pods" in read_outage_state(report / "facts")
 
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     before = database_containers()
