@@ -84,6 +84,7 @@ class BatchSpec(_BatchSpec, total=False):
     connected: bool
     ttl: int
     overflow_at: int
+    start_after: float
     spacing: float
     any_sender: Sequence[int]
     mark: str

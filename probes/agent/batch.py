@@ -40,6 +40,7 @@ class Batch:
         self.connected = spec.get("connected", False)
         self.ttl: int | None = spec.get("ttl")
         self.overflow_at: int | None = spec.get("overflow_at")
+        self.start_after: float = spec.get("start_after", 0.0)
         self.failed = 0
         size = len(self.targets)
         self.outcome: list[str | None] = [None] * size
@@ -127,6 +128,10 @@ def encode_column(values: list[Any]) -> Column:
     return {"values": list(positions), "index": index if len(positions) > 1 else None}
 
 
+def _pump(batch: Batch, now: float, start: float) -> float:
+    return batch.pump(now) if now >= start else start
+
+
 class EventLoop:
     """The epoll instance that the batches of an operation share."""
 
@@ -149,7 +154,7 @@ class EventLoop:
                 except OSError as error:
                     batch.abort("%s socket: %s" % (batch.kind, error.strerror))
             active = [batch for batch in batches if batch.pending]
-            wake = 0.0
+            started = wake = time.monotonic()
             while active:
                 # Read before the poll: a probe expires only after everything that arrived in time has been handled.
                 now = time.monotonic()
@@ -159,7 +164,7 @@ class EventLoop:
                 for fd, mask in self.poll.poll(wait):
                     self.handlers[fd](fd, mask)
                 self.delay.update(wait)
-                wake = min(batch.pump(now) for batch in active)
+                wake = min(_pump(batch, now, started + batch.start_after) for batch in active)
                 active = [batch for batch in active if batch.pending]
         finally:
             for batch in batches:

@@ -43,6 +43,10 @@ MAX_OPTION_HOPS = 16
 ONE_WAY_TIMEOUT_S, ONE_WAY_TRIES = 1.3, 13
 """Covers the second for which an earlier error can keep a route from sending another, and a long round trip."""
 
+SPACING_S = 0.002
+"""Between two probes of a sender. A node sends at most 50 ICMP errors within 20 ms, to all addresses together
+(`icmp_msgs_burst`). On a fast machine, unpaced probes of one end use them up, and those of the other end get none."""
+
 UNUSED_PORT = 33434
 """That of traceroute."""
 
@@ -165,7 +169,7 @@ class _TtlTracer:
         own: list[tuple[ProbeRole, BatchSpec]] = []
         # The controls follow the flow's probes, so their answers show that the rate limit was not reached before.
         for ttl in ttls:
-            number = 2 * FEW if ttl == 1 else MANY  # a node sends at most 50 errors at once, for all traces together
+            number = 2 * FEW if ttl == 1 else MANY  # concurrent traces share the sending node's rate limit
             own += ((ProbeRole.FLOW, self._like_flow(pod, ttl, reply=reply)) for _ in range(number))
             own += ((ProbeRole.CONTROL, each) for each in self._controls(pod, str(address), receiver, ttl))
         if self._tunnelled and self._plan.encapsulation is Encapsulation.IPIP:
@@ -267,7 +271,8 @@ def _is_attempt(probe: TtlProbe) -> bool:
 
 def _send(cluster: Cluster, sender: _Sender) -> _Results:
     """Return the conclusive probes, each with its request."""
-    operation = ops.probe(batches=[spec for _, spec in sender.probes])
+    paced = [spec | {"start_after": index * SPACING_S} for index, (_, spec) in enumerate(sender.probes)]
+    operation = ops.probe(batches=paced)
     run = run_agent(cluster, sender.pod.namespace, sender.pod.name, [operation], enter=sender.pod.enters)
     batches = ops.probe.result(run.operations[0])["batches"]
     probes = [(_read(role, spec, batch), spec) for (role, spec), batch in zip(sender.probes, batches, strict=True)]

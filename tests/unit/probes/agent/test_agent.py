@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.probes.agent.batch import EventLoop
 from meshproof.probes.agent.probing import make_batch
 from meshproof.probes.agent.routes import route_rows
 from meshproof.probes.observers.routing.kernel import parse_route_rows
@@ -433,6 +434,14 @@ def wait_until_refused(port):
             return
         time.sleep(0.02)
     pytest.fail(f"port {port} still answers")
+
+
+def test_batch_waits_for_its_start(listeners):
+    spec = {"kind": "connect", "targets": [("127.0.0.1", listeners["tcp"], "")]}
+    late, early = make_batch(spec | {"start_after": 3600}), make_batch(spec)
+    early.start_sample = lambda _index: late.abort("the test has ended")
+    EventLoop().run([late, early], deadline=time.monotonic() + 60)
+    assert (late.launched, early.launched) == (0, 1)
 
 
 @pytest.mark.parametrize(("spacing", "launched"), [(0, [3, 3, 3]), (1, [1, 1, 2])])
