@@ -10,6 +10,7 @@ import selectors
 import socket
 import threading
 from collections import defaultdict, deque
+from concurrent.futures import CancelledError
 from datetime import timedelta
 
 from meshproof.analysis.dns.zones import zone_of
@@ -278,6 +279,9 @@ class _Tunnel(threading.Thread):
             except PodGone as error:
                 pods.remove(pod)
                 self._absence = str(error)
+            except CancelledError:  # any failed exec, once the run is stopping; its cleanup still needs the tunnel
+                pods.remove(pod)
+                self._absence = "the run was stopped"
         raise ProbeError(self._absence)
 
     def _reset(self, error: str) -> None:

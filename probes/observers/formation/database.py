@@ -1,6 +1,7 @@
 """Collect the fact family "database" through the engine's adapter."""
 
 import time
+from concurrent.futures import CancelledError
 from contextlib import closing
 from dataclasses import replace
 
@@ -31,9 +32,12 @@ def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
 
     Raises:
         ProbeError: a tunnel failed in every attempt.
+        CancelledError: the run was stopped before an attempt.
     """
 
     def attempt() -> Database:
+        if clusters.cancelled:  # the run might end before it has dropped another temporary database
+            raise CancelledError
         with closing(Tunnels(clusters, probe_set)) as tunnels:
             tunnels.start()
             facts = (

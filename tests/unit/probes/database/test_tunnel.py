@@ -4,6 +4,7 @@ import asyncio
 import signal
 import socket
 import sys
+from concurrent.futures import CancelledError
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
@@ -172,12 +173,13 @@ def test_fails_over_to_next_probe_pod(tunnels, api, listener):
     assert "the relay ended" in dialer.failure()
 
 
-def test_evicted_probe_pod_is_skipped(tunnels, api, monkeypatch):
+@pytest.mark.parametrize("error", [PodGone("it no longer exists"), CancelledError()], ids=["running", "stopping"])
+def test_evicted_probe_pod_is_skipped(tunnels, api, monkeypatch, error):
     start = Cluster.start
 
     def start_unless_evicted(cluster, namespace, pod, command):
         if pod == "evicted":
-            raise PodGone("it no longer exists")
+            raise error
         return start(cluster, namespace, pod, command)
 
     monkeypatch.setattr(Cluster, "start", start_unless_evicted)
