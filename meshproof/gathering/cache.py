@@ -154,7 +154,7 @@ class FactCache:
             self.file(family).unlink(missing_ok=True)
             return
         finally:
-            marker.unlink()
+            marker.unlink(missing_ok=True)
         self._raise_if_cancelled()
         for gap in getattr(facts, "gaps", ()):
             log.info("gap in the %s facts: %s: %s: %s", family, gap.region or "all regions", gap.subject, gap.error)

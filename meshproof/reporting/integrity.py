@@ -9,7 +9,6 @@ from pathlib import Path
 
 from meshproof.model.formatting import format_list
 from meshproof.reporting.errors import ReportError
-from meshproof.storage.facts import GATHERING
 from meshproof.storage.files import write_files
 from meshproof.storage.run_folder import ENVIRONMENT, has_environment_state
 
@@ -100,16 +99,10 @@ def _digests(folder: Path, *, environment: bool) -> dict[str, str | None]:
             continue
         if path.is_symlink() or not (path.is_file() or path.is_dir()):
             digests[name] = None
-        elif path.is_file() and _is_covered(name):
+        elif path.is_file() and name not in (CHECKSUMS, SIGNATURE, ALLURE_PAGE):
             with path.open("rb") as file:
                 digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
     return digests
-
-
-def _is_covered(name: str) -> bool:
-    """After an interruption, an observer can end and remove its marker when the reports have been written."""
-    is_marker = name.startswith("facts/") and name.endswith(GATHERING)
-    return not is_marker and name not in (CHECKSUMS, SIGNATURE, ALLURE_PAGE)
 
 
 def _ssh_keygen(folder: Path, failure: str, *arguments: str | Path) -> str:

@@ -12,6 +12,7 @@ from meshproof.reporting.junit import render_junit
 from meshproof.reporting.loader import COMPLIANCE_JSON, FinishedRun
 from meshproof.reporting.markdown import render_markdown, render_summary
 from meshproof.reporting.metrics import render_metrics
+from meshproof.storage.facts import remove_markers
 from meshproof.storage.files import write_files
 
 JUNIT = Path("junit.xml")
@@ -38,6 +39,7 @@ def write_reports(run: FinishedRun, junit: Path | None = JUNIT, allure: Path | N
 def write_results(run: FinishedRun, reports: Mapping[Path, bytes]) -> None:
     """Write rendered reports, compliance.json and SHA256SUMS or, on a ReportError, nothing."""
     with write_errors(run.folder):
+        remove_markers(run.folder / "facts")
         files = dict(reports)
         # Last, because it marks the run as finished.
         files[run.folder / COMPLIANCE_JSON] = f"{run.compliance.model_dump_json(indent=2)}\n".encode()

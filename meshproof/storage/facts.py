@@ -67,6 +67,12 @@ def read_outage_state(folder: Path) -> str:
     return ""
 
 
+def remove_markers(folder: Path) -> None:
+    """Remove the markers of observers that outlast an interrupted run, so that its folder no longer changes."""
+    for marker in folder.glob(f"*{GATHERING}"):
+        marker.unlink(missing_ok=True)
+
+
 def write_failure(path: Path, message: str, error: Exception) -> None:
     """Write why a family or an outage has no facts, in place of them."""
     write_json(path, {"message": message, "gap_reason": gap_reason(error)})

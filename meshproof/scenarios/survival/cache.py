@@ -100,4 +100,4 @@ class OutageCache:
                     for each in (experiment, *skipped):
                         write_failure(self._failure_file(each), on_one_line(str(failure)), failure)
                 finally:
-                    marker.unlink()
+                    marker.unlink(missing_ok=True)

@@ -9,10 +9,12 @@ import pytest
 
 from meshproof.cli.main import main
 from meshproof.reporting.allure.page import render_history
-from meshproof.reporting.integrity import render_checksums
+from meshproof.reporting.errors import ReportError
+from meshproof.reporting.integrity import render_checksums, verify_checksums
 from meshproof.reporting.loader import load_run
 from meshproof.reporting.model import SCHEMA_FILE, schema_text
-from meshproof.reporting.writer import RENDERERS
+from meshproof.reporting.writer import RENDERERS, write_reports
+from meshproof.storage.facts import GATHERING
 from meshproof.storage.files import read_bytes, write_text
 from tests.browser import chromium
 from tests.nodejs import path_with_node
@@ -160,6 +162,18 @@ def test_history_has_each_earlier_run_once(run):
     other = add_sibling(run, id="other", start="2020-01-04T00:00:00Z")
     edit(other, lambda data: data["environment"].update(name="staging"))
     assert [json.loads(line)["name"] for line in render_history(load_run(run)).splitlines()] == ["first", "second"]
+
+
+def test_observer_that_outlasts_an_interrupted_run_leaves_the_checksums_valid(run):
+    marker = run / "facts" / f"database{GATHERING}"
+    marker.touch()
+    write_reports(load_run(run))
+    marker.unlink(missing_ok=True)
+    verify_checksums(run)
+
+    marker.touch()
+    with pytest.raises(ReportError, match="added"):
+        verify_checksums(run)
 
 
 def wait_until(browser, condition):

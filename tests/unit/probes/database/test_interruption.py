@@ -1,4 +1,4 @@
-"""What the database's observer does, and leaves in the run folder, when the run is stopped."""
+"""What the database's observer does when the run is stopped."""
 
 from concurrent.futures import CancelledError
 from contextlib import closing
@@ -11,8 +11,6 @@ from meshproof.model.fleet import Capability, DatabaseAccess, Fleet
 from meshproof.probes.observers.formation.database import observe_database
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
-from meshproof.reporting.integrity import CHECKSUMS, render_checksums, verify_checksums
-from meshproof.storage.facts import GATHERING
 from tests.topologies import aws_calico
 
 
@@ -36,13 +34,3 @@ def test_failed_attempt_is_not_repeated(api, tmp_path, monkeypatch):
     with closing(Clusters(fleet, "run")) as clusters, pytest.raises(CancelledError):
         observe_database(clusters, ProbeSet("run", "meshproof", "", ()))
     assert database.observe.call_count == 1
-
-
-def test_observer_that_ends_after_the_reports_leaves_the_checksums_valid(tmp_path):
-    marker = tmp_path / "facts" / f"database{GATHERING}"
-    marker.parent.mkdir()
-    marker.touch()
-    (tmp_path / "fleet.json").write_text("{}")
-    (tmp_path / CHECKSUMS).write_bytes(render_checksums(tmp_path, {}))
-    marker.unlink()
-    assert verify_checksums(tmp_path) == ["fleet.json"]
