@@ -25,6 +25,7 @@ from meshproof.model.formatting import grouped
 from meshproof.model.plan import Canary, Plan
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.database.interface import (
+    LOGIN_TIMEOUT,
     OPERATION_TIMEOUTS,
     DatabaseAdapter,
     DatabaseError,
@@ -229,7 +230,7 @@ class ServiceSampler:
         is_reused, invoked = key in self._sessions, time.monotonic()
         try:
             if not is_reused:
-                self._sessions[key] = database.connect_canary(region, canary, within=timeout)
+                self._sessions[key] = database.connect_canary(region, canary, within=LOGIN_TIMEOUT)
                 invoked = time.monotonic()
             response = self._sessions[key].run(OperationType.READ, canary.name, (), within=timeout)
         except DatabaseError as error:

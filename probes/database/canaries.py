@@ -8,7 +8,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import CanaryResult
 from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.plan import Canary, Plan
-from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, SessionError
+from meshproof.probes.database.interface import LOGIN_TIMEOUT, OPERATION_TIMEOUTS, DatabaseAdapter, SessionError
 
 ATTEMPTS = 3
 """A busy database, or one whose node restarts, may fail a single query."""
@@ -32,7 +32,7 @@ def _run_canary(database: DatabaseAdapter, canary: Canary, region: str) -> Canar
     """Log in from a region and run a canary once. Errors are returned."""
     timeout = OPERATION_TIMEOUTS[database.engine]
     try:
-        with closing(database.connect_canary(region, canary, within=timeout)) as session:
+        with closing(database.connect_canary(region, canary, within=LOGIN_TIMEOUT)) as session:
             response = session.run(OperationType.READ, canary.name, (), within=timeout)
     except SessionError as error:
         return CanaryResult(canary.name, region, False, f"cannot connect: {error}", error.code)

@@ -19,6 +19,15 @@ from meshproof.model.plan import Canary
 OPERATION_TIMEOUTS = {COCKROACHDB: timedelta(seconds=10), POSTGRESQL: timedelta(seconds=3)}
 """A client abandons an operation after this time, and its result is unknown."""
 
+LOGIN_TIMEOUT = timedelta(seconds=16)
+"""For a login that decides whether the database is available, and that need not fail over as quickly as a workload.
+
+A login takes about ten round trips through the tunnel, and up to 4 s if the runner is busy.
+"""
+
+HOST_SHARE = 0.25
+"""A canary's login waits for one host for this share of its timeout, or for the engine's minimum if that is longer."""
+
 
 @dataclass(frozen=True)
 class EngineTimings:
@@ -87,7 +96,10 @@ class DatabaseAdapter(Protocol):
         """
 
     def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> DatabaseSession:
-        """Open a read-only session in which every operation runs the canary's query. Raises SessionError."""
+        """Open a read-only session in which every operation runs the canary's query. Raises SessionError.
+
+        `within` limits the login. The server ends a query after the engine's entry in `OPERATION_TIMEOUTS`.
+        """
 
     def read_placement(self) -> DatabaseFacts:
         """Read the current placement, nodes and pods. The workload's database is named `WORKLOADS_DATABASE`.

@@ -50,7 +50,14 @@ from meshproof.probes.database.cockroachdb.rebalancing import (
     is_rebalancing,
 )
 from meshproof.probes.database.cockroachdb.statements import QueryFunction, locality_tier, read_release, read_scalar
-from meshproof.probes.database.interface import DatabaseError, Dialer, EngineTimings, SessionError
+from meshproof.probes.database.interface import (
+    HOST_SHARE,
+    OPERATION_TIMEOUTS,
+    DatabaseError,
+    Dialer,
+    EngineTimings,
+    SessionError,
+)
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 
@@ -124,20 +131,25 @@ class CockroachDB:
 
     def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
         """Connect to the canary's database as `connect` does."""
-        return CanarySession(self._connect(region, canary.database, within, local=False), canary.query, within)
+        session = self._connect(region, canary.database, within, local=False, share=HOST_SHARE)
+        return CanarySession(session, canary.query, OPERATION_TIMEOUTS[COCKROACHDB])
 
     def _connect(
-        self, region: str, database: str, within: timedelta, *, local: bool, strict: bool = False
+        self, region: str, database: str, within: timedelta, *, local: bool, strict: bool = False, share: float = 0.0
     ) -> SqlSession:
-        """With `strict`, the session's setup must succeed: a history needs current reads from known nodes."""
+        """Try the hosts in turn, each for `HOST_TIMEOUT`, or for `share` of the timeout if that is longer.
+
+        With `strict`, the session's setup must succeed: a history needs current reads from known nodes.
+        """
         deadline = time.monotonic() + within.total_seconds()
+        host_timeout = max(HOST_TIMEOUT, share * within)
         errors: list[SessionError] = []
         for host in self._hosts(region, local=local):
             remaining = timedelta(seconds=deadline - time.monotonic())
             if errors and remaining <= timedelta(0):
                 break
             try:
-                session = self._session(region, host, database, min(remaining, HOST_TIMEOUT))
+                session = self._session(region, host, database, min(remaining, host_timeout))
             except SessionError as error:
                 errors.append(error)
                 continue

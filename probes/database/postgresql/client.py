@@ -10,11 +10,12 @@ from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
+from meshproof.model.facts import POSTGRESQL
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
 from meshproof.probes.database import temporary
 from meshproof.probes.database.https import HttpsResponse, https_get
-from meshproof.probes.database.interface import DatabaseError, Dialer, SessionError
+from meshproof.probes.database.interface import HOST_SHARE, OPERATION_TIMEOUTS, DatabaseError, Dialer, SessionError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
@@ -75,18 +76,29 @@ class PatroniClient:
 
     def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
         """Connect to the canary's database at the primary."""
-        session = self.session(region, self._host_orders[region].members(), canary.database, within=within, write=True)
-        return CanarySession(session, canary.query, within)
+        members = self._host_orders[region].members()
+        session = self.session(region, members, canary.database, within=within, write=True, share=HOST_SHARE)
+        return CanarySession(session, canary.query, OPERATION_TIMEOUTS[POSTGRESQL])
 
     def session(
-        self, region: str, members: Iterable[PlannedMember], database: str, *, within: timedelta, write: bool = False
+        self,
+        region: str,
+        members: Iterable[PlannedMember],
+        database: str,
+        *,
+        within: timedelta,
+        write: bool = False,
+        share: float = 0.0,
     ) -> SqlSession:
         """Connect from a region to the first member that accepts; with `write`, it must be the primary.
+
+        Each member may take `HOST_TIMEOUT_S`, or `share` of the timeout if that is longer.
 
         Raises:
             SessionError: no member accepted before the timeout.
         """
         order, deadline = self._host_orders[region], time.monotonic() + within.total_seconds()
+        host_timeout = max(HOST_TIMEOUT_S * self.timeout_factor, share * within.total_seconds())
         parameters = {**self._login, "dbname": database}
         if write:
             parameters["target_session_attrs"] = "read-write"
@@ -98,9 +110,7 @@ class PatroniClient:
                 break
             try:
                 address = self._dialer.forward(region, member.name, self.plan.sql_port)
-                connection = open_connection(
-                    parameters, member.name, address, min(deadline, now + HOST_TIMEOUT_S * self.timeout_factor)
-                )
+                connection = open_connection(parameters, member.name, address, min(deadline, now + host_timeout))
             except (SessionError, OSError) as error:
                 errors.append(self._describe_error(region, member.name, error))
                 codes.append(getattr(error, "code", ""))
