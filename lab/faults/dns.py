@@ -272,13 +272,15 @@ def _corefiles(lab: LabTopology) -> Iterator[Fault]:
         confirm=all_of(field_equals(third.name, DEPLOYMENT, ("status", "replicas"), 1), _reload_failed(third)),
         follows={"NET-DNS-004"},
     )
-    yield _fault(
-        "dns-servers-fail-on-restart",
-        f"the DNS servers of {first.name} failed to reload their Corefile and cannot restart with it",
-        "NET-DNS-016",
-        EditCorefile(first, _in_block(second, "errors", "erorrs")),
+    yield Fault(
+        name="dns-servers-fail-on-restart",
+        summary=f"the DNS servers of {first.name} failed to reload their Corefile and cannot restart with it",
+        layer=Layer.DNS,
+        requirement="NET-DNS-016",
+        steps=(EditCorefile(first, _in_block(second, "errors", "erorrs")),),
         confirm=_reload_failed(first),
-        follows={"NET-DNS-004"},
+        follows=frozenset({"NET-DNS-004"}),
+        waived=("NET-DNS-004",),
     )
     owner = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
     yield _fault(

@@ -219,6 +219,7 @@ class Fault:
             generated part of a pod's name.
         options: additional options for the run.
         flows: entries that the run's environment file has under `flows`, besides the lab's own.
+        waived: ids that the run's environment file waives, because the guard would refuse the check's disruption.
         hop: if set, what a trace must name: a node, "REGION/POD" or "network".
         parts: the independent faults that it consists of; see `together`.
     """
@@ -234,6 +235,7 @@ class Fault:
     place: str = ""
     options: tuple[str, ...] = ()
     flows: tuple[dict[str, object], ...] = ()
+    waived: tuple[str, ...] = ()
     hop: str = ""
     parts: tuple["Fault", ...] = ()
 
@@ -304,6 +306,7 @@ def together(*faults: Fault) -> Fault:
         database=any(each.database for each in faults),
         options=tuple(option for each in faults for option in each.options),
         flows=tuple({flow["name"]: flow for each in faults for flow in each.flows}.values()),
+        waived=tuple(requirement for each in faults for requirement in each.waived),
         parts=faults,
     )
 

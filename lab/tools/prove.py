@@ -369,7 +369,7 @@ class TrialLab:
             for part in fault.parts or (fault,):
                 wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
             with self._events(fault.name):
-                run = self.run_suites(*self._selection(fault), *fault.options, *self._declare_flows(fault))
+                run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
             if self.access:
                 self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
@@ -394,12 +394,14 @@ class TrialLab:
             wait_for(lambda: not any(map(has_probe_pods, self._topology.regions)), HEAL_TIMEOUT, "the probes to end")
         return {command: run_confirm(command) for command in commands}
 
-    def _declare_flows(self, fault: Fault) -> tuple[str, ...]:
-        """Return pytest arguments for a copy of the environment file with the fault's flows, if it has any."""
-        if not fault.flows:
+    def _extend_environment(self, fault: Fault) -> tuple[str, ...]:
+        """Return pytest arguments for a copy of the environment file with the fault's flows and waivers, if any."""
+        if self.access or not (fault.flows or fault.waived):
             return ()
         document = yaml.safe_load(self.control.folder.environment.read_text())
         document["flows"] += fault.flows
+        waiver = {"object": "*", "reason": fault.summary, "owner": "meshproof", "expiry": "2099-12-31"}
+        document["waivers"] += [{"requirement": each, **waiver} for each in fault.waived]
         (file := self._reports / "environment.yaml").write_text(yaml.safe_dump(document, sort_keys=False))
         return "--env", str(file)
 
