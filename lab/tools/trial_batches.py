@@ -10,10 +10,14 @@ from functools import cache
 from meshproof.fixtures.checks import all_checks, checks_of
 from meshproof.lab.faults.generated import PREFIX
 from meshproof.lab.faults.model import Fault, NftFilter
+from meshproof.lab.faults.steps.database import ReconfigureMember, TagStandbys
+from meshproof.lab.faults.steps.objects import EditSecret
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability
 
 _DATABASE_PREREQUISITES = ("NET-POD-002", "NET-DNS-006", "NET-POL-005")
+
+_POD_AREA, _POD_REACHABILITY = "NET-POD", "NET-POD-006"
 
 _NOT_IN_THE_CLUSTERS = frozenset(
     {
@@ -67,6 +71,8 @@ def are_independent(one: Fault, other: Fault) -> bool:
         or _area(one) == _area(other)  # these often edit the same object
         or _affects(one, other)
         or _affects(other, one)
+        or _restarts_with_secret_of(one, other)
+        or _restarts_with_secret_of(other, one)
         or _filtered_locations(one) & _filtered_locations(other)
     )
 
@@ -77,13 +83,23 @@ def _area(fault: Fault) -> str:
 
 def _affects(fault: Fault, other: Fault) -> bool:
     failing = {fault.requirement, *fault.follows}
-    # The `follows` of a fault that needs no database leave out the database's requirements.
-    return not failing.isdisjoint(other.must_violate + (_DATABASE_PREREQUISITES if other.database else ()))
+    needed = set(other.must_violate)
+    if other.database:  # the `follows` of a fault that needs no database leave out the database's requirements
+        needed.update(_DATABASE_PREREQUISITES)
+    if _area(other) == _POD_AREA:  # these are confirmed and detected by traffic to pods
+        needed.add(_POD_REACHABILITY)
+    return not failing.isdisjoint(needed)
+
+
+def _restarts_with_secret_of(fault: Fault, other: Fault) -> bool:
+    """A database member keeps the certificates with which it started, also after its Secret has been restored."""
+    restarts_member = any(isinstance(step, ReconfigureMember | TagStandbys) for step in fault.steps)
+    return restarts_member and any(isinstance(step, EditSecret) for step in other.steps)
 
 
 def _needs_own_run(fault: Fault) -> bool:
     # The guard refuses a disruption after another fault's violation.
-    return bool(fault.options or fault.parts) or fault.requirement in _disruptive_requirements()
+    return bool(fault.options or fault.waived or fault.parts) or fault.requirement in _disruptive_requirements()
 
 
 def _filtered_locations(fault: Fault) -> set[str]:

@@ -5,6 +5,8 @@ from collections import deque
 import pytest
 
 from meshproof.lab.faults.model import Fault, NftFilter
+from meshproof.lab.faults.steps.database import ReconfigureMember
+from meshproof.lab.faults.steps.objects import EditSecret
 from meshproof.lab.tools.trial_batches import are_independent, one_per_requirement, take_batch
 from meshproof.model.layer import Layer
 
@@ -24,12 +26,26 @@ PLAIN = fault("SEC-TLS-001", NftFilter("a/node-1", ""), database=True)
         pytest.param(fault("NET-POD-002"), id="the database's network"),
         pytest.param(fault("NET-ADDR-001", NftFilter("a/node-1", "")), id="same table"),
         pytest.param(fault("NET-ADDR-001", options=("--soak", "5s")), id="options"),
+        pytest.param(fault("NET-ADDR-001", waived=("NET-ADDR-002",)), id="waiver"),
         pytest.param(fault("NET-DNS-014"), id="disruptive"),
     ],
 )
 def test_dependent_faults(other):
     assert not are_independent(PLAIN, other)
     assert not are_independent(other, PLAIN)
+
+
+def test_fault_of_pod_traffic_needs_pods_that_reach_each_other():
+    cuts_off_pods = fault("NET-UNDR-016", follows=frozenset({"NET-POD-006"}))
+    assert not are_independent(cuts_off_pods, fault("NET-POD-011"))
+    assert are_independent(cuts_off_pods, fault("NET-ADDR-002"))
+
+
+def test_member_is_not_restarted_while_a_secret_is_wrong():
+    wrong_secret = fault("SEC-TLS-003", EditSecret("a", "secrets/node", dict))
+    restart = fault("DB-FORM-003", ReconfigureMember("a", dict.clear))
+    assert not are_independent(wrong_secret, restart)
+    assert not are_independent(restart, wrong_secret)
 
 
 def test_batch_skips_dependent_faults_and_keeps_the_order():
