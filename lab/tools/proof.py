@@ -81,15 +81,18 @@ class FaultTrial:
 
     @property
     def layer_correct(self) -> bool:
-        """Whether root cause analysis reported the fault's layer, or none for lack of evidence."""
-        if self.layer_named is None:
+        """Whether root cause analysis reported the fault's layer, or none for lack of evidence.
+
+        A batch has no wrong layer, because nothing tells which of its faults a cause belongs to.
+        """
+        if self.layer_named is None or self.batch:
             return self.detected or self.default_tier
         return self.layer_named == self.layer
 
     @property
     def misdiagnosed(self) -> bool:
         """Whether the only fault of a run was detected, but attributed to another layer."""
-        return self.detected and not self.batch and not self.layer_correct
+        return self.detected and not self.layer_correct
 
     @property
     def summary(self) -> str:
@@ -228,10 +231,17 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
         yield from (f"| {' | '.join(_cells(trial))} |" for trial in trials if trial.profile == profile)
 
 
+def _describe_diagnosis(trial: FaultTrial) -> str:
+    if trial.batch:
+        return "not judged in a batch"
+    if trial.layer_named == trial.layer:
+        return "the same"
+    return "none" if trial.layer_correct else (trial.layer_named or "none").upper()
+
+
 def _cells(trial: FaultTrial) -> Iterator[str]:
     yield from (trial.name, trial.requirement, "yes" if trial.detected else "NO")
     yield ", ".join(check.rpartition("::")[2] for check, owner in trial.red.items() if owner == trial.requirement)
-    diagnosed = "none" if trial.layer_correct else (trial.layer_named or "none").upper()
-    yield from (trial.layer, "the same" if trial.layer_named == trial.layer else diagnosed)
+    yield from (trial.layer, _describe_diagnosis(trial))
     yield ", ".join(each for each in trial.verdicts if each not in (trial.requirement, *trial.unexpected))
     yield from (", ".join(trial.unexpected), f"{trial.seconds:.1f}")

@@ -21,6 +21,13 @@ def trial(name, profile=AWS, requirement="POD-1", **fields):
     return FaultTrial(name, profile, requirement, "policy", **fields)
 
 
+def test_layer_is_not_judged_in_a_batch(tmp_path):
+    record = ProofRecord(tmp_path, [(AWS, "a")])
+    record.add(trial("a", detected=True, layer_named="dns", batch=["b"]))
+    assert record.write()["layers_right"] == 1
+    assert "| policy | not judged in a batch |" in (tmp_path / "proof.md").read_text()
+
+
 def test_reports_totals_and_coverage_per_profile(tmp_path):
     baseline = {AWS: {"x::test_pings": "POD-1", "x::test_data": "POD-3"}, AZURE: {"x::test_pings": "POD-1"}}
     record = ProofRecord(tmp_path, [(AWS, "a"), (AZURE, "b"), (AZURE, "c"), (AZURE, "d")], baseline=baseline)
