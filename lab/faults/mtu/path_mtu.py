@@ -69,10 +69,11 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=drop_in_region(third, f"{match_pod_traffic(third, first)} {large} quota over 500 kbytes"),
         follows=PERFORMANCE,
     )
-    from_pods = f"ip saddr {third.plan.pod_cidr} meta l4proto tcp meta length > 1000"
+    # Replication is exempt: if the primary is in this region, the check could not even create its database.
+    from_pods = f"ip saddr {third.plan.pod_cidr} tcp sport != {database_of(lab.plan).sql_port} meta length > 1000"
     yield Fault(
         name="large-rows-throttled",
-        summary=f"nodes in {third.name} police the large TCP segments of their pods at 100 kB/s",
+        summary=f"nodes in {third.name} police the large TCP segments of their clients at 100 kB/s",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-010",
         steps=drop_in_region(third, f"{from_pods} limit rate over 100 kbytes/second burst 300 kbytes"),
