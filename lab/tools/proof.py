@@ -158,19 +158,22 @@ class ProofRecord:
         """Write `proof.json` and `proof.md`, each atomically, and return the content of the former.
 
         `uncovered` lists, by profile, the baseline's requirements without a detected fault. `never_red` has its checks
-        that no fault made fail.
+        that no fault made fail. `layers_right` is a share of the faults outside batches, or None if there are none.
         """
-        trials, total = self.trials.values(), len({*self.selected, *self.trials}) or 1
+        trials, total = self.trials.values(), len({*self.selected, *self.trials})
+        alone = [trial for trial in trials if not trial.batch]
+        not_tried = [key for key in self.selected if key not in self.trials]
+        judged = len(alone) + len(not_tried)
         uncovered = {
             profile: sorted({*checks.values()} - {t.requirement for t in trials if t.detected and t.profile == profile})
             for profile, checks in self.baseline.items()
         }
         data = {
             "faults": [asdict(trial) for trial in trials],
-            "not_tried": [key for key in self.selected if key not in self.trials],
-            "detection_rate": sum(trial.detected for trial in trials) / total,
+            "not_tried": not_tried,
+            "detection_rate": sum(trial.detected for trial in trials) / (total or 1),
             "false_alarms": sum(len(trial.unexpected) for trial in trials),
-            "layers_right": sum(trial.layer_correct for trial in trials) / total,
+            "layers_right": sum(trial.layer_correct for trial in alone) / judged if judged else None,
             "uncovered": uncovered,
             "never_red": sorted(set().union(*self.baseline.values()).difference(*(trial.red for trial in trials))),
             "baseline": self.baseline,
@@ -196,10 +199,13 @@ def summarize(data: Mapping[str, Any]) -> str:
     placed = "".join(f"{count} {placement}, " for placement, count in placements.items())
     confirms = Counter(result for each in data["faults"] for result in each["confirms"].values())
     confirmed = f"{confirms[SHOWS_FAULT]} of {confirms.total()} commands show their fault, " if confirms else ""
+    layers = ""
+    if data["layers_right"] is not None:
+        layers = f"no wrong layer for {data['layers_right']:.0%} of the faults outside batches, "
     return (
         f"{len(data['faults'])} faults tried, {len(data['not_tried'])} not tried, "
         f"detection rate {data['detection_rate']:.0%}, {placed}{confirmed}"
-        f"{data['false_alarms']} false alarms, no wrong layer for {data['layers_right']:.0%}, {data['seconds']} s"
+        f"{data['false_alarms']} false alarms, {layers}{data['seconds']} s"
     )
 
 

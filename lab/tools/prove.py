@@ -697,8 +697,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
     data = record.write()
     print(f"{summarize(data)}: {page}")
-    diagnosed = options.narrow or data["layers_right"] >= MIN_LAYER_ACCURACY  # a narrow run has too few violations
-    return 0 if diagnosed and not record.pending else 1
+    judges_layers = data["layers_right"] is not None and not options.narrow  # a narrow run has too few violations
+    misdiagnosed = judges_layers and data["layers_right"] < MIN_LAYER_ACCURACY
+    return 1 if misdiagnosed or record.pending else 0
 
 
 if __name__ == "__main__":

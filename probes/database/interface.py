@@ -22,7 +22,7 @@ OPERATION_TIMEOUTS = {COCKROACHDB: timedelta(seconds=10), POSTGRESQL: timedelta(
 LOGIN_TIMEOUT = timedelta(seconds=16)
 """For a login that decides whether the database is available, and that need not fail over as quickly as a workload.
 
-A login takes about ten round trips through the tunnel, and up to 4 s if the runner is busy.
+A login takes about ten round trips through the tunnel, which took from 0.9 to 4.3 s on a runner with two busy cores.
 """
 
 HOST_SHARE = 0.25

@@ -24,8 +24,11 @@ def trial(name, profile=AWS, requirement="POD-1", **fields):
 def test_layer_is_not_judged_in_a_batch(tmp_path):
     record = ProofRecord(tmp_path, [(AWS, "a")])
     record.add(trial("a", detected=True, layer_named="dns", batch=["b"]))
-    assert record.write()["layers_right"] == 1
+    assert record.write()["layers_right"] is None
     assert "| policy | not judged in a batch |" in (tmp_path / "proof.md").read_text()
+    record.add(trial("c", detected=True, layer_named="policy"))
+    record.add(trial("d", detected=True, layer_named="dns"))
+    assert record.write()["layers_right"] == 0.5
 
 
 def test_reports_totals_and_coverage_per_profile(tmp_path):
