@@ -19,7 +19,7 @@ from meshproof.model.plan import Canary
 OPERATION_TIMEOUTS = {COCKROACHDB: timedelta(seconds=10), POSTGRESQL: timedelta(seconds=3)}
 """A client abandons an operation after this time, and its result is unknown."""
 
-LOGIN_TIMEOUT = timedelta(seconds=16)
+LOGIN_TIMEOUT = timedelta(seconds=20)
 """For a login that decides whether the database is available, and that need not fail over as quickly as a workload.
 
 A login takes about ten round trips through the tunnel, which took from 0.9 to 4.3 s on a runner with two busy cores.

@@ -18,8 +18,8 @@ from meshproof.probes.database.postgresql import client as postgresql
 from meshproof.probes.database.postgresql.adapter import PostgreSQL
 from tests.topologies import aws_calico
 
-LOGIN_S = 3.5
-"""Longer than the clients of an outage's workload wait for a host, with either engine."""
+LOGIN_S = 4.3
+"""The slowest login seen on a busy runner. The clients of an outage's workload wait less long for a host."""
 
 PLAN = aws_calico("unit").plan
 PLAN = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
