@@ -69,10 +69,8 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     details = _passed_fields(compliance) if compliance.passed else _failed_fields(compliance, rerun)
     fields = [*details, *_closing_fields(compliance)]
     answers = compliance.answers if compliance.has_results else ()
-    screen = _Screen(compliance, answers, report)
     important = [field for field in fields if field.priority <= _Priority.HIGH]
-    if not screen.has_room(important):
-        screen = screen._replace(answers=[_without_sentence(each) for each in answers])
+    screen = _make_room(_Screen(compliance, answers, report), important)
     return screen.lines(_select(fields, screen), width, markup)
 
 
@@ -95,14 +93,28 @@ class _Screen(NamedTuple):
             return ["", *result, "", *answers, *report]
         return ["", *answers, "", *result, *report]
 
-    def has_room(self, fields: Sequence[_Field]) -> bool:
+    def rows(self, fields: Sequence[_Field]) -> int:
         lines = self.lines(fields, SCREEN_COLUMNS, _plain)
-        rows = (ceil(len(line) / SCREEN_COLUMNS) or 1 for line in lines)  # the terminal wraps a long command or path
-        return sum(rows) <= SCREEN_ROWS
+        return sum(ceil(len(line) / SCREEN_COLUMNS) or 1 for line in lines)  # the terminal wraps a long command or path
+
+    def has_room(self, fields: Sequence[_Field]) -> bool:
+        return self.rows(fields) <= SCREEN_ROWS
 
 
 def _plain(text: str, **_styles: bool) -> str:
     return text
+
+
+def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
+    """Shorten one answer after another until the fields fit. An answer stays whole unless that saves a row."""
+    for answer in screen.answers:
+        if screen.has_room(fields):
+            break
+        answers = [_without_sentence(each) if each is answer else each for each in screen.answers]
+        shortened = screen._replace(answers=answers)
+        if shortened.rows(fields) < screen.rows(fields):
+            screen = shortened
+    return screen
 
 
 def _without_sentence(answer: AnswerEntry) -> AnswerEntry:
@@ -330,7 +342,10 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
     if reasons and _is_undecided(compliance):
         example = next(iter(reasons.values()))[0]
-        remedy = f"correct that and run again; `meshproof explain {example}` says what the check observes"
+        action = "correct that and run again"
+        if compliance.run.replay_label:
+            action = "run against the clusters, since a replay has only the recorded facts"
+        remedy = f"{action}; `meshproof explain {example}` says what the check observes"
         yield _Field("  remedy", [remedy], None, priority)
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)

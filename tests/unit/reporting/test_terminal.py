@@ -38,6 +38,19 @@ def test_every_remedy_fits_beside_six_long_answers(tmp_path):
             assert "; ".join(answer.notes) in " ".join(" ".join(lines).split())
 
 
+@pytest.mark.parametrize("remedy_rows", [1, 6, 10])
+def test_an_answer_that_fits_its_row_keeps_its_sentence(tmp_path, remedy_rows):
+    compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
+    short, *others = (each.model_copy(update={"notes": ("from probes",)}) for each in compliance.answers)
+    short = short.model_copy(update={"figure": "All nodes have routes"})
+    others = [each.model_copy(update={"figure": "long words " * 10}) for each in others]
+    cause = compliance.root_cause.model_copy(update={"remedy": "ten words " * 10 * remedy_rows})
+    compliance = compliance.model_copy(update={"answers": (short, *others), "root_cause": cause})
+    lines = format_summary(compliance, "report", "rerun", 120, plain)
+    assert count_rows(lines) < ROWS
+    assert lines[1].endswith("All nodes have routes (from probes)")
+
+
 def test_a_narrow_terminal_shows_the_same(tmp_path):
     compliance = finished_run(tmp_path, {"NET-ROUTE-008": "no route"}).compliance
     narrow, wide = (" ".join(format_summary(compliance, "report", "rerun", width, plain)) for width in (80, 120))
@@ -128,6 +141,15 @@ def test_an_undecided_run_shows_only_what_fails_the_gate(tmp_path):
         "Not tested    NET-ADDR-002: fails the gate: NET-ADDR-002",
         "  remedy      enable them; or set `scope.exclude: [NET-ADDR-002]`",
     ]
+
+
+@pytest.mark.parametrize(("label", "remedy"), [("", "correct that"), ("REPLAY", "run against the clusters")])
+def test_a_replay_cannot_be_corrected(tmp_path, label, remedy):
+    failed = with_untested(finished_run(tmp_path).compliance, 1, result="FAILED")
+    rows = [row.model_copy(update={"verdict": Outcome.INCONCLUSIVE}) for row in failed.requirements]
+    run = failed.run.model_copy(update={"replay_label": label})
+    lines = format_summary(failed.model_copy(update={"requirements": rows, "run": run}), "report", "", 120, plain)
+    pytest.LineMatcher(lines).fnmatch_lines(["Inconclusive *", f"  remedy      {remedy}*"], consecutive=True)
 
 
 def test_the_report_has_the_warning_that_the_summary_can_omit(tmp_path):
