@@ -85,7 +85,7 @@ MESH_DOMAIN = "mesh.cilium.io"
 _NO_REDUNDANCY = Waiver(
     "NET-ROUTE-004",
     "single *",
-    "The lab has one per cluster, like the published guides.",
+    "The lab runs one route reflector or mesh API server per cluster.",
     "meshproof",
     date(2099, 12, 31),
 )
