@@ -1,6 +1,7 @@
 """Identify the cluster behind each kubeconfig context: its UID, version, CNI, federation and node addresses."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
@@ -26,6 +27,14 @@ REMOTE_CLUSTER_PATHS = tuple(
 """Served by Calico Enterprise only."""
 
 _ERROR_STATUSES = range(300, 600)
+
+
+@contextmanager
+def _waiting_client(handle: ClusterHandle) -> Iterator[Cluster]:
+    """Wait for the server from the first request on, because a scheduled run can begin while it restarts."""
+    with connected(handle) as cluster:
+        cluster.policy.mark_available()
+        yield cluster
 
 
 def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:
@@ -65,7 +74,7 @@ def detect_federation(handles: Iterable[ClusterHandle]) -> bool:
 
 def _has_remote_clusters(handle: ClusterHandle) -> bool:
     # An error status: the kind is not served, or a permission is missing, which the preflight check reports.
-    with connected(handle) as cluster:
+    with _waiting_client(handle) as cluster:
         for path in REMOTE_CLUSTER_PATHS:
             with suppress_status(*_ERROR_STATUSES):
                 if cluster.items(path):
@@ -79,14 +88,14 @@ def server_versions(handles: Iterable[ClusterHandle]) -> dict[str, str]:
 
 
 def _version(handle: ClusterHandle) -> str:
-    with connected(handle) as cluster, ignore_errors("reading the Kubernetes version", ApiError, KeyError):
+    with _waiting_client(handle) as cluster, ignore_errors("reading the Kubernetes version", ApiError, KeyError):
         return str(cluster.get("/version")["gitVersion"])
     return "unknown"
 
 
 def node_addresses(handle: ClusterHandle, exclude: tuple[str, ...] = ()) -> list[tuple[str, IPv4Address]]:
     """Return the name and IPv4 InternalIP of every node that `list_nodes` selects. Raises `ProvisionError`."""
-    with connected(handle) as cluster:
+    with _waiting_client(handle) as cluster:
         nodes = list_nodes(cluster, exclude)
     return [
         (node["metadata"]["name"], IPv4Address(address["address"]))
@@ -97,7 +106,7 @@ def node_addresses(handle: ClusterHandle, exclude: tuple[str, ...] = ()) -> list
 
 
 def _cluster_uid(handle: ClusterHandle, cni: Cni) -> str:
-    with connected(handle) as cluster:
+    with _waiting_client(handle) as cluster:
         namespace = cluster.get("/api/v1/namespaces/kube-system")
         if cni in CNI_GROUPS and all(_is_absent(cluster, group) for group in CNI_GROUPS[cni]):
             raise _cni_mismatch(handle, cni)

@@ -289,7 +289,7 @@ class LiveSource:
             self._clusters.before_delete = ChangeLog(run).announce_deletion
             self._clusters.pod_ip_lock = partial(hold_pod_ip_lock, fleet, exclusive=False)
             self._clusters.bulk_traffic = partial(reserve_network, run, NetworkUse.BULK)
-            self._clusters.known_to_respond = run.fleet.exists()  # in a worker, the controller has reached them
+            self._clusters.known_to_respond = True  # the provider has reached them
             self._clusters.port_scan_width = self._port_scan
             self._clusters.deadline = time.monotonic() + (POD_TTL + self._outage_time(fleet)).total_seconds()
         return self._clusters

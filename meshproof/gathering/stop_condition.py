@@ -260,6 +260,7 @@ def sample_first_pods(fleet: Fleet, run: Run) -> list[PodSample]:
     if Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities:
         return []
     with closing(Clusters(fleet, run.id)) as clusters:
+        clusters.known_to_respond = True
         return sample_pods(clusters, clusters.regions)
 
 

@@ -51,7 +51,7 @@ class Clusters:
         reachability: waits for the family `reachability`, and returns it if the run gathers it.
         port_scan_width: a value of `SweepWidth`.
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
-        known_to_respond: another process has reached the servers, so they are waited for from the first request on.
+        known_to_respond: other clients have reached the servers, so they are waited for from the first request on.
         before_delete: see `Cluster`.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         bulk_traffic: returns the reservation to hold while sending it, for an observer that mostly sends none.

@@ -8,7 +8,7 @@ import pytest
 
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
 from meshproof.gathering.live import LiveSource
-from meshproof.kube.errors import ApiError, ExecFailed
+from meshproof.kube.errors import ApiError, ApiUnreachable, ExecFailed
 from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import Fleet
 from meshproof.model.resources import ResourceEvent
@@ -110,6 +110,13 @@ def test_only_a_failed_renewal_of_the_lease_is_logged(run, api, clusters):
     lease.DisruptionLease([handle], "run")._keep_renewing(handle, Mock(wait=Mock(side_effect=[False, False, True])))
     assert "does not hold the Lease" in run.log.read_text()
     assert lease.PATH not in run.log.read_text()
+
+
+def test_the_first_request_of_a_run_waits_for_a_server_that_restarts(run, clusters):
+    source = LiveSource(Mock())
+    attempt = Mock(side_effect=[*[ApiUnreachable("east", "GET /", 0, "connection refused")] * 5, "answer"])
+    with closing(source.clusters(run, clusters.fleet)) as of_run:
+        assert of_run.cluster(of_run.regions[0]).policy.call(attempt) == "answer"
 
 
 def test_the_lease_of_an_environment_that_has_ended_is_no_error(run, monkeypatch):

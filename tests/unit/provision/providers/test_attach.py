@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import socket
 import ssl
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
@@ -18,7 +19,10 @@ import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from urllib3.exceptions import ProtocolError
 
+from meshproof.kube.retries import ATTEMPTS
+from meshproof.kube.transport import Transport
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, DatabaseAccess, Fleet, VantageKind, VantagePoint
 from meshproof.model.plan import Cni
@@ -338,11 +342,28 @@ def test_explains_error_status(attach: Attach, status: int, message: str) -> Non
     assert caught.value.where.startswith("us-east-2 (https://127.0.0.1:")
 
 
+@pytest.mark.usefixtures("fake_clock")
 def test_reports_unreachable_server(attach: Attach) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))  # bound and not listening: a connection is refused
         with pytest.raises(UnreachableError, match=r"us-west-1 .*: the API server is unreachable"):
             attach(urls={"us-west-1": f"https://127.0.0.1:{unused.getsockname()[1]}"})
+
+
+@pytest.mark.usefixtures("fake_clock")
+def test_waits_for_an_api_server_that_restarts(attach: Attach, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every client finds its server down at first, for more attempts than a failed request gets."""
+    request, attempts = Transport.request, Counter()
+
+    def restarting(transport, *args, **options):
+        attempts[transport] += 1
+        if attempts[transport] <= ATTEMPTS:
+            raise ProtocolError("Connection aborted.")
+        return request(transport, *args, **options)
+
+    healthy = attach()
+    monkeypatch.setattr(Transport, "request", restarting)
+    assert attach().kubernetes == healthy.kubernetes
 
 
 def test_rejects_untrusted_certificate(attach: Attach) -> None:
