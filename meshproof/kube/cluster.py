@@ -196,7 +196,8 @@ class Cluster:
     def delete(self, path: str, *, grace_seconds: int | None = None, uid: str | None = None) -> None:
         """Delete an object and its dependents, if it exists. By default a pod gets its own grace period.
 
-        With `uid`, a successor of the same name is left alone.
+        The request is repeated if its response is lost. If the name can be reused, pass `uid`: a successor is then left
+        alone.
         """
         self.before_delete(path)
         options: KubeObject = {"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}
@@ -283,7 +284,8 @@ class Cluster:
                 log_unparsed("the API server", data, f"{self.region} {method} {path}: not a JSON object")
             raise ApiError(self.region, f"{method} {path}", 0, "the response is not a JSON object")
 
-        return self.policy.call(attempt, read_only=_is_read_only(method, path, query))
+        idempotent = method == "DELETE" or _is_read_only(method, path, query)  # RFC 9110, section 9.2.2
+        return self.policy.call(attempt, idempotent=idempotent)
 
     def _send(
         self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream_for: float = 0
@@ -356,7 +358,7 @@ class Cluster:
         run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, on_stdout=on_stdout)
         attempt = partial(run_to_completion, f"{self.region}/{pod}", command, run)
         with timed(f"{self.region} exec {namespace}/{pod} {describe_command(command)}", change=not read_only) as entry:
-            result = self.policy.call(attempt, read_only=read_only)
+            result = self.policy.call(attempt, idempotent=read_only)
             entry.result = result.summary
         return result
 

@@ -25,9 +25,9 @@ BACKOFF = wait_exponential(multiplier=0.1, max=4) + wait_random(0, 0.1)
 class RequestPolicy:
     """Decides whether and when the requests to one server are repeated. Thread-safe.
 
-    A read is repeated after any transient failure. A write is repeated only if the server cannot have acted: after a
-    429, a connection that could not be opened, or a 403 that `is_denied` does not confirm. No attempt starts later than
-    `timeout` after the first failure, unless `Retry-After` asks for that.
+    An idempotent request, such as a read or a deletion, is repeated after any transient failure. Any other is repeated
+    only if the server cannot have acted: after a 429, a connection that could not be opened, or a 403 that `is_denied`
+    does not confirm. No attempt starts later than `timeout` after the first failure, unless `Retry-After` asks for it.
 
     Attributes:
         timeout: the limit of one attempt, in addition to the time that a command needs for its work.
@@ -52,7 +52,7 @@ class RequestPolicy:
         """Stop waiting for the server. Requests are still repeated a few times, so that cleanup can succeed."""
         self.deadline = -math.inf
 
-    def call(self, attempt: Callable[[], T], *, read_only: bool = True) -> T:
+    def call(self, attempt: Callable[[], T], *, idempotent: bool = True) -> T:
         """Return the result of `attempt`, or raise its last error. A transient one gets the reason `UNOBSERVED`."""
         first_failure, failures, limit = math.inf, 0, self.timeout.total_seconds()
 
@@ -78,7 +78,7 @@ class RequestPolicy:
             down = unreachable and state.attempt_number > 1 and now - self._unreachable_since >= limit
             late = now - first_failure >= limit or error.retry_after > 2 * limit
             had_no_effect = throttled or starting or isinstance(error, ApiNotListening)
-            retry = (read_only or had_no_effect) and failures < ATTEMPTS and not (down or late)
+            retry = (idempotent or had_no_effect) and failures < ATTEMPTS and not (down or late)
             self.retries += retry
             error.gap_reason = None if retry else GapReason.UNOBSERVED
             return retry

@@ -74,8 +74,8 @@ def release_namespace(cluster: Cluster, name: str) -> None:
     While an aggregated API is unavailable, Kubernetes cannot finish the deletion, and the namespace would accept no
     pods. It is then left to a later run.
     """
-    if not is_owned(read_namespace(cluster, name)) or _has_unavailable_api(cluster):
+    metadata = read_namespace(cluster, name)
+    if not is_owned(metadata) or _has_unavailable_api(cluster):
         return
     if all(pod["metadata"].get("deletionTimestamp") for pod in cluster.items(f"{NAMESPACES}/{name}/pods")):
-        with suppress_status(HTTPStatus.CONFLICT):  # a concurrent run is deleting it
-            cluster.delete(f"{NAMESPACES}/{name}")
+        cluster.delete(f"{NAMESPACES}/{name}", uid=metadata["uid"])

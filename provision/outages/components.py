@@ -78,7 +78,8 @@ def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grac
         with connected(handle, OutageError) as api:
             for pod in pods:
                 metadata = pod["metadata"]
-                api.delete(f"{pods_path(metadata['namespace'])}/{metadata['name']}", grace_seconds=grace_seconds)
+                path = f"{pods_path(metadata['namespace'])}/{metadata['name']}"
+                api.delete(path, grace_seconds=grace_seconds, uid=metadata["uid"])
         return ()
 
     return OutageSteps((), inject, verify_targets=partial(require_stateless_recreation, handle, pods))

@@ -157,13 +157,14 @@ class DisruptionLease:
     def _release(self, handle: ClusterHandle) -> None:
         """Delete the Lease unless it has rollbacks. One that stays expires, and its next holder applies them."""
         with ignore_errors("releasing the Lease", OutageError), connected(handle, OutageError) as api:
-            if not self._update(api, within=RENEW_INTERVAL):
-                api.delete(PATH)
+            lease = self._update(api, within=RENEW_INTERVAL)
+            if not _records(lease, api.region):
+                api.delete(PATH, uid=lease["metadata"]["uid"])
 
     def _update(
         self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list, within: timedelta = API_TIMEOUT
-    ) -> list[KubeObject]:
-        return _records(_when_available(partial(self._write, api, edit), within), api.region)
+    ) -> KubeObject:
+        return _when_available(partial(self._write, api, edit), within)
 
     def _write(self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list) -> KubeObject:
         """Renew the Lease and edit its records, provided that nobody has changed it since it was read."""

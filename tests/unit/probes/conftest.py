@@ -299,7 +299,7 @@ class RecordedCluster:
             self.collections.setdefault(path, []).append({**body, "status": running(address)})
         return body
 
-    def delete(self, path, *, grace_seconds=0):
+    def delete(self, path, *, grace_seconds=0, uid=None):
         self.deleted.append(path)
 
     def watch(self, path, *, within, **query):

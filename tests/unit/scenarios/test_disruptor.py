@@ -141,7 +141,7 @@ def is_write(node):
         arguments = len(node.args)  # these tell them from `dict.update` and `Thread.start`
         return (node.func.attr == "update" and arguments == 2) or (node.func.attr == "start" and arguments == 3)
     if isinstance(node, ast.keyword):
-        return node.arg == "read_only"
+        return node.arg in ("read_only", "idempotent")
     return isinstance(node, ast.Attribute) and node.attr in ("create", "create_test_pod", "patch", "delete", "inject")
 
 

@@ -172,7 +172,7 @@ def test_removes_only_pods_of_the_run(mesh, cluster):
 
 def owned(name, hours=None, run="another"):
     labels = {deploy.OWNED: "true", deploy.RUN: run}
-    metadata = {"name": name, "namespace": "meshproof", "labels": labels, "annotations": {}}
+    metadata = {"name": name, "namespace": "meshproof", "uid": f"uid-{name}", "labels": labels, "annotations": {}}
     if hours is not None:
         metadata["annotations"][deploy.EXPIRES] = (datetime.now(UTC) + timedelta(hours=hours)).isoformat()
     return {"metadata": metadata, "spec": {}, "status": {"phase": "Running"}}

@@ -52,9 +52,9 @@ WRITES = [
     lambda cluster: cluster.create(PODS, {}),
     lambda cluster: cluster.update(PODS, {}),
     lambda cluster: cluster.patch(PODS, {}),
-    lambda cluster: cluster.delete(PODS),
 ]
-READS = [
+IDEMPOTENT = [
+    lambda cluster: cluster.delete(PODS),
     lambda cluster: cluster.get(PODS),
     lambda cluster: cluster.text(PODS),
     lambda cluster: cluster.create(PODS, {}, dryRun="All"),
@@ -62,7 +62,7 @@ READS = [
 ]
 
 
-@pytest.mark.parametrize("send", READS + WRITES)
+@pytest.mark.parametrize("send", IDEMPOTENT + WRITES)
 def test_throttled_request_waits_as_the_server_asks(api, cluster, waits, send):
     api.headers = {"Retry-After": "3"}
     api.responses = {path: [(429, {})] * 6 for path in (PODS, REVIEWS)}
@@ -71,8 +71,8 @@ def test_throttled_request_waits_as_the_server_asks(api, cluster, waits, send):
     assert min(waits) >= 3
 
 
-@pytest.mark.parametrize("send", READS)
-def test_read_is_retried_after_a_server_error(api, cluster, send):
+@pytest.mark.parametrize("send", IDEMPOTENT)
+def test_idempotent_request_is_retried_after_a_server_error(api, cluster, send):
     api.responses = {path: [(500, {})] for path in (PODS, REVIEWS)}
     send(cluster)
     assert cluster.policy.retries == 1
@@ -175,7 +175,7 @@ def denial(resource):
     return 403, {"message": message}
 
 
-@pytest.mark.parametrize("send", [READS[0], *WRITES])
+@pytest.mark.parametrize("send", [*IDEMPOTENT[:2], *WRITES])
 def test_starting_server_that_forbids_everything_is_waited_for(api, cluster, send):
     cluster.policy.mark_available()
     api.responses[PODS] = [denial("pods")] * 7
@@ -222,4 +222,4 @@ def test_server_that_closes_tls_connections_is_waited_for(cluster, monkeypatch, 
 
 def test_write_that_was_never_sent_is_retried():
     attempt = Mock(side_effect=[ApiNotListening("east", "POST /", 0, "connection refused"), "created"])
-    assert RequestPolicy().call(attempt, read_only=False) == "created"
+    assert RequestPolicy().call(attempt, idempotent=False) == "created"

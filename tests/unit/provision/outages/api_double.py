@@ -261,6 +261,7 @@ class Client:
         if version != stored["metadata"].get("resourceVersion"):
             raise ApiError(self.region, lease.PATH, 409 if version else 422, "wrong resourceVersion")
         body["metadata"]["resourceVersion"] = str(next(self.server.versions))
+        body["metadata"].setdefault("uid", f"uid-{body['metadata']['resourceVersion']}")
         self.servers.leases[self.region] = body
         return deepcopy(body)
 
