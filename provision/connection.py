@@ -6,7 +6,7 @@ from http import HTTPStatus
 from http.client import responses
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError, ApiTlsError, KubeconfigError, LoginError, ProbeError
+from meshproof.kube.errors import ApiError, ApiTlsError, ApiUnreachable, KubeconfigError, LoginError, ProbeError
 from meshproof.model.fleet import ClusterHandle
 from meshproof.provision.errors import ProvisionError, UnreachableError
 
@@ -49,20 +49,22 @@ def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
             "the server is still starting and has not loaded its RBAC rules, or the user is anonymous",
             "try again; if the error stays, check the kubeconfig's credentials",
         )
-    return {
-        0: (
+    if isinstance(error, ApiUnreachable) or not error.status:
+        return (
             "the API server is unreachable",
             "a wrong address, a firewall, a proxy, a missing VPN, or a stopped server",
             f"compare with {_kubectl_version(handle)}",
-        ),
-        HTTPStatus.UNAUTHORIZED: (
+        )
+    if error.status == HTTPStatus.UNAUTHORIZED:
+        return (
             "the API server does not accept the credentials",
             "the token or certificate in the kubeconfig has expired, or is another cluster's",
             "renew the kubeconfig's credentials; for the verifier, run `meshproof kubeconfig FILE`",
-        ),
-        HTTPStatus.FORBIDDEN: (
+        )
+    if error.status == HTTPStatus.FORBIDDEN:
+        return (
             "an RBAC permission is missing",
             "",
             "run `meshproof rbac FILE --apply` (for outages, with --disruption) and use its ServiceAccount",
-        ),
-    }.get(error.status, ("the API server returned an error", "", ""))
+        )
+    return "the API server returned an error", "", ""

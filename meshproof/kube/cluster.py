@@ -193,11 +193,13 @@ class Cluster:
         """Apply a JSON merge patch (RFC 7396)."""
         return self._request("PATCH", path, {}, changes)
 
-    def delete(self, path: str, *, grace_seconds: int | None = None, uid: str | None = None) -> None:
+    def delete(
+        self, path: str, *, grace_seconds: int | None = None, uid: str | None = None, version: str | None = None
+    ) -> None:
         """Delete an object and its dependents, if it exists. By default a pod gets its own grace period.
 
         The request is repeated if its response is lost. If the name can be reused, pass `uid`: a successor is then left
-        alone.
+        alone. Or pass a resourceVersion as `version`: an object that has changed since is then an ApiError 409.
         """
         self.before_delete(path)
         options: KubeObject = {"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}
@@ -207,6 +209,8 @@ class Cluster:
         if uid:
             options["preconditions"] = {"uid": uid}
             gone.append(HTTPStatus.CONFLICT)
+        elif version:
+            options["preconditions"] = {"resourceVersion": version}
         with suppress_status(*gone):
             self._request("DELETE", path, {}, options)
         record_deletion(KubeResource(self.region, path))
@@ -304,7 +308,9 @@ class Cluster:
                 return response
             reason = status_message(response.data)
             entry.result += f" {reason}"
-        raise ApiError(self.region, f"{method} {path}", response.status, reason, retry_after(response.headers))
+        # A 502 is a proxy's (RFC 9110, section 15.6.3). A 503 can be the server's own, for one aggregated API.
+        error_type = ApiUnreachable if response.status == HTTPStatus.BAD_GATEWAY else ApiError
+        raise error_type(self.region, f"{method} {path}", response.status, reason, retry_after(response.headers))
 
     def _confirm_denial(self, error: RequestError) -> bool:
         """Return whether a 403 is final. A starting server also refuses the review, or then allows the request."""

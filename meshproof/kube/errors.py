@@ -60,7 +60,7 @@ class ApiError(RequestError):
 
 
 class ApiUnreachable(ApiError):  # noqa: N818
-    """The connection to the API server could not be opened, broke, or timed out."""
+    """The connection to the API server, or a proxy's connection to it, could not be opened, broke, or timed out."""
 
 
 class ApiNotListening(ApiUnreachable):

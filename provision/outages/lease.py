@@ -157,14 +157,19 @@ class DisruptionLease:
     def _release(self, handle: ClusterHandle) -> None:
         """Delete the Lease unless it has rollbacks. One that stays expires, and its next holder applies them."""
         with ignore_errors("releasing the Lease", OutageError), connected(handle, OutageError) as api:
-            lease = self._update(api, within=RENEW_INTERVAL)
-            if not _records(lease, api.region):
-                api.delete(PATH, uid=lease["metadata"]["uid"])
+            _when_available(partial(self._delete_unless_needed, api), RENEW_INTERVAL)
+
+    def _delete_unless_needed(self, api: Cluster) -> KubeObject:
+        lease = self._write(api)
+        if not _records(lease, api.region):
+            # The request can be repeated after the Lease has expired. A takeover keeps the UID, but not the version.
+            api.delete(PATH, version=lease["metadata"]["resourceVersion"])
+        return lease
 
     def _update(
         self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list, within: timedelta = API_TIMEOUT
-    ) -> KubeObject:
-        return _when_available(partial(self._write, api, edit), within)
+    ) -> None:
+        _when_available(partial(self._write, api, edit), within)
 
     def _write(self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list) -> KubeObject:
         """Renew the Lease and edit its records, provided that nobody has changed it since it was read."""

@@ -94,7 +94,7 @@ def test_an_object_is_left_unless_its_absence_is_known(api, cluster, left, creat
 
 @pytest.mark.parametrize(("taken", "deleted", "is_left"), [(201, 200, False), (201, 403, True), (409, 200, False)])
 def test_a_lease_that_was_not_released_is_left_for_heal(run, api, clusters, taken, deleted, is_left):
-    held = {"metadata": {"uid": "1"}, "spec": {"holderIdentity": "run" if taken == 201 else "another"}}
+    held = {"metadata": {"resourceVersion": "1"}, "spec": {"holderIdentity": "run" if taken == 201 else "another"}}
     api.objects[lease.PATH] = held
     api.responses = {lease.PATH: [(404, {}), (taken, held), (200, held), (200, held), (deleted, {})]}
     with suppress(OutageError), lease.DisruptionLease(clusters.fleet.clusters, "run").held():

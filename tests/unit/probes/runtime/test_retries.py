@@ -78,10 +78,11 @@ def test_idempotent_request_is_retried_after_a_server_error(api, cluster, send):
     assert cluster.policy.retries == 1
 
 
+@pytest.mark.parametrize("status", [502, 504])
 @pytest.mark.parametrize("send", WRITES)
-def test_write_that_may_have_acted_is_not_retried(api, cluster, send):
-    api.responses[PODS] = [(504, {})]
-    with pytest.raises(ApiError, match="504"):
+def test_write_that_may_have_acted_is_not_retried(api, cluster, send, status):
+    api.responses[PODS] = [(status, {})]
+    with pytest.raises(ApiError, match=str(status)):
         send(cluster)
     assert len(api.requests) == 1
 
@@ -218,6 +219,19 @@ def test_server_that_closes_tls_connections_is_waited_for(cluster, monkeypatch, 
     responses = [*[SSLError(closed())] * (ATTEMPTS + 1), SimpleNamespace(status=200, data=b"{}")]
     monkeypatch.setattr("meshproof.kube.transport.Transport.request", Mock(side_effect=responses))
     assert cluster.get(PODS) == {}
+
+
+def test_server_behind_a_proxy_is_waited_for(api, cluster):
+    cluster.policy.mark_available()
+    api.responses[PODS] = [(502, {})] * (ATTEMPTS + 1)
+    assert cluster.get(PODS) == {"metadata": {}}
+
+
+def test_unavailable_aggregated_api_is_not_waited_for(api, cluster):
+    cluster.policy.mark_available()
+    api.responses[PODS] = [(503, {})] * (ATTEMPTS + 1)
+    with pytest.raises(ApiError, match="503"):
+        cluster.get(PODS)
 
 
 def test_write_that_was_never_sent_is_retried():

@@ -261,15 +261,17 @@ class Client:
         if version != stored["metadata"].get("resourceVersion"):
             raise ApiError(self.region, lease.PATH, 409 if version else 422, "wrong resourceVersion")
         body["metadata"]["resourceVersion"] = str(next(self.server.versions))
-        body["metadata"].setdefault("uid", f"uid-{body['metadata']['resourceVersion']}")
         self.servers.leases[self.region] = body
         return deepcopy(body)
 
-    def delete(self, path, *, grace_seconds=None, uid=None):
+    def delete(self, path, *, grace_seconds=None, uid=None, version=None):
         self._connect(path)
         resource, _, name = parse(path)
         item = self.server.objects.get(parse(path))
         if path == lease.PATH:
+            stored = self.servers.leases.get(self.region)
+            if stored and version not in (None, stored["metadata"]["resourceVersion"]):
+                raise ApiError(self.region, path, 409, "Precondition failed")
             self.servers.leases.pop(self.region, None)
         elif item and uid in (None, item["metadata"]["uid"]):
             self.server.remove(name)

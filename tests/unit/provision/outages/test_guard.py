@@ -299,6 +299,21 @@ def test_an_aborted_outage_stays_recorded_until_it_is_healed(servers):
     assert recorded_outages(fleet) == []
 
 
+@pytest.mark.parametrize(("writer", "left"), [("first", []), ("second", [EAST])], ids=["renewal", "takeover"])
+def test_a_late_deletion_spares_a_lease_that_was_taken_over(servers, monkeypatch, writer, left):
+    delete, writers = Client.delete, [writer]
+
+    def delete_late(client, path, **preconditions):
+        if writers:
+            client.update(path, client.get(path) | {"spec": {"holderIdentity": writers.pop()}})
+        delete(client, path, **preconditions)
+
+    monkeypatch.setattr(Client, "delete", delete_late)
+    with lease.DisruptionLease([servers.fleet("first").cluster(EAST)], "first").held():
+        pass
+    assert list(servers.leases) == left
+
+
 def test_a_lease_that_cannot_be_written_is_not_held(servers, monkeypatch):
     monkeypatch.setattr(Client, "update", Mock(side_effect=ApiError(EAST, lease.PATH, 403, "forbidden")))
     with pytest.raises(OutageError, match="permission"):

@@ -332,9 +332,11 @@ def test_rejects_duplicate_cluster(attach: Attach) -> None:
     [
         (401, "does not accept the credentials"),
         (403, "meshproof rbac FILE"),
+        (502, "the API server is unreachable"),
         (503, "503 Service Unavailable: the server says 503"),
     ],
 )
+@pytest.mark.usefixtures("fake_clock")
 def test_explains_error_status(attach: Attach, status: int, message: str) -> None:
     with pytest.raises(UnreachableError) as caught:
         attach(overrides={"us-east-2": {"status": status}})
