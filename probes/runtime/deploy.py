@@ -109,14 +109,15 @@ def create_probe_pods(
     expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
-    created_namespaces = []
+    # A region that fails may have created the namespace and lost the response, so it stays in this list.
+    created_namespaces = list(clusters.regions)
     for region, prepared in clusters.observe_regions(
         lambda cluster: prepare_cluster(clusters.fleet, cluster, partial(_database_nodes, clusters.fleet, cluster)),
         gaps,
         "probe pods",
     ).items():
-        if prepared.namespace_created:
-            created_namespaces.append(region)
+        if not prepared.namespace_created:
+            created_namespaces.remove(region)
         gaps += prepared.gaps
         for node in prepared.nodes:
             if only is None or (region, node) in only or ((region, "") in only and node == prepared.nodes[0]):

@@ -143,6 +143,18 @@ def test_removes_only_unused_temporary_namespace(mesh, cluster, existed, user):
     assert (NAMESPACE in cluster.deleted) is (user is None)
 
 
+def test_removes_a_namespace_whose_creation_got_no_response(mesh, cluster, monkeypatch):
+    def lose_response(_path, _body):
+        cluster.collections.update({NAMESPACE: owned("meshproof"), PODS: []})
+        raise ApiError("us-east-1", "POST", 0, "connection reset")
+
+    cluster.collections[NAMESPACE] = None
+    monkeypatch.setattr(cluster, "create", lose_response)
+    with pytest.raises(ProbeError, match="connection reset"):
+        deploy.create_probe_pods(mesh)
+    assert NAMESPACE in cluster.deleted
+
+
 @pytest.mark.parametrize(
     ("errors", "final"),
     [
