@@ -8,10 +8,9 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.plan import Plan
-from meshproof.provision.connection import connected
-from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.guard import OutageSteps
 from meshproof.provision.outages.pods import (
+    delete_pods,
     delete_targets,
     find_database_pods,
     require_recreation,
@@ -20,7 +19,6 @@ from meshproof.provision.outages.pods import (
 )
 from meshproof.provision.outages.replicas import (
     DEPLOYMENTS,
-    pods_path,
     require_timers,
     require_undisturbed,
     scale_to_zero,
@@ -75,11 +73,7 @@ def plan_pod_deletion(handle: ClusterHandle, pods: Sequence[KubeObject], *, grac
     """Plan to delete stateless pods. The guard refuses that unless they would be recreated unchanged."""
 
     def inject() -> tuple[()]:
-        with connected(handle, OutageError) as api:
-            for pod in pods:
-                metadata = pod["metadata"]
-                path = f"{pods_path(metadata['namespace'])}/{metadata['name']}"
-                api.delete(path, grace_seconds=grace_seconds, uid=metadata["uid"])
+        delete_pods(handle, pods, grace=grace_seconds)
         return ()
 
     return OutageSteps((), inject, verify_targets=partial(require_stateless_recreation, handle, pods))

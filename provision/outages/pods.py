@@ -156,12 +156,21 @@ def require_stateless_recreation(handle: ClusterHandle, pods: Iterable[KubeObjec
         return recreation.require_stateless_recreation(api, pods)
 
 
-def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:
-    """Delete the pods with a grace period of `grace` seconds, by default their own. Raises `OutageError`."""
-    with connected(targets.handle, OutageError) as api:
-        for pod in targets.pods:
+def delete_pods(handle: ClusterHandle, pods: Sequence[KubeObject], *, grace: int | None = None) -> None:
+    """Delete the pods with a grace period of `grace` seconds, by default their own. Raises `OutageError`.
+
+    A successor that has taken a pod's name is left alone.
+    """
+    with connected(handle, OutageError) as api:
+        for pod in pods:
             metadata = pod["metadata"]
-            api.delete(f"{pods_path(targets.namespace)}/{metadata['name']}", grace_seconds=grace, uid=metadata["uid"])
+            path = f"{pods_path(metadata['namespace'])}/{metadata['name']}"
+            api.delete(path, grace_seconds=grace, uid=metadata["uid"])
+
+
+def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:
+    """Call `delete_pods` for the targets."""
+    delete_pods(targets.handle, targets.pods, grace=grace)
 
 
 def wait_for_termination(targets: Sequence[TargetPods]) -> tuple[PodTermination, ...]:

@@ -127,8 +127,7 @@ def model(monkeypatch, tmp_path):
     model = Model(tmp_path)
     monkeypatch.setattr(dns_outage, "send_queries", model.send_queries)
     monkeypatch.setattr(dns_outage, "plan_scale_down", model.plan_scale_down)
-    for module in (components, target_pods):
-        monkeypatch.setattr(module, "connected", lambda handle, _: nullcontext(model.cluster(handle.region)))
+    monkeypatch.setattr(target_pods, "connected", lambda handle, _: nullcontext(model.cluster(handle.region)))
     monkeypatch.setattr(components, "require_recreation", lambda _: ())  # the pods of the model have no storage
     monkeypatch.setattr(components, "require_rest", lambda _: ())  # nor nodes
     return model
