@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
+from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject, is_refusal
@@ -28,6 +29,8 @@ from meshproof.polling import poll
 from meshproof.provision.connection import connected
 from meshproof.provision.outages import OutageError, require_valid_credential
 from meshproof.provision.outages.journal import Rollback, from_json, to_json
+
+T = TypeVar("T")
 
 PATH = f"/apis/coordination.k8s.io/v1/namespaces/{LEASE_NAMESPACE}/leases/{LEASE_NAME}"
 ROLLBACKS = "meshproof/rollbacks"
@@ -159,12 +162,11 @@ class DisruptionLease:
         with ignore_errors("releasing the Lease", OutageError), connected(handle, OutageError) as api:
             _when_available(partial(self._delete_unless_needed, api), RENEW_INTERVAL)
 
-    def _delete_unless_needed(self, api: Cluster) -> KubeObject:
+    def _delete_unless_needed(self, api: Cluster) -> None:
         lease = self._write(api)
         if not _records(lease, api.region):
             # The request can be repeated after the Lease has expired. A takeover keeps the UID, but not the version.
             api.delete(PATH, version=lease["metadata"]["resourceVersion"])
-        return lease
 
     def _update(
         self, api: Cluster, edit: Callable[[list[KubeObject]], list[KubeObject]] = list, within: timedelta = API_TIMEOUT
@@ -239,7 +241,7 @@ def _held_error(handle: ClusterHandle, lease: KubeObject) -> LeaseHeldError:
     )
 
 
-def _when_available(request: Callable[[], KubeObject], within: timedelta) -> KubeObject:
+def _when_available(request: Callable[[], T], within: timedelta) -> T:
     def is_temporary(error: BaseException) -> bool:
         return isinstance(error, ApiError) and (error.transient or error.status == HTTPStatus.CONFLICT)
 
