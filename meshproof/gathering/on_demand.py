@@ -21,7 +21,7 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 @contextmanager
 def probe_pods(clusters: Clusters) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
     """Yield a function that starts probe pods on further nodes, and returns all that run."""
-    probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", (), created_namespaces=clusters.regions)
+    probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", ())
 
     def probes_on(nodes: set[NodeKey]) -> ProbeSet:
         nonlocal probes

@@ -151,7 +151,7 @@ class PodChurn:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
         deploy.PodBatch(self._clusters, self._probe_set).create_test_pod(self._clusters.cluster(region), manifest)
-        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
+        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), gaps=())
         self._started[name] = deploy.wait_ready(self._clusters, probe_set).pods[0]
         return self._started[name]
 
@@ -423,7 +423,7 @@ class PodChurn:
     def close(self) -> None:
         """Delete all temporary pods."""
         if self._created:
-            deploy.remove(self._clusters, replace(self._probe_set, run=self.run, created_namespaces=()))
+            deploy.remove(self._clusters, replace(self._probe_set, run=self.run), keep_namespace=True)
 
 
 def format_timeline(lines: Sequence[TimelineEntry]) -> str:

@@ -109,15 +109,11 @@ def create_probe_pods(
     expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
-    # A region that fails may have created the namespace and lost the response, so it stays in this list.
-    created_namespaces = list(clusters.regions)
     for region, prepared in clusters.observe_regions(
         lambda cluster: prepare_cluster(clusters.fleet, cluster, partial(_database_nodes, clusters.fleet, cluster)),
         gaps,
         "probe pods",
     ).items():
-        if not prepared.namespace_created:
-            created_namespaces.remove(region)
         gaps += prepared.gaps
         for node in prepared.nodes:
             if only is None or (region, node) in only or ((region, "") in only and node == prepared.nodes[0]):
@@ -127,7 +123,6 @@ def create_probe_pods(
         namespace=clusters.fleet.probe_namespace,
         expires=expires,
         pods=tuple(planned),
-        created_namespaces=tuple(created_namespaces),
         gaps=tuple(gaps),
         ttl=ttl,
     )
@@ -210,8 +205,8 @@ def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
     )
 
 
-def remove(clusters: Clusters, probe_set: ProbeSet) -> None:
-    """Delete a run's pods in every cluster, and a temporary namespace that no other pod uses.
+def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = False) -> None:
+    """Delete a run's pods in every cluster, and a temporary namespace that no other pod uses, unless `keep_namespace`.
 
     Raises:
         ProbeError: a deletion failed. The remaining pods exit when they expire.
@@ -225,7 +220,7 @@ def remove(clusters: Clusters, probe_set: ProbeSet) -> None:
             paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
             map_concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths, limit=IDLE_CONNECTIONS)
             delete_owner(cluster, namespace, probe_set.run)
-        if cluster.region in probe_set.created_namespaces:
+        if not keep_namespace:
             release_namespace(cluster, probe_set.namespace)
 
     failures = [error for _region, error in clusters.each_region(clear) if isinstance(error, ProbeError)]
@@ -368,7 +363,6 @@ class PreparedCluster:
 
     nodes: tuple[str, ...]
     gaps: tuple[Gap, ...]
-    namespace_created: bool
     to_enter: set[str]
 
 
@@ -393,7 +387,8 @@ def prepare_cluster(fleet: Fleet, cluster: Cluster, needed: Callable[[], Collect
     to_enter = nodes_to_enter(fleet, cluster)
     absent = absent_nodes(cluster, fleet.plan) if unready else ()
     gaps = (unready_node_gap(region.name, name) for name in sorted(unready) if name not in absent)
-    return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), ensure_namespace(fleet, cluster), to_enter)
+    ensure_namespace(fleet, cluster)
+    return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), to_enter)
 
 
 def _database_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:

@@ -32,8 +32,8 @@ def temporary_namespace(fleet: Fleet) -> KubeObject:
     return namespace
 
 
-def ensure_namespace(fleet: Fleet, cluster: Cluster) -> bool:
-    """Create the probe namespace if it is missing; return whether it is temporary. Raises ProbeError."""
+def ensure_namespace(fleet: Fleet, cluster: Cluster) -> None:
+    """Create the probe namespace if it is missing. Raises ProbeError."""
     # The previous run's namespace accepts no pods while it terminates.
     metadata = poll(
         lambda: read_namespace(cluster, fleet.probe_namespace),
@@ -43,10 +43,9 @@ def ensure_namespace(fleet: Fleet, cluster: Cluster) -> bool:
     if metadata.get("deletionTimestamp"):
         raise ProbeError(_describe_termination(cluster, fleet.probe_namespace))
     if metadata:
-        return is_owned(metadata)
+        return
     with suppress_status(HTTPStatus.CONFLICT):  # a concurrent run created it
         cluster.create(NAMESPACES, temporary_namespace(fleet))
-    return True
 
 
 def _describe_termination(cluster: Cluster, name: str) -> str:

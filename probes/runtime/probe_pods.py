@@ -121,7 +121,6 @@ class ProbeSet:
         run: value of the run label.
         expires: when the pods exit (RFC 3339).
         pods: the ready pods; before `wait_ready`, the created ones.
-        created_namespaces: regions whose probe namespace a run may have created. The last run deletes such a one.
         gaps: nodes that have no probe, and why.
         ttl: the pods' lifetime.
         full_nodes: nodes that have no room for probe pods. They are excluded from the run, and are not in `gaps`.
@@ -133,7 +132,6 @@ class ProbeSet:
     namespace: str
     expires: str
     pods: tuple[ProbePod, ...]
-    created_namespaces: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
     ttl: timedelta = POD_TTL
     full_nodes: tuple[NodeKey, ...] = ()

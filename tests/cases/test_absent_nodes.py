@@ -70,7 +70,7 @@ def connect(monkeypatch):
 
     monkeypatch.setattr(Cluster, "__init__", lambda self, region, _: setattr(self, "region", region))
     monkeypatch.setattr(Cluster, "items", items)
-    monkeypatch.setattr(deploy, "ensure_namespace", lambda *_: False)
+    monkeypatch.setattr(deploy, "ensure_namespace", lambda *_: None)
     return connect
 
 

@@ -207,7 +207,7 @@ def _deploy(clusters: Clusters, ttl: timedelta, stack: ExitStack) -> ProbeSet:
 
     @stack.callback
     def remove() -> None:
-        everything = ProbeSet(label, clusters.fleet.probe_namespace, "", (), created_namespaces=clusters.regions)
+        everything = ProbeSet(label, clusters.fleet.probe_namespace, "", ())
         with ignore_errors("deleting the probe pods", ProbeError, OSError):  # the summary names what remains
             deploy.remove(clusters, everything)
             journal.path.unlink(missing_ok=True)
