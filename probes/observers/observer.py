@@ -191,7 +191,7 @@ def merge_facts(family: type[Facts], parts: Iterable[Facts]) -> Facts:
 def merge_regions(clusters: Clusters, family: type[Facts], read: Callable[[Cluster], Facts], what: str) -> Facts:
     """Read every cluster and merge the results. Each failure becomes a gap for `what`."""
     parts = (
-        _only_gap(family, Gap.of(region, what, result)) if isinstance(result, ProbeError) else result
+        only_gap(family, Gap.of(region, what, result)) if isinstance(result, ProbeError) else result
         for region, result in clusters.each_region(read)
     )
     return merge_facts(family, parts)
@@ -204,7 +204,7 @@ def merge_parts(
     tasks = [(region, part) for region in clusters.regions for part in readers]
     results = clusters.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     parts = (
-        _only_gap(family, Gap.of(region, f"{part.replace('_', ' ')} of {owner}", result, (part,)))
+        only_gap(family, Gap.of(region, f"{part.replace('_', ' ')} of {owner}", result, (part,)))
         if isinstance(result, ProbeError)
         else result
         for (region, part), result in results
@@ -212,7 +212,8 @@ def merge_parts(
     return merge_facts(family, parts)
 
 
-def _only_gap(family: type[Facts], gap: Gap) -> Facts:
+def only_gap(family: type[Facts], gap: Gap) -> Facts:
+    """Return a family that has a gap, and an empty tuple in every other field."""
     return family(**{f.name: (gap,) if f.name == "gaps" else () for f in fields(family)})
 
 

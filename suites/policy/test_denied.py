@@ -41,7 +41,7 @@ _NO_LISTENERS = "UDP and SCTP denials follow from the policy objects; to probe t
 _INGRESS_ONLY = skips.not_applicable_if(lambda plan: intent_of(plan).ingress_only, "the file sets policy.ingress_only")
 
 
-@requirement("NET-POL-007", needs=["policy"], predicted_skip=skips.no_database_sender)
+@requirement("NET-POL-007", needs=["policy"], refutes_without=["enforcement"], predicted_skip=skips.no_database_sender)
 def test_undeclared_ports_are_denied(
     plan: Plan, policies: Policies, enforcement: Enforcement, evidence: Evidence
 ) -> Verdict:
@@ -91,7 +91,7 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     )
 
 
-@requirement("NET-POL-011", needs=["policy"])
+@requirement("NET-POL-011", needs=["policy"], refutes_without=["enforcement"])
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.INGRESS)
@@ -140,7 +140,13 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
     )
 
 
-@requirement("NET-POL-013", needs=["policy"], skip_if=[_INGRESS_ONLY], predicted_skip=skips.no_database_sender)
+@requirement(
+    "NET-POL-013",
+    needs=["policy"],
+    refutes_without=["enforcement"],
+    skip_if=[_INGRESS_ONLY],
+    predicted_skip=skips.no_database_sender,
+)
 def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that egress from database pods is limited to the declared roles and DNS (NET-POL-013)."""
     excess, unknown = remainder_findings(plan, policies, enforcement, Direction.EGRESS)
