@@ -18,11 +18,10 @@ from meshproof.model.changes import (
     FinalViolation,
     Observation,
     recurrence_key,
-    with_violations,
 )
 from meshproof.model.formatting import format_list
 from meshproof.model.subjects import Location, locate
-from meshproof.model.verdict import Finding, Verdict
+from meshproof.model.verdict import Finding, Verdict, with_findings
 from meshproof.polling import poll
 from meshproof.storage.changes import ChangeLog
 
@@ -202,7 +201,7 @@ class Repeater:
                 to_retry.append(symptom)
         findings = [each.finding for each in to_report if each.finding]
         if failure.violation and findings:
-            self._log.add_violation(FinalViolation.of(failure.check, with_violations(failure.violation, findings)))
+            self._log.add_violation(FinalViolation.of(failure.check, with_findings(failure.violation, findings)))
         return to_retry
 
     def _is_independent_of_changes(self, symptom: _Symptom) -> bool:

@@ -7,7 +7,7 @@ from enum import IntEnum
 from typing import Self
 
 from meshproof.model.subjects import Location, Subject, locate
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.verdict import Finding, Verdict, with_findings
 
 RECOVERY_TIME = timedelta(seconds=20)
 """How long sessions, routes and endpoints may still show the effects of a completed change."""
@@ -139,19 +139,6 @@ class FinalViolation:
         return replace(self.verdict, findings=tuple(findings))
 
 
-def with_violations(verdict: Verdict, violations: Iterable[Finding], gaps: Iterable[Finding] = ()) -> Verdict:
-    """Return a violated verdict with other findings."""
-    return conclude(
-        expected=verdict.expected,
-        examined=verdict.examined,
-        violations=violations,
-        gaps=gaps,
-        cause=None if verdict.findings and verdict.cause == verdict.findings[0].cause else verdict.cause,
-        remedy=verdict.remedy,
-        warnings=verdict.warnings,
-    )
-
-
 def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
     """Add to a violated verdict those earlier violations that it does not repeat.
 
@@ -159,7 +146,7 @@ def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
     """
     known = {(each.subject, each.advisory, each.controls) for each in later.violations}
     missing = [each for each in earlier.violations if (each.subject, each.advisory, each.controls) not in known]
-    return with_violations(later, (*later.violations, *missing), later.gaps) if missing else later
+    return with_findings(later, (*later.violations, *missing), later.gaps) if missing else later
 
 
 def recurrence_key(finding: Finding) -> Hashable:

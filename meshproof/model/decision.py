@@ -15,11 +15,13 @@ from meshproof.model.subjects import Location, Place, locate
 from meshproof.model.verdict import (
     Decision,
     Finding,
+    GapReason,
     Outcome,
     Status,
     Verdict,
-    conclude,
     met_controls,
+    not_tested,
+    with_findings,
     worst_outcome,
 )
 
@@ -39,12 +41,14 @@ class Context:
         waivers: all waivers of the environment file.
         today: the day (UTC) against which waivers expire.
         verdicts_of: returns the verdicts of the checks of a control, by its id.
+        lacks_opt_in: the check ran without optional access that it `may_need`.
     """
 
     requirement: Requirement
     waivers: Sequence[Waiver] = ()
     today: date = date.min
     verdicts_of: Callable[[str], Sequence[Verdict]] = lambda _control: ()
+    lacks_opt_in: bool = False
 
 
 def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
@@ -52,6 +56,8 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
     advisory = Status.ADVISORY_GAP if is_gap else Status.ADVISORY
     if waivers := _waivers_for(finding, context, is_gap=is_gap):
         return Decision(Status.WAIVED, f"it is waived until {waivers[0].expiry} by {waivers[0].owner}")
+    if is_gap and (decision := _decide_missing_access(finding, context)):
+        return decision
     if _is_only_a_risk(finding, context.requirement):
         return Decision(advisory, "it concerns only a risk")
     if controls := _met_controls_of(finding, context, is_gap=is_gap):
@@ -59,6 +65,18 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
     if is_gap:
         return Decision(Status.UNDECIDED, "facts are missing")
     return Decision(Status.FAILS, _GROUNDS[_ground_of(finding, context.requirement)])
+
+
+def _decide_missing_access(gap: Finding, context: Context) -> Decision | None:
+    """Decide a gap that access would close like a check that was not tested, which is how it is reported if alone."""
+    status = Status.ADVISORY_GAP if context.requirement.level is Level.SHOULD else Status.UNDECIDED
+    if gap.reason is GapReason.FORBIDDEN:
+        return Decision(status, "a permission is missing")
+    if gap.reason is GapReason.BUG:
+        return None
+    if gap.reason is GapReason.UNSUPPORTED or context.lacks_opt_in:
+        return Decision(status, "it needs more access", opt_in=True)
+    return None
 
 
 def _waivers_for(finding: Finding, context: Context, *, is_gap: bool) -> list[Waiver]:
@@ -174,7 +192,7 @@ def decide_verdict(verdict: Verdict, context: Context) -> tuple[Verdict, tuple[W
     if not remaining:
         return replace(verdict, outcome=Outcome.WAIVED, observed="; ".join([verdict.observed, *notes])), tuple(used)
     remaining.sort(key=lambda finding: (finding not in violations, finding.status.is_advisory))
-    return _with_findings(replace(verdict, warnings=(*verdict.warnings, *notes)), remaining), tuple(used)
+    return _keeping(replace(verdict, warnings=(*verdict.warnings, *notes)), remaining), tuple(used)
 
 
 def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision, ...]:
@@ -182,6 +200,23 @@ def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision
     if outcome in (Outcome.MET, Outcome.NOT_APPLICABLE, Outcome.WAIVED):
         return ()
     return (decide(Finding("", "", ""), Context(requirement), is_gap=outcome is not Outcome.VIOLATED),)
+
+
+def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = None) -> Verdict:
+    """Report an inconclusive verdict as not tested, if a missing permission or capability explains its worst gap.
+
+    Args:
+        verdict: a decided verdict.
+        missing_capability: the verdict for what the check `may_need` and the run lacks.
+    """
+    if verdict.outcome is not Outcome.INCONCLUSIVE or any(each.reason is GapReason.BUG for each in verdict.findings):
+        return verdict
+    denied = [each for each in verdict.findings if each.reason is GapReason.FORBIDDEN]
+    if not denied:
+        return missing_capability or verdict
+    if any(each.status.rank > denied[0].status.rank for each in verdict.findings):
+        return verdict
+    return not_tested(verdict.expected, f"needs an RBAC permission: {denied[0].observed}")
 
 
 def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:
@@ -194,7 +229,7 @@ def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:
     kept = [finding for finding in verdict.findings if _concerns(finding, places)]
     if verdict.findings and not kept:
         return Verdict(Outcome.NOT_COVERED, verdict.expected, f"{verdict.outcome.value} elsewhere: {verdict.observed}")
-    return _with_findings(verdict, kept)
+    return _keeping(verdict, kept)
 
 
 def _concerns(finding: Finding, places: Collection[Place]) -> bool:
@@ -207,16 +242,10 @@ def _concerns(finding: Finding, places: Collection[Place]) -> bool:
     return _has_any(places, named) or _has_any(named, places)
 
 
-def _with_findings(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
-    """Return the verdict for some of its findings. If they are the same, the check's own summary stays."""
-    if tuple(findings) == verdict.findings:
-        return verdict
+def _keeping(verdict: Verdict, findings: Sequence[Finding]) -> Verdict:
     violations = set(verdict.violations)
-    return conclude(
-        expected=verdict.expected,
-        examined=verdict.examined,
+    return with_findings(
+        verdict,
         violations=(finding for finding in findings if finding in violations),
         gaps=(finding for finding in findings if finding not in violations),
-        remedy=verdict.remedy,
-        warnings=verdict.warnings,
     )

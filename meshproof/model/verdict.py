@@ -71,10 +71,14 @@ class Status(str, Enum):
 
 @dataclass(frozen=True)
 class Decision:
-    """The status of a finding, and the rule that gave it as a clause that can follow "because"."""
+    """The status of a finding, and the rule that gave it as a clause that can follow "because".
+
+    `opt_in` marks a gap that only optional access would close. It is outside the default scope.
+    """
 
     status: Status
     reason: str
+    opt_in: bool = False
 
 
 @dataclass(frozen=True)
@@ -305,6 +309,23 @@ def conclude(
         cause=None,
         remedy=None,
         warnings=tuple(warnings),
+    )
+
+
+def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterable[Finding] = ()) -> Verdict:
+    """Return a check's verdict for other findings. If they are the same, the check's own summary stays."""
+    violations, gaps = tuple(violations), tuple(gaps)
+    if violations + gaps == verdict.findings:
+        return verdict
+    has_own_cause = all(verdict.cause != finding.cause for finding in verdict.findings)
+    return conclude(
+        expected=verdict.expected,
+        examined=verdict.examined,
+        violations=violations,
+        gaps=gaps,
+        cause=verdict.cause if has_own_cause else None,
+        remedy=verdict.remedy,
+        warnings=verdict.warnings,
     )
 
 

@@ -144,15 +144,21 @@ class Gate:
         """Return the effect of a check's worst finding. It depends on no other result."""
         if check.is_omitted:
             return GateEffect()
-        in_scope = self._in_scope(requirement, check.verdict, opt_in=check.opt_in)
-        effect = _worst(self._effect(each, in_scope=in_scope) for each in check.decisions_in(requirement))
+        effects = {each: self._effect_in_check(each, requirement, check) for each in check.decisions_in(requirement)}
+        effect = _worst(effects.values())
         if effect.exit_code != EXIT_UNDECIDED or not check.violations:
             return effect
         # The verdict states only an advisory, so the reason has to name the gap that fails the gate.
-        gaps = [each for each in check.findings if each.status is Status.UNDECIDED]
+        gaps = [each for each in check.findings if each.decision and effects[each.decision].exit_code]
         if not gaps:
             return effect
         return replace(effect, reason=f"{effect.reason}: {gaps[0].observed}")
+
+    def _effect_in_check(self, decision: Decision, requirement: Requirement, check: CheckResult) -> GateEffect:
+        if decision.opt_in and check.supplementary:
+            return GateEffect()
+        in_scope = self._in_scope(requirement, check.verdict, opt_in=check.opt_in or decision.opt_in)
+        return self._effect(decision, in_scope=in_scope)
 
     def effect_of(self, row: RequirementResult) -> GateEffect:
         """Return the effect of a requirement's worst check, or that of the checks which it lacks."""
