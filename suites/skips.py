@@ -2,12 +2,16 @@
 
 from collections.abc import Callable
 
-from meshproof.analysis.formation.members import stand_in_lacks
+from meshproof.analysis.formation.connections import (
+    client_regions,
+    needs_port,
+)
+from meshproof.analysis.formation.members import database_of, stand_in_lacks
 from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
 from meshproof.fixtures.checks import SkipRule
 from meshproof.model.facts import POSTGRESQL, Policies
 from meshproof.model.fleet import Capability, Fleet, reads_kernel_routes
-from meshproof.model.plan import Cni, Encapsulation, Plan
+from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Plan
 from meshproof.model.verdict import Verdict, not_applicable, not_tested
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -32,6 +36,21 @@ SINGLE_NODES = not_applicable_if(
     lambda plan: all(region.node_counts[-1] < 2 for region in plan.regions), "every cluster has a single node"
 )
 NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.probe_traffic, "needs underlay.probe_traffic")
+
+
+def _closed_to_clients(port_of: Callable[[DatabasePlan], int]) -> SkipRule:
+    def rule(plan: Plan) -> Verdict | None:
+        port = port_of(database_of(plan))
+        if any(client_regions(plan, region.name, port) for region in plan.regions):
+            return None
+        return not_tested("", needs_port(port), opt_in=True)
+
+    return rule
+
+
+SQL_PORT_CLOSED = _closed_to_clients(lambda database: database.sql_port)
+RPC_PORT_CLOSED = _closed_to_clients(lambda database: database.rpc_port)
+HTTP_PORT_CLOSED = _closed_to_clients(lambda database: database.console_port)
 
 
 def kernel_routes_are_read(fleet: Fleet) -> Verdict | None:

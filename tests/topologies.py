@@ -7,8 +7,11 @@ Azure.
 from dataclasses import fields, replace
 from unittest.mock import patch
 
+import yaml
+
 from meshproof.lab import topology
-from meshproof.model.plan import CniSettings, Encapsulation
+from meshproof.model.plan import CniSettings, Encapsulation, PolicyPlan
+from tests.paths import ROOT
 
 
 class SampleTopology(topology.LabTopology):
@@ -42,3 +45,14 @@ def vary(plan, **changes):
     names = {field.name: field.name for field in fields(CniSettings)} | {"cni": "kind"}
     cni = {names[name]: changes.pop(name) for name in list(changes) if name in names}
     return replace(plan, cni_settings=replace(plan.cni_settings, **cni), **changes)
+
+
+def with_flows(plan, *flows):
+    """Replace `policy.allow`."""
+    return replace(plan, policy=replace(plan.policy, all_flows=flows))
+
+
+def with_documented_policy(plan):
+    """Use the example of the manual, whose clients may use only the SQL port of their own region."""
+    example = (ROOT / "docs/reference/areas/policy.md").read_text().split("```yaml\n")[1].split("```")[0]
+    return replace(plan, policy=PolicyPlan.parse(yaml.safe_load(example)["policy"]))

@@ -10,6 +10,9 @@ from datetime import timedelta
 from functools import partial
 from itertools import pairwise
 
+from meshproof.analysis.formation.connections import (
+    login_database,
+)
 from meshproof.analysis.formation.members import count_planned_nodes, database_of
 from meshproof.analysis.service.clients import MIN_EXTRA_LATENCY_S
 from meshproof.analysis.service.health import BROKEN_LINKS, UNDER_REPLICATED, Symptom
@@ -18,7 +21,7 @@ from meshproof.analysis.service.measure import Samples, measure_service
 from meshproof.analysis.survival.availability import is_error
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
-from meshproof.model.facts import COCKROACHDB, PodSample, PodState, RangeSample
+from meshproof.model.facts import PodSample, PodState, RangeSample
 from meshproof.model.facts.operation import CANARY, Operation, OperationResult, OperationType
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
@@ -33,7 +36,7 @@ from meshproof.probes.database.interface import (
     OperationResponse,
 )
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.database.workload import ADMIN_DATABASE, CATALOG_QUERY
+from meshproof.probes.database.workload import CATALOG_QUERY
 from meshproof.probes.observers.formation.workloads import sample_pods
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -178,8 +181,7 @@ class ServiceSampler:
         control: Callable[[str], bool],
     ) -> None:
         settings = database_of(plan)
-        login = settings.login_database if settings.engine == COCKROACHDB else ADMIN_DATABASE
-        self._canaries = (*settings.canaries, Canary(login, CATALOG_QUERY, "(built-in)"))
+        self._canaries = (*settings.canaries, Canary(login_database(settings), CATALOG_QUERY, "(built-in)"))
         self._regions = [region.name for region in plan.regions]
         self._database = database
         self._list_pods = list_pods

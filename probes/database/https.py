@@ -21,6 +21,9 @@ from meshproof.probes.database.interface import Dialer
 
 MAX_BODY_BYTES = 64 << 20
 
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+"""What the releases of OpenSSL report if the answer to a ClientHello is plain HTTP."""
+
 
 @dataclass(frozen=True)
 class HttpsResponse:
@@ -63,6 +66,7 @@ def https_get(
 ) -> HttpsResponse:
     """GET a path from inside a region, verifying the server against the CA file and `host` if there is such a file.
 
+    Without one, a port that has no TLS is asked in plain HTTP; SEC-TLS-002 reports such a port.
     The timeout applies to each socket operation. Failures are returned, not raised.
     """
     timeout_s = within.total_seconds()
@@ -78,10 +82,10 @@ def https_get(
             entry.result = str(response.status)
         return HttpsResponse(response.status, body, "", _parse_date(response.headers.get("Date")))
     except TimeoutError:
-        return _failure(f"no response within {timeout_s:g} s")
+        return no_response(f"no response within {timeout_s:g} s")
     except (OSError, EOFError, zlib.error, http.client.HTTPException) as error:
         message = getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)
-        return _failure(dialer.last_error(region, host, port) or message or type(error).__name__)
+        return no_response(dialer.last_error(region, host, port) or message or type(error).__name__)
     finally:
         if connection is not None:
             connection.close()
@@ -99,6 +103,11 @@ class _ForwardedConnection(http.client.HTTPSConnection):
         sock = socket.create_connection(self._address, self.timeout)
         try:
             self.sock = self._tls_context.wrap_socket(sock, server_hostname=self.host)
+        except ssl.SSLError as error:
+            sock.close()
+            if self._tls_context.verify_mode != ssl.CERT_NONE or error.reason not in _NOT_TLS:
+                raise
+            self.sock = socket.create_connection(self._address, self.timeout)
         except BaseException:
             sock.close()
             raise
@@ -123,5 +132,6 @@ def _parse_date(header: str | None) -> datetime:
         return datetime.now(UTC)
 
 
-def _failure(detail: str) -> HttpsResponse:
+def no_response(detail: str) -> HttpsResponse:
+    """Return the result of a request that failed, or was not sent."""
     return HttpsResponse(None, b"", detail, datetime.now(UTC))

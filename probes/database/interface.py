@@ -135,7 +135,7 @@ class DatabaseAdapter(Protocol):
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""
 
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
-        """Sample the readiness of a region's pods from inside that region."""
+        """Sample the readiness of a region's pods from inside that region; nothing if their HTTP port is closed."""
 
     def sample_ranges(self, region: str) -> Sequence[RangeSample]:
         """Sample the nodes' gauges from inside a region, if the engine has ranges. Raises DatabaseError."""

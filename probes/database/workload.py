@@ -8,9 +8,6 @@ from typing import Any, TypeAlias
 
 from meshproof.model.facts.operation import OperationType
 
-ADMIN_DATABASE = "postgres"
-"""Exists by default in both engines."""
-
 CATALOG_QUERY = "SELECT count(*) FROM pg_catalog.pg_database"
 """The built-in canary. It needs no privilege and, unlike SELECT 1, reads replicated data."""
 

@@ -84,7 +84,7 @@ requirements:
       observation: >-
         Reads the StatefulSets of the headless Service `database.service` or, without any, its pods. Requests `/health`
         and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every planned pod from its
-        own region. CockroachDB's certificate on that port is left to SEC-TLS-002.
+        own region, unless `policy.allow` closes that port. CockroachDB's TLS on it is left to SEC-TLS-002.
       met: >-
         The desired and the Ready pods both equal the region's planned replicas, and every request returns 200. A failed
         first attempt is a remark. So is a setting that can keep CockroachDB from recovering:
@@ -232,7 +232,7 @@ requirements:
     title: In steady state every range is fully replicated, has a leader and makes progress.
     severity: critical
     ground: measured
-    risk: A store that is nearly full cannot take over the replicas of a lost node, and a full one stops its node.
+    risk: A nearly full store, or a replica with a tripped breaker, cannot take over from a lost node.
     needs: [database-workload]
     refuses_outage: true
     method:
@@ -244,7 +244,7 @@ requirements:
         stuck in Raft.
       violated: >-
         One of these symptoms persists; under-replication only while no range has a learner replica. A store that is
-        less than 15 % free is an advisory.
+        less than 15 % free is an advisory, and so are tripped breakers without a second symptom.
       inconclusive: A live node's metrics are missing, or ranges are under-replicated during rebalancing.
     remedy: >-
       Restore the dead nodes, check free disk space, and wait for up-replication to finish. If all nodes are live, see
@@ -271,7 +271,7 @@ requirements:
       violated: >-
         A range spans too few regions or loses quorum with one, or PostgreSQL commits do not require a synchronous
         standby.
-      inconclusive: The placement could not be read, or a range still has learner replicas.
+      inconclusive: The placement could not be read, or a range that depends on one region still has learner replicas.
     remedy: >-
       Give every node a `region` locality tier, check `num_replicas` and `constraints` in the zone configurations, and
       wait for rebalancing. With Patroni, enable `synchronous_mode` and `synchronous_mode_strict`.

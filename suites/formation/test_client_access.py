@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from meshproof import Finding, ObjectRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.formation.connections import stand_in_remark
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.health import check_canaries
@@ -92,7 +93,7 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
         measured=format_durations((read.latency for read in reads.values()), "read after"),
         violations=found.violations,
         gaps=found.gaps,
-        warnings=list(_licence_warnings(database)),
+        warnings=[*_licence_warnings(database), *filter(None, [stand_in_remark(plan)])],
     )
 
 

@@ -46,7 +46,7 @@ def test_survival_goals(plan: Plan, database: Database) -> Verdict:
 
 @requirement("DB-FORM-013", skip_if=[skips.stand_in_without("ranges")])
 def test_no_range_is_under_replicated(plan: Plan, database: Database) -> Verdict:
-    """Verify the health of the ranges. A store that is nearly full is an advisory."""
+    """Verify the health of the ranges. A nearly full store, or tripped breakers alone, are an advisory."""
     found = check_ranges(plan, database)
     return conclude(
         expected="every range is fully replicated, has a leader and makes progress",
@@ -72,9 +72,11 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
     database = database if has_primary(database) else by_actual_region(plan, database)
     min_regions = min(MIN_REGIONS, len(plan.regions))
     evaluated = [unit for unit in database.placement if not unit.dropped and not is_declared(plan, unit)]
-    stable = [unit for unit in evaluated if not unit.moving]
+    # A learner does not vote. It matters only as a sign that an unsafe placement may be about to change.
+    moving = [unit for unit in evaluated if unit.moving and critical_regions(plan, database, unit)]
+    stable = [unit for unit in evaluated if not (unit.moving and critical_regions(plan, database, unit))]
     found = Findings(gaps=gap_findings(database.gaps, "placement", "synchronous"))
-    if moving := [unit for unit in evaluated if unit.moving]:
+    if moving:
         found.gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
     found.add(_check_layouts(plan, database, stable, min_regions))
     if database.synchronous is False:

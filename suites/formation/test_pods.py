@@ -10,6 +10,10 @@ from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.crashes import check_crashes
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    needs_port,
+)
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
@@ -59,6 +63,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     """Verify that every region has the planned number of Ready pods, with passing health checks and durable stores."""
     unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
+    database = replace(database, health=tuple(each for each in database.health if is_http_open(plan, each.region)))
     healthy: dict[tuple[str, str], bool] = {}
     for response in database.health:
         pod = response.region, response.pod
@@ -68,15 +73,15 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     empty = unready.keys() - {pod.region for pod in workloads.pods}
     endpoints = check_readiness(response for response in database.health if response.region not in empty)
     unhealthy = [*unready.values(), *endpoints.violations]
-    warnings = list(_repeated_health_checks(database))
+    warnings = [*_repeated_health_checks(database), *_closed_endpoints(plan)]
     if database_of(plan).engine == COCKROACHDB:
         warnings += _recovery_remarks(workloads)
+    statuses = format_groups(((response.path, response.status) for response in database.health), "HTTP")
     return conclude(
         expected=f"all database pods are Ready, {describe_replicas(plan)}, and their health endpoints return 200",
         examined=len(regions),
         what="regions",
-        measured=f"Ready pods: {describe_replicas(plan)}; "
-        + format_groups(((response.path, response.status) for response in database.health), "HTTP"),
+        measured=f"Ready pods: {describe_replicas(plan)}" + (f"; {statuses}" if database.health else ""),
         violations=[*unhealthy, *_ephemeral_stores(workloads)],
         remedy=None if unhealthy else STORE_REMEDY,
         gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + endpoints.gaps + _health_gaps(plan, database),
@@ -90,13 +95,19 @@ def _repeated_health_checks(database: Database) -> Iterator[str]:
             yield f"{response.region}/{response.pod}{response.path}: {response.describe()}"
 
 
+def _closed_endpoints(plan: Plan) -> Iterator[str]:
+    if closed := [region.name for region in plan.regions if not is_http_open(plan, region.name)]:
+        reason = needs_port(database_of(plan).console_port)
+        yield f"in {format_list(closed)}, the Ready condition stands for the health endpoints: requesting them {reason}"
+
+
 def _health_gaps(plan: Plan, database: Database) -> list[Finding]:
     gaps = gap_findings(database.gaps, "health")
     if gaps:
         return gaps
     probed = {(response.region, response.pod) for response in database.health}
     for member in planned_members(plan, database.pods):
-        if (member.region, member.pod) not in probed:
+        if (member.region, member.pod) not in probed and is_http_open(plan, member.region):
             gaps.append(Finding(str(member), "a health check result", "not probed"))
     return gaps
 

@@ -392,7 +392,7 @@ requirements:
         An annotation that limits a database pod's bandwidth, packet rate or connections is an advisory.
       inconclusive: >-
         A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
-        a full-size segment, as one without TLS may; or an agent failed.
+        a full-size segment; or an agent failed. A port that does so because it has no TLS is not tested.
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
       pod (`nft list ruleset`, `tc filter show`, `ip link`).

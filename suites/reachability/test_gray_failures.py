@@ -47,7 +47,7 @@ from meshproof.model.measurements import format_values
 from meshproof.model.plan import Budgets, Cni, Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
 from meshproof.model.subjects import Subject, Traffic, locate
-from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
+from meshproof.model.verdict import Finding, GapReason, Verdict, conclude, not_tested
 
 CONFIDENCE = 0.99
 ECMP_PATHS = 16
@@ -495,9 +495,19 @@ def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]
     failures = {}
     for each in exchanges:
         if _shortfall(each) and not each.size_dependent:
-            failures[PodRef(each.pair.target[0], each.pod), each.port, each.pair.source[0]] = _shortfall(each)
-    for (pod, port, source), outcome in failures.items():
-        yield Finding(PathRef(RegionRef(source), pod), "a response", f"port {port}: {outcome}")
+            key = PodRef(each.pair.target[0], each.pod), each.port, each.pair.source[0], _declines_tls(each)
+            failures[key] = _shortfall(each)
+    for (pod, port, source, declines_tls), outcome in failures.items():
+        gap = Finding(PathRef(RegionRef(source), pod), "a response", f"port {port}: {outcome}")
+        if declines_tls:
+            gap = replace(gap, observed=f"needs TLS on {gap.observed}", reason=GapReason.UNSUPPORTED)
+        yield gap
+
+
+def _declines_tls(exchange: PayloadExchange) -> bool:
+    """A server without TLS rejects the start of a ClientHello briefly, and closes. A bare reset may be a filter's."""
+    last = exchange.attempts[-1]
+    return _outcomes(exchange) == ["answered"] and 0 < last.received < last.mss and _dial_seconds(exchange) is None
 
 
 def _small_responses(exchanges: Sequence[PayloadExchange]) -> list[str]:

@@ -66,7 +66,7 @@ requirements:
     method:
       observation: >-
         During a partition, attempts writes from the isolated region and polls its database pods' readiness endpoints
-        from inside it. Writes that overlap injection or healing are ignored.
+        from inside it, unless `policy.allow` closes them. Writes that overlap injection or healing are ignored.
       met: None of at least 3 writes is acknowledged, and every pod's last response is not ready.
       violated: A write is acknowledged, or a pod's last response during the partition is ready.
       inconclusive: >-
@@ -320,7 +320,9 @@ requirements:
     needs: [database, disruption]
     outages: [pods]
     method:
-      observation: While a region's database pods are down, its SQL clients connect to the other regions by DNS name.
+      observation: >-
+        While a region's database pods are down, its SQL clients connect by DNS name to the other regions that
+        `policy.allow` opens to them.
       met: At least 5 reads and 5 writes from that region are acknowledged during the outage.
       violated: >-
         None of at least 5 reads, or of at least 5 writes, is acknowledged in an outage that lasts `budgets.rto` or

@@ -3,6 +3,9 @@
 from collections.abc import Sequence
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, not_tested, requirement
+from meshproof.analysis.formation.connections import (
+    may_fail_over,
+)
 from meshproof.analysis.formation.members import database_of, has_other_localities
 from meshproof.analysis.formation.placement import check_zone_goals
 from meshproof.analysis.history.anomaly import AnomalyKind
@@ -38,6 +41,7 @@ from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.verdict import Findings, Outcome
+from meshproof.suites import skips
 
 PROCESS_FAILURES = (OutageMode.PODS, OutageMode.POWER, OutageMode.HANG)
 PARTITIONS = (OutageMode.ISOLATION, OutageMode.ONE_WAY)
@@ -80,10 +84,19 @@ def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], dat
     return _check_downtime(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
 
 
-@requirement("DB-SURV-014", disruptive=True)
+_NEEDS_REMOTE_SQL = "needs the SQL port of another region for the client in policy.allow"
+_ONLY_LOCAL_CLIENTS = skips.not_tested_if(
+    lambda plan: not any(may_fail_over(plan, region.name) for region in plan.regions), _NEEDS_REMOTE_SQL
+)
+
+
+@requirement("DB-SURV-014", disruptive=True, skip_if=[_ONLY_LOCAL_CLIENTS])
 def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify that clients fail over to another region when their local database pods are down."""
-    relevant = select_outages(outages, (OutageMode.PODS,), regions=1)
+    of_pods = select_outages(outages, (OutageMode.PODS,), regions=1)
+    relevant = [outage for outage in of_pods if all(may_fail_over(plan, region) for region in outage.regions)]
+    if of_pods and not relevant:
+        return not_tested("", _NEEDS_REMOTE_SQL, opt_in=True)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0

@@ -4,7 +4,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from meshproof import Finding, Plan, RegionRef, Verdict, gap_findings, not_applicable, not_tested, requirement
-from meshproof.analysis.formation.members import WORKLOADS_DATABASE, has_primary
+from meshproof.analysis.formation.connections import (
+    closed_port_gap,
+    is_http_open,
+)
+from meshproof.analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary
 from meshproof.analysis.formation.placement import loses_quorum
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.service.outages import check_all_regions
@@ -51,6 +55,9 @@ def test_isolated_region_accepts_no_writes(plan: Plan, outages: Sequence[Outage]
             acknowledged, missing = _check_minority_writes(outage, region)
             violations += acknowledged
             gaps += missing
+            if not is_http_open(plan, region):
+                gaps.append(closed_port_gap(outage.about(RegionRef(region)), database_of(plan).console_port))
+                continue
             still_ready, readiness_gaps = _check_readiness(outage, region)
             violations += still_ready
             gaps += readiness_gaps

@@ -6,9 +6,13 @@ same region.
 
 from collections.abc import Iterable, Iterator
 
-from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
+from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_names import chains_to
-from meshproof.analysis.formation.members import client_regions, database_of
+from meshproof.analysis.formation.connections import (
+    client_regions,
+    closed_port_gap,
+)
+from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (
     COCKROACHDB,
     DatabasePort,
@@ -19,9 +23,10 @@ from meshproof.model.facts import (
 )
 from meshproof.model.formatting import grouped, pluralize
 from meshproof.model.measurements import format_values
+from meshproof.suites import skips
 
 
-@requirement("SEC-TLS-001")
+@requirement("SEC-TLS-001", skip_if=[skips.SQL_PORT_CLOSED])
 def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that the SQL port rejects plaintext logins."""
     database = database_of(plan)
@@ -34,14 +39,7 @@ def test_plaintext_is_rejected(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-def _no_console_client(plan: Plan) -> Verdict | None:
-    port = database_of(plan).console_port
-    if all(client_regions(plan, region.name, port) for region in plan.regions):
-        return None
-    return not_tested("", f"needs port {port} for the client in policy.allow", opt_in=True)
-
-
-@requirement("SEC-TLS-002", skip_if=[_no_console_client])
+@requirement("SEC-TLS-002", skip_if=[skips.HTTP_PORT_CLOSED])
 def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
     """Verify that the console port requires TLS, and has a server certificate from the CA declared for it."""
     database = database_of(plan)
@@ -52,7 +50,7 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
     for login in plain:
         if login.accepted is None:
             gaps.append(Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail))
-    gaps += _coverage_gaps(plan, tls, {handshake.region for handshake in handshakes})
+    gaps += _coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}, [database.console_port])
     gaps += gap_findings(gap for gap in tls.gaps if "console_cas" in gap.parts)
     declared = handshakes
     if not tls.console_cas:
@@ -112,7 +110,7 @@ def _insecure_consoles(tls: Tls, handshakes: Iterable[PresentedChain], plain: It
     return list(violations.values())
 
 
-@requirement("SEC-TLS-013")
+@requirement("SEC-TLS-013", skip_if=[skips.SQL_PORT_CLOSED])
 def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
     """Verify that logins without valid credentials are rejected."""
     return _check_logins_rejected(
@@ -124,7 +122,7 @@ def test_login_requires_credentials(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-@requirement("SEC-TLS-014")
+@requirement("SEC-TLS-014", skip_if=[skips.SQL_PORT_CLOSED])
 def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that demo users cannot log in with their published password."""
     expected = "the demo users of public tutorials cannot log in with their published password"
@@ -147,7 +145,7 @@ def test_published_passwords_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-@requirement("SEC-TLS-015")
+@requirement("SEC-TLS-015", skip_if=[skips.SQL_PORT_CLOSED, skips.RPC_PORT_CLOSED])
 def test_untrusted_nodes_are_rejected(plan: Plan, tls: Tls) -> Verdict:
     """Verify that inter-node mTLS rejects a certificate from an untrusted CA."""
     database = database_of(plan)
@@ -165,6 +163,9 @@ def _check_logins_rejected(
     plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str
 ) -> Verdict:
     logins = [login for login in tls.logins if login.attempt in attempts and login.port is not DatabasePort.CONSOLE]
+    ports = [database_of(plan).sql_port]
+    if LoginKind.FOREIGN_NODE in attempts:
+        ports.append(database_of(plan).rpc_port)
     violations: dict[tuple[str, str, LoginKind, str], Finding] = {}
     gaps: list[Finding] = []
     for login in logins:
@@ -180,7 +181,11 @@ def _check_logins_rejected(
         what="unauthorized login attempts",
         measured=format_values(map(_describe_client, logins), "control logins succeeded; rejected"),
         violations=violations.values(),
-        gaps=[*gaps, *_control_gaps(tls, logins), *_coverage_gaps(plan, tls, {login.region for login in logins})],
+        gaps=[
+            *gaps,
+            *_control_gaps(tls, logins),
+            *_coverage_gaps(plan, tls, {login.region for login in logins}, ports),
+        ],
     )
 
 
@@ -216,13 +221,15 @@ def _handshake_gap(handshake: PresentedChain) -> Finding:
     return Finding(subject, "a certificate to be presented", handshake.detail)
 
 
-def _coverage_gaps(plan: Plan, tls: Tls, probed: set[str]) -> list[Finding]:
-    gaps = gap_findings(tls.gaps, "presented", "logins")
-    missing = [region.name for region in plan.regions if region.name not in probed]
-    unprobed = [
-        Finding("database pods of " + RegionRef(name), "a connection attempt", "not probed") for name in missing
-    ]
-    return gaps or unprobed
+def _coverage_gaps(plan: Plan, tls: Tls, probed: set[str], ports: list[int]) -> list[Finding]:
+    unprobed = []
+    for name in (region.name for region in plan.regions if region.name not in probed):
+        subject = "database pods of " + RegionRef(name)
+        if closed := [port for port in ports if not client_regions(plan, name, port)]:
+            unprobed.append(closed_port_gap(subject, closed[0]))
+        else:
+            unprobed.append(Finding(subject, "a connection attempt", "not probed"))
+    return gap_findings(tls.gaps, "presented", "logins") or unprobed
 
 
 def _pod(fact: PresentedChain | Login) -> str:

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
+from meshproof.analysis.formation.connections import client_regions, closed_port_gap
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
@@ -478,7 +479,7 @@ def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
         violations=violations.values(),
         gaps=[
             *gap_findings(tls.gaps, "secrets", "other_secrets", "presented", "files"),
-            *missing_region_gaps(plan, regions, "its certificates"),
+            *_unread_regions(plan, tls, regions, "its certificates"),
             *unread,
         ],
         warnings=[*_renewal_remarks(tls, budget), *_left_out(tls)],
@@ -547,7 +548,17 @@ def _is_node_certificate(database: DatabasePlan, tls: Tls, entry: SecretEntry) -
 
 
 def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
-    return missing_region_gaps(plan, {region for _, region, _ in _node_certificates(plan, tls)}, "its node certificate")
+    return _unread_regions(
+        plan, tls, {region for _, region, _ in _node_certificates(plan, tls)}, "its node certificate"
+    )
+
+
+def _unread_regions(plan: Plan, tls: Tls, read: set[str], what: str) -> list[Finding]:
+    """Without the Secrets, only the SQL port shows a certificate."""
+    port = database_of(plan).sql_port
+    closed = [each.name for each in plan.regions if tls.handshakes_only and not client_regions(plan, each.name, port)]
+    untried = [closed_port_gap(RegionRef(region), port) for region in closed]
+    return [*missing_region_gaps(plan, read.union(closed), what), *untried]
 
 
 def _all_certificates(tls: Tls) -> Iterator[tuple[str, Certificate]]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from meshproof.model.facts import POSTGRESQL, Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import format_list
-from meshproof.model.plan import CLIENT, CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DATABASE, DatabasePlan, Plan
+from meshproof.model.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DatabasePlan, Plan
 from meshproof.model.subjects import ObjectRef, PodRef, RegionRef
 from meshproof.model.verdict import Finding
 
@@ -173,14 +173,6 @@ def pod_templates(workloads: Workloads) -> dict[str, StatefulSet | DatabasePod]:
         **{ObjectRef(each.region, f"StatefulSet {each.name}"): each for each in workloads.stateful_sets},
         **{PodRef(pod.region, pod.name): pod for pod in workloads.pods if pod.region not in regions},
     }
-
-
-def client_regions(plan: Plan, region: str, port: int) -> list[str]:
-    """Return the regions whose clients may connect to a TCP port of a region's database; all without that role."""
-    names = [each.name for each in plan.regions]
-    if not (plan.policy and plan.protects_database and any(role.name == CLIENT for role in plan.policy.roles)):
-        return names
-    return [name for name in names if port in plan.policy.ports((CLIENT, name), (DATABASE, region))]
 
 
 def join_targets(plan: Plan, workloads: Workloads, client: str) -> dict[str, set[PlannedMember]]:

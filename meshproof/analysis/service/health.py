@@ -54,8 +54,9 @@ UNAVAILABLE = Symptom(
     "unavailable", "ranges_unavailable", "unavailable ranges", "a majority of their voters is on dead nodes"
 )
 _NO_PROGRESS = "Raft messages are lost between live nodes, or a disk has stalled"
+TRIPPED = Symptom("tripped", "replica circuit breakers", "tripped breakers", _NO_PROGRESS)
 STALLS = (
-    Symptom("tripped", "replica circuit breakers", "tripped breakers", _NO_PROGRESS),
+    TRIPPED,
     Symptom("slow_raft", "requests_slow_raft", "requests stuck in Raft", _NO_PROGRESS),
 )
 """With `UNAVAILABLE` and `count_leaderless`, the signs of a range that does not serve."""
@@ -93,7 +94,7 @@ def membership_problem(plan: Plan, database: Database) -> str:
 
 
 def _conclusive_replies(database: Database) -> Sequence[HealthResponse]:
-    """If no node of a region replies, the runner may not reach CockroachDB's HTTP port. The Ready condition tells."""
+    """If no node of a region replies, CockroachDB's HTTP port is at fault (DB-FORM-004), and not the nodes."""
     if has_primary(database):
         return database.health
     replies = (reply for reply in database.health if reply.status is not None)
@@ -229,7 +230,20 @@ def check_ranges(plan: Plan, database: Database) -> Findings:
             found.violations.append(Finding(subject, expected, f"{symptom.what}: {value}", symptom.cause))
     if not missing:
         found.add(_check_leaders(counts))
+    has_only_breakers = len(found.violations) == sum(bool(count.tripped) for count in counts)
+    if has_only_breakers:
+        found.violations = list(map(_as_only_symptom, found.violations))
     return found
+
+
+def _as_only_symptom(breaker: Finding) -> Finding:
+    """The breaker of a replica that awaits removal trips although its range serves (CockroachDB issue 104567)."""
+    return replace(
+        breaker,
+        cause="a replica awaits removal, or cannot reach the other replicas of its range",
+        remedy="Find the replica in the Problem Ranges report of the DB Console.",
+        advisory=True,
+    )
 
 
 def node_subject(database: Database, name: str) -> str:

@@ -12,6 +12,10 @@ from functools import partial
 from itertools import chain, product
 from pathlib import Path
 
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    may_fail_over,
+)
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
 from meshproof.analysis.service.harm import describe_harm, only_appends
@@ -239,7 +243,8 @@ class _ExperimentRun:
             before, primary = context.monitor.pods(), context.database.primary_region()
             targets = tried or experiment.regions(context.plan, primary)
             self._survivors = [pod for pod in before if pod.region not in targets]
-            history.wait(lambda: all(any_ready(samples, region) for region in targets), context.timing.min_fault)
+            polled = self._with_readiness(targets)
+            history.wait(lambda: all(any_ready(samples, region) for region in polled), context.timing.min_fault)
             self._report(f"injecting the fault in {format_list(targets)}")
             self._inject_and_heal(history, samples, targets)
             context.restarts.record(target_pods(before, experiment.mode, targets))
@@ -621,7 +626,8 @@ class _ExperimentRun:
         """Return whether the survivors have visibly lost their quorum."""
         quiet = history.seconds_since_write(self._regions, since) >= self._context.timing.quiet.total_seconds()
         # A pod that has lost only its peers may stay ready, because it can still serve reads.
-        return quiet and (self._experiment.mode is OutageMode.PODS or all_unready(samples, survivors, since))
+        unready = all_unready(samples, self._with_readiness(survivors), since)
+        return quiet and (self._experiment.mode is OutageMode.PODS or unready)
 
     def _has_enough_samples(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], since: float
@@ -632,9 +638,14 @@ class _ExperimentRun:
         if mode in DATA_PLANE_INTACT and time.monotonic() - since < timing.min_fault.total_seconds():
             return False
         available = self._regions if mode in CLIENT_FAILOVER_MODES else survivors
+        if mode is OutageMode.PODS:
+            available = [name for name in available if name in survivors or may_fail_over(self._context.plan, name)]
         if history.min_acknowledged(available, since) < timing.min_acks:
             return False
-        return mode is not OutageMode.ISOLATION or all_unready(samples, targets, since)
+        return mode is not OutageMode.ISOLATION or all_unready(samples, self._with_readiness(targets), since)
+
+    def _with_readiness(self, regions: Sequence[str]) -> list[str]:
+        return [region for region in regions if is_http_open(self._context.plan, region)]
 
     def _wait_for_recovery(self, history: HistoryRecorder, samples: MonitorSamples) -> None:
         """Wait for full replication, also past its budget: data loss matters most after the hardest outage."""

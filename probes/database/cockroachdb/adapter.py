@@ -10,6 +10,11 @@ from itertools import zip_longest
 from typing import Any, TypeVar
 
 from meshproof.analysis.dns.zones import zone_of
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    may_log_in,
+    needs_port,
+)
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, count_planned_nodes, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection
@@ -33,6 +38,7 @@ from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
 from meshproof.model.fleet import DatabaseAccess, Fleet
 from meshproof.model.plan import Canary, DatabasePlan
+from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
 from meshproof.probes.database import rows, temporary
 from meshproof.probes.database.canaries import run_canaries
@@ -109,6 +115,8 @@ class CockroachDB:
         self._mesh_plan = fleet.plan
         self._access: DatabaseAccess = fleet.database
         self._regions = tuple(region.name for region in fleet.plan.regions)
+        self._may_log_in = partial(may_log_in, fleet)
+        self._open_regions = tuple(region for region in self._regions if self._may_log_in(region, region))
         self._service_hosts = {
             region: f"{self._plan.public_service_in(region)}.{zone_of(fleet.plan, region)}" for region in self._regions
         }
@@ -116,7 +124,7 @@ class CockroachDB:
         self._members = members
         self._dialer = dialer
         self._ddl_timeout = max(DDL_TIMEOUT, self._plan.query_timeout)
-        self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
+        self._console = ConsoleClient(fleet.database.ca_file, dialer, fleet.plan)
         self._locator = NodeLocator(fleet.plan, self._console, members)
         self._health_sessions = ExitStack()
         self._health_query: QueryFunction | None = None
@@ -160,7 +168,7 @@ class CockroachDB:
             else:  # a global Service or a load balancer
                 errors.append(SessionError(f"{host}: served by node {session.node}, whose locality is not {region}"))
             session.close()
-        raise errors[0]
+        raise errors[0] if errors else SessionError(needs_port(self._plan.sql_port))
 
     def prepare(self, *, indexed: bool = False) -> str:
         """Recreate the workload database, give each table a range of its own, and wait for up-replication."""
@@ -309,7 +317,9 @@ class CockroachDB:
         return ""
 
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
-        """Query the readiness endpoint of every pod in a region."""
+        """Query the readiness endpoint of every pod in a region, unless its port is closed."""
+        if not is_http_open(self._mesh_plan, region):
+            return ()
         now = time.monotonic()
         replies = self._console.readiness(self._members.of(region))
         if sum(status is not None for _, status in replies) < self._plan.replicas_in(region):
@@ -365,7 +375,7 @@ class CockroachDB:
         counts, metrics, gaps = self._console.metrics(self._members)
         offsets = {node: x[console.CLOCK_OFFSET] / 1e9 for node, x in metrics.items() if console.CLOCK_OFFSET in x}
         expiry = min((x[console.LICENCE] for x in metrics.values() if console.LICENCE in x), default=None)
-        gateways = tuple(map(self._gateway, self._regions))
+        gateways = tuple(map(self._gateway, self._open_regions))
         facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health, pods=self._members.pods)
         facts = replace(facts, licence_expiry=expiry)
         with ExitStack() as stack:
@@ -405,7 +415,7 @@ class CockroachDB:
                 zones=collect("zones", lambda: statements.read_zones(query), empty),
                 maximum_offset=status.maximum_offset,
             )
-            facts = replace(facts, gaps=tuple(gaps))
+            facts = replace(facts, gaps=(*gaps, *self._closed_gateways()))
             facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
         return self._probe_reads_and_writes(replace(facts, canaries=run_canaries(self._mesh_plan, self)))
 
@@ -414,7 +424,7 @@ class CockroachDB:
         self._members.refresh()
         attempts = [
             compatibility.Attempt(f"login from {gateway.region}", "all SQL", gateway.detail, required=True)
-            for gateway in map(self._gateway, self._regions)
+            for gateway in map(self._gateway, self._open_regions)
         ]
         attempts += compatibility.try_endpoints(self._console, list(self._members))
         database = self._plan.login_database
@@ -429,6 +439,12 @@ class CockroachDB:
         except SessionError as error:
             return [*attempts, compatibility.Attempt("a session in any region", "the statements", str(error))], []
         return attempts, grants
+
+    def _closed_gateways(self) -> Iterator[Gap]:
+        parts = ("gateways", "cross_region_reads", "large_rows")
+        for region in self._regions:
+            if region not in self._open_regions:
+                yield Gap(region, "the SQL endpoint", needs_port(self._plan.sql_port), parts, GapReason.UNSUPPORTED)
 
     def _gateway(self, region: str) -> Gateway:
         host = self._service_hosts[region]
@@ -461,13 +477,13 @@ class CockroachDB:
             with closing(self._any_session(self.database)) as session:
                 for table, columns in rows.TABLES.items():
                     session.query(f"CREATE TABLE {table} ({columns})", within=self._ddl_timeout)
-            for region in self._regions:
+            for region in self._open_regions:
                 try:
                     sessions[region] = connect(region)
                 except SessionError as error:
                     errors[region] = error
-            small = tuple(rows.probe_small_rows(self._regions, sessions, errors))
-            large = tuple(rows.probe_large_rows(self._regions, sessions, connect, small))
+            small = tuple(rows.probe_small_rows(self._open_regions, sessions, errors))
+            large = tuple(rows.probe_large_rows(self._open_regions, sessions, connect, small))
         except DatabaseError as error:
             gap = Gap.of("", "the temporary database", error, WRITE_PARTS)
             gateways = tuple(item.with_error(str(error), error.code) for item in facts.gateways)
@@ -544,20 +560,22 @@ class CockroachDB:
 
     def _any_session(self, database: str, **options: str) -> SqlSession:
         errors: list[SessionError] = []
-        for region in self._regions:
+        for region in self._open_regions:
             try:
                 return self._session(region, self._service_hosts[region], database, CONNECT_TIMEOUT, **options)
             except SessionError as error:
                 errors.append(error)
-        raise errors[0]
+        raise errors[0] if errors else SessionError(needs_port(self._plan.sql_port))
 
     def _hosts(self, region: str, *, local: bool) -> Iterator[str]:
         """Yield the hosts that a client tries: its region's Service, then its own pods or, in turns, remote ones.
 
         A remote ClusterIP may be unroutable, or may belong to a Service of the client's own cluster.
         """
-        yield self._service_hosts[region]
-        others = [self._members.of(other) for other in self._regions if (other == region) is local]
+        if region in self._open_regions:
+            yield self._service_hosts[region]
+        permitted = (other for other in self._regions if self._may_log_in(region, other))
+        others = [self._members.of(other) for other in permitted if (other == region) is local]
         yield from (member.name for members in zip_longest(*others) for member in members if member)
 
     @contextmanager
@@ -594,8 +612,12 @@ class CockroachDB:
         counts, _, gaps = self._console.metrics(self._members, verify=verify)
         has_unplanned_nodes = any((count.live_nodes or 0) > len(counts) for count in counts)
         if gaps or has_unplanned_nodes:
-            with ignore_errors("counting ranges", DatabaseError):
+            try:
                 return statements.read_range_counts(query), []
+            except DatabaseError as error:
+                log.debug("counting ranges failed: %s", error)
+                if any(gap.reason is GapReason.UNSUPPORTED for gap in gaps):  # SQL is then the only source
+                    return counts, [Gap.of("", "the range counts", error, ("counts",))]
         return counts, gaps
 
 

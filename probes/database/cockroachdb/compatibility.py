@@ -35,7 +35,10 @@ class Attempt:
 
 
 def try_endpoints(client: console.ConsoleClient, members: Sequence[PlannedMember]) -> Iterator[Attempt]:
-    """Request each endpoint of every pod, and yield its first failure."""
+    """Request each endpoint of every pod whose port is open to clients, and yield its first failure."""
+    members = client.permitted(members)
+    if not members:
+        return
     for path in (console.HEALTH, console.READY):
         failed = (each for each in client.health(members, path) if each.status != console.OK)
         errors = (f"{each.region}/{each.pod}: {each.describe()}" for each in failed)

@@ -9,13 +9,18 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from functools import partial
 
-from meshproof.analysis.formation.members import PlannedMember
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    needs_port,
+)
+from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import DatabasePlan
+from meshproof.model.plan import Plan
+from meshproof.model.verdict import GapReason
 from meshproof.probes.database.cockroachdb.statements import STORE_GAUGES, as_count
-from meshproof.probes.database.https import HttpsResponse, https_get, probe_health
+from meshproof.probes.database.https import HttpsResponse, https_get, no_response, probe_health
 from meshproof.probes.database.interface import Dialer
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? ?(?P<value>\S*)")
@@ -89,21 +94,27 @@ class ConsoleClient:
     this client sends no credential and accepts any certificate. `ca_file` verifies the replies that permit an outage.
     """
 
-    def __init__(self, ca_file: str | None, dialer: Dialer, plan: DatabasePlan) -> None:
+    def __init__(self, ca_file: str | None, dialer: Dialer, plan: Plan) -> None:
         self._ca_file = ca_file
         self._dialer = dialer
         self._plan = plan
+        self._port = database_of(plan).console_port
+
+    def permitted(self, members: Iterable[PlannedMember]) -> list[PlannedMember]:
+        """Return the pods whose port the file opens to clients. No other gets a request."""
+        return [member for member in members if is_http_open(self._plan, member.region)]
 
     def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:
         """See `probe_health`."""
-        return probe_health(partial(self._get, within=TIMEOUT), members, paths)
+        return probe_health(partial(self._get, within=TIMEOUT), self.permitted(members), paths)
 
     def readiness(
         self, members: Iterable[PlannedMember], *, verify: bool = False
     ) -> list[tuple[PlannedMember, int | None]]:
         """Return the HTTP status of each pod's readiness endpoint, from one request."""
         ca_file = self._ca_file if verify else None
-        return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT, ca_file).status, list(members))
+        pods = self.permitted(members)
+        return map_concurrently(lambda member: self._get(member, READY, POLL_TIMEOUT, ca_file).status, pods)
 
     def metrics(
         self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT, *, verify: bool = False
@@ -112,7 +123,9 @@ class ConsoleClient:
         counts, metrics, gaps = [], {}, []
         for member, reply in self._scrape(members, within, verify=verify):
             if reply.status != OK:
-                gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {reply.error}", ("counts",)))
+                reason = None if is_http_open(self._plan, member.region) else GapReason.UNSUPPORTED
+                error = reply.error if reason else f"{member}: {reply.error}"
+                gaps.append(Gap(member.region, f"metrics of {member.pod}", error, ("counts",), reason))
                 continue
             text = reply.body.decode("utf-8", "replace")
             values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
@@ -144,5 +157,6 @@ class ConsoleClient:
         return map_concurrently(lambda member: self._get(member, METRICS, within, ca_file), list(members))
 
     def _get(self, member: PlannedMember, path: str, within: timedelta, ca_file: str | None = None) -> HttpsResponse:
-        port = self._plan.console_port
-        return https_get(self._dialer, member.region, member.name, port, path, ca_file, within=within)
+        if not is_http_open(self._plan, member.region):
+            return no_response(needs_port(self._port))
+        return https_get(self._dialer, member.region, member.name, self._port, path, ca_file, within=within)

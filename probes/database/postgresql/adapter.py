@@ -5,6 +5,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    stand_in_remark,
+)
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.analysis.service.health import membership_problem, replication_problem
 from meshproof.logs import ignore_errors
@@ -55,7 +59,7 @@ class PostgreSQL(PatroniClient):
             session.query(f"DROP TABLE IF EXISTS {', '.join(TABLE_OPERATIONS)}", within=DDL_TIMEOUT)
             for table in (*TABLES, LEDGER_INDEX) if indexed else TABLES:
                 session.query(table, within=DDL_TIMEOUT)
-        return ""
+        return stand_in_remark(self.fleet.plan)
 
     def unhealthy_reason(self) -> str:
         """Return "" if all planned members are live, ready and replicating, or else the reason."""
@@ -81,7 +85,9 @@ class PostgreSQL(PatroniClient):
         return ""
 
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
-        """Query the readiness and role of every member in a region."""
+        """Query the readiness and role of every member in a region, unless its port is closed."""
+        if not is_http_open(self.fleet.plan, region):
+            return ()
         replies = self.request_all(self.members.of(region), patroni.MEMBER)
         if sum(reply.status is not None for _, reply in replies) < self.plan.replicas_in(region):
             self.members.refresh_in_background(region)

@@ -6,6 +6,12 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    login_database,
+    may_log_in,
+    needs_port,
+)
 from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently
@@ -15,11 +21,17 @@ from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
 from meshproof.probes.database import temporary
 from meshproof.probes.database.https import HttpsResponse, https_get
-from meshproof.probes.database.interface import HOST_SHARE, OPERATION_TIMEOUTS, DatabaseError, Dialer, SessionError
+from meshproof.probes.database.interface import (
+    HOST_SHARE,
+    LOGIN_TIMEOUT,
+    OPERATION_TIMEOUTS,
+    DatabaseError,
+    Dialer,
+    SessionError,
+)
 from meshproof.probes.database.members import MemberCache
-from meshproof.probes.database.postgresql import patroni
+from meshproof.probes.database.postgresql import patroni, sql_status
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
-from meshproof.probes.database.workload import ADMIN_DATABASE
 
 REQUEST_TIMEOUT = timedelta(seconds=3)
 
@@ -49,6 +61,7 @@ class PatroniClient:
 
     Attributes:
         timeout_factor: multiplies the default timeouts, which are short so that clients fail over quickly.
+        has_api: whether the file opens the REST API of every member to clients. Otherwise SQL replaces it.
     """
 
     timeout_factor = 1
@@ -59,6 +72,7 @@ class PatroniClient:
         self.plan = database_of(fleet.plan)
         self.members = members
         self.regions = tuple(region.name for region in fleet.plan.regions)
+        self.has_api = all(is_http_open(fleet.plan, region) for region in self.regions)
         self.database = temporary.unique_name()
         self._dialer = dialer
         self._ca_file = fleet.database.ca_file
@@ -92,7 +106,8 @@ class PatroniClient:
     ) -> SqlSession:
         """Connect from a region to the first member that accepts; with `write`, it must be the primary.
 
-        Each member may take `HOST_TIMEOUT_S`, or `share` of the timeout if that is longer.
+        Each member may take `HOST_TIMEOUT_S`, or `share` of the timeout if that is longer. A standby does not forward
+        writes as a CockroachDB node does, so a member that is closed to the region is reached from its own.
 
         Raises:
             SessionError: no member accepted before the timeout.
@@ -108,11 +123,12 @@ class PatroniClient:
             now = time.monotonic()
             if now >= deadline:
                 break
+            source = region if may_log_in(self.fleet, region, member.region) else member.region
             try:
-                address = self._dialer.forward(region, member.name, self.plan.sql_port)
+                address = self._forward(source, member.region, member.name)
                 connection = open_connection(parameters, member.name, address, min(deadline, now + host_timeout))
             except (SessionError, OSError) as error:
-                errors.append(self._describe_error(region, member.name, error))
+                errors.append(self._describe_error(source, member.name, error))
                 codes.append(getattr(error, "code", ""))
                 if write:
                     order.record(member, success=False)
@@ -123,14 +139,20 @@ class PatroniClient:
         raise SessionError("; ".join(errors) or f"no member is planned in {region}", deciding_code(codes))
 
     def connect_host(self, region: str, host: str, *, within: timedelta) -> SqlSession:
-        """Connect from a region to a host name. Raises SessionError."""
-        port = self.plan.sql_port
+        """Connect from a region to one of its own host names. Raises SessionError."""
         try:
-            address = self._dialer.forward(region, host, port)
+            address = self._forward(region, region, host)
             deadline = time.monotonic() + within.total_seconds()
-            return SqlSession(open_connection({**self._login, "dbname": ADMIN_DATABASE}, host, address, deadline))
+            return SqlSession(
+                open_connection({**self._login, "dbname": login_database(self.plan)}, host, address, deadline)
+            )
         except (SessionError, OSError) as error:
             raise SessionError(self._describe_error(region, host, error), getattr(error, "code", "")) from error
+
+    def _forward(self, source: str, target: str, host: str) -> tuple[str, int]:
+        if not may_log_in(self.fleet, source, target):
+            raise SessionError(needs_port(self.plan.sql_port))
+        return self._dialer.forward(source, host, self.plan.sql_port)
 
     def _describe_error(self, region: str, host: str, error: Exception) -> str:
         """Prefer the error at the tunnel's remote end: the client sees only a closed connection."""
@@ -183,13 +205,13 @@ class PatroniClient:
 
     def drop(self, name: str) -> None:
         """Drop a temporary database of this run."""
-        with self.primary_session(ADMIN_DATABASE) as session:
+        with self.primary_session(login_database(self.plan)) as session:
             session.query(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)", within=DDL_TIMEOUT)
         temporary.dropped(name)
 
     def _ensure_database(self) -> bool:
         """Create the workload database if it is missing; return whether it was created."""
-        with self.primary_session(ADMIN_DATABASE) as session:
+        with self.primary_session(login_database(self.plan)) as session:
             names = [name for (name,) in session.query("SELECT datname FROM pg_database", within=DDL_TIMEOUT)]
             for name in filter(temporary.is_abandoned, names):
                 with ignore_errors(f"dropping {name}", DatabaseError):  # another SQL user may own it
@@ -219,27 +241,43 @@ class PatroniClient:
         return map_concurrently(lambda member: self.request(member, path), tuple(members))
 
     def list_members(self) -> tuple[patroni.PatroniMember, ...]:
-        """Return the member list from the first member that responds. Raises DatabaseError."""
+        """Return the member list. Raises DatabaseError."""
+        members = self._request_members() if self.has_api else sql_status.list_members(self.read_reports())
+        self._names = {entry.host: entry.name for entry in members}
+        return members
+
+    def _request_members(self) -> tuple[patroni.PatroniMember, ...]:
         errors = []
         for member in self.members:
             try:
-                members = patroni.parse_cluster(self.request(member, patroni.CLUSTER))
+                return patroni.parse_cluster(self.request(member, patroni.CLUSTER))
             except (ValueError, KeyError) as error:
                 errors.append(f"{member}: {error}")
-                continue
-            self._names = {entry.host: entry.name for entry in members}
-            return members
         raise DatabaseError("cannot list the Patroni members: " + "; ".join(errors))
+
+    def read_reports(self) -> list[sql_status.MemberReport]:
+        """Ask every member over SQL, from its own region. Raises DatabaseError if none answers."""
+
+        def read(member: PlannedMember) -> sql_status.MemberReport:
+            with closing(self.connect_host(member.region, member.name, within=LOGIN_TIMEOUT)) as session:
+                return sql_status.read_report(session, member.pod, LOGIN_TIMEOUT)
+
+        results = [result for _, result in map_concurrently(read, tuple(self.members), catch=DatabaseError)]
+        if reports := [each for each in results if not isinstance(each, DatabaseError)]:
+            return reports
+        raise DatabaseError("no member reports its status: " + "; ".join(map(str, results)))
 
     def settings(self) -> patroni.PatroniConfig:
         """Return the dynamic configuration, cached after the first response. Raises DatabaseError."""
+        if self._settings is None:
+            self._settings = self._request_settings() if self.has_api else self.read_reports()[0].settings
+        return self._settings
+
+    def _request_settings(self) -> patroni.PatroniConfig:
         errors = []
-        for member in self.members if self._settings is None else ():
+        for member in self.members:
             try:
-                self._settings = patroni.parse_config(self.request(member, patroni.SETTINGS))
-                break
+                return patroni.parse_config(self.request(member, patroni.SETTINGS))
             except ValueError as error:
                 errors.append(f"{member}: {error}")
-        if self._settings is None:
-            raise DatabaseError("cannot read the Patroni configuration: " + "; ".join(errors))
-        return self._settings
+        raise DatabaseError("cannot read the Patroni configuration: " + "; ".join(errors))

@@ -12,6 +12,10 @@ from statistics import fmean
 from threading import Event
 
 from meshproof.analysis.dns.zones import zone_of
+from meshproof.analysis.formation.connections import (
+    is_http_open,
+    login_database,
+)
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
@@ -35,7 +39,6 @@ from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import PatroniClient
 from meshproof.probes.database.session import SqlSession
-from meshproof.probes.database.workload import ADMIN_DATABASE
 from meshproof.probes.runtime.clocks import estimate_clock_offset
 
 TIMEOUT = timedelta(seconds=15)
@@ -70,13 +73,14 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     gaps: list[Gap] = []
     # Every step takes several round trips through a tunnel, so independent ones run concurrently.
     status_read = Event()
+    with_api = [member for member in database.members if is_http_open(database.fleet.plan, member.region)]
     with ThreadPoolExecutor(thread_name_prefix="database") as pool, ExitStack() as finish:
         finish.callback(status_read.set)
-        health = pool.submit(probe_health, database.request, database.members, (patroni.LIVENESS, patroni.READINESS))
+        health = pool.submit(probe_health, database.request, with_api, (patroni.LIVENESS, patroni.READINESS))
         writes = pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         answers = pool.map(partial(_probe_gateway, database), database.regions)
-        statuses = _parse_statuses(database.request_all(database.members, patroni.MEMBER))
+        statuses = _read_statuses(database)
         nodes, names = _nodes(database, statuses, gaps)
         servers = _query_servers(database, names)
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
@@ -116,8 +120,8 @@ def read_health(database: PatroniClient) -> DatabaseFacts:
     if gaps:
         raise DatabaseError(gaps[0].error)
     settings = database.settings()
-    replies = database.request_all(database.members, patroni.MEMBER)
-    links = _links(nodes, _parse_statuses(replies), names, gaps)
+    replies = database.request_all(database.members, patroni.MEMBER) if database.has_api else []
+    links = _links(nodes, _parse_statuses(replies) if replies else _read_statuses(database), names, gaps)
     health = tuple(_readiness(member, reply, settings) for member, reply in replies)
     return DatabaseFacts(
         POSTGRESQL, nodes=nodes, links=links, health=health, synchronous=settings.strict, gaps=tuple(gaps)
@@ -137,6 +141,14 @@ def _readiness(member: PlannedMember, reply: HttpsResponse, settings: patroni.Pa
 
 
 # --- Patroni REST API -----------------------------------------------------------------------------------------------
+
+
+def _read_statuses(database: PatroniClient) -> dict[str, tuple[patroni.MemberStatus, float | None]]:
+    if database.has_api:
+        return _parse_statuses(database.request_all(database.members, patroni.MEMBER))
+    with ignore_errors("reading the statuses", DatabaseError):  # `_links` leaves the gap
+        return {each.member.host: (each.status, each.uptime) for each in database.read_reports()}
+    return {}
 
 
 def _parse_statuses(
@@ -231,6 +243,12 @@ def _goals(nodes: Sequence[DatabaseNode], synchronous: bool | None) -> tuple[Sur
 
 def _read_strict_mode(database: PatroniClient, gaps: list[Gap]) -> bool | None:
     """Return whether strict synchronous mode is on, bypassing the client's cached configuration."""
+    if not database.has_api:
+        try:
+            return database.read_reports()[0].settings.strict
+        except DatabaseError as failure:
+            gaps.append(Gap.of("", "Patroni's settings", failure, ("synchronous", "goals")))
+            return None
     replies = database.request_all(database.members, patroni.SETTINGS)
     for _, reply in replies:
         try:
@@ -290,7 +308,7 @@ def _offset(name: str, servers: dict[str, _ServerInfo]) -> float | None:
 def _commits_synchronously(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> bool | None:
     """Return whether commits wait for a standby under the default session settings."""
     try:
-        with database.primary_session(ADMIN_DATABASE) as session:
+        with database.primary_session(login_database(database.plan)) as session:
             [(standbys, commit)] = session.query(DURABILITY, within=TIMEOUT)
     except DatabaseError as error:
         gaps.append(Gap.of("", "session settings", error, ("synchronous", "goals")))

@@ -116,7 +116,11 @@ def parse_member_status(reply: HttpsResponse) -> MemberStatus:
 
 def parse_config(reply: HttpsResponse) -> PatroniConfig:
     """Parse `GET /config`. Raises ValueError if the request failed or the body is not JSON."""
-    body = _parse_json(reply)
+    return config_of(_parse_json(reply))
+
+
+def config_of(body: Mapping[str, Any]) -> PatroniConfig:
+    """Convert Patroni's dynamic configuration."""
     synchronous = str(body.get("synchronous_mode", False)).lower() in ("true", "on", "quorum")
     return PatroniConfig(
         float(body.get("ttl", _DEFAULT_TTL)), synchronous and bool(body.get("synchronous_mode_strict"))

@@ -86,7 +86,7 @@ def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
     facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))
-    client = console.ConsoleClient(None, tunnels, plan)
+    client = console.ConsoleClient(None, tunnels, clusters.fleet.plan)
     if plan.engine != COCKROACHDB:
         return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))
 

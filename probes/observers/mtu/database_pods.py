@@ -3,6 +3,9 @@
 from collections.abc import Sequence
 from functools import partial
 
+from meshproof.analysis.formation.connections import (
+    peer_port,
+)
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -57,7 +60,8 @@ def _measure(
     if in_pod["interface_mtu"] is None:
         raise ProbeError(in_pod["detail"])
     node_ends = ((name, mtu) for index, (name, mtu) in on_node["links"].items() if int(index) in in_pod["peers"])
-    exchanges = exchange_payloads(cluster, inside, database, [(peer, database.sql_port) for peer in peers])
+    targets = [(peer, peer_port(clusters.fleet.plan, pod.region, peer.region)) for peer in peers]
+    exchanges = exchange_payloads(cluster, inside, database, targets)
     return DatabasePodMtu(
         region=pod.region,
         node=pod.node,

@@ -11,7 +11,11 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
-from meshproof.analysis.formation.members import client_regions, database_of
+from meshproof.analysis.formation.connections import (
+    client_ports,
+    may_connect,
+)
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.rules import DEFAULT_TIER
 from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_pods
@@ -330,7 +334,7 @@ class _Sample:
         flows = {}
         for region, target in self._database.items():
             port = database_of(plan).sql_port
-            if region in client_regions(plan, region, port):
+            if may_connect(plan, region, region, port):
                 flows[region] = Flow(self._clients[region], target, Protocol.TCP, port)
         return flows
 
@@ -348,9 +352,7 @@ class _Sample:
     def _client_needs(self, region: str) -> Iterator[_Need]:
         plan = self._fleet.plan
         for target in self._database.values():
-            ports: Iterable[int] = database_of(plan).ports
-            if plan.policy and client_role(self._fleet):
-                ports = sorted(plan.policy.ports((CLIENT, region), (DATABASE, target.cluster)))
+            ports = sorted(client_ports(plan, region, target.cluster))
             yield from _egress(self._clients[region], [target], [(Protocol.TCP, port) for port in ports])
 
     def _dns_needs(self, region: str, current: Evaluator) -> Iterator[_Need]:

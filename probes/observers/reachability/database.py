@@ -11,6 +11,10 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
+from meshproof.analysis.formation.connections import (
+    client_ports,
+    peer_port,
+)
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.performance import delayed_exchanges, exchange_rtt_limits
 from meshproof.kube.cluster import Cluster
@@ -34,7 +38,7 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import grouped
 from meshproof.model.network_use import NetworkUse
-from meshproof.model.plan import CLIENT, DATABASE, Budgets, DatabasePlan, Plan
+from meshproof.model.plan import Budgets, DatabasePlan
 from meshproof.probes.messages import BatchSpec, DialTarget, PayloadOptions, PayloadTarget
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import Phase, observer
@@ -77,7 +81,7 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     targets: dict[Node, list[tuple[MemberPod, int]]] = {}
     for count in range(MAX_PODS, 0, -1):
         targets = {
-            node: [(pod, port) for pod in pods for port in _client_ports(plan, node[0], pod.region)]
+            node: [(pod, port) for pod in pods for port in client_ports(plan, node[0], pod.region)]
             for node, pods in _assign(prober.nodes(), members, count).items()
         }
         if sum(map(len, targets.values())) <= prober.affordable("database ports", EXCHANGE_BYTES):
@@ -105,14 +109,14 @@ def _exchange_between_members(
     """Connect from the database pods to their peers, if the run may enter them. Errors become gaps of the prober."""
     if Capability.WORKLOAD_PROBES not in clusters.fleet.effective_capabilities:
         return []
-    database = database_of(clusters.fleet.plan)
+    plan, database = clusters.fleet.plan, database_of(clusters.fleet.plan)
     sources = [pod for pod in members if not pod.host_network]
     assigned = _assign(list(dict.fromkeys((pod.region, pod.node) for pod in sources)), list(members), MAX_PODS)
 
     def targets(pod: MemberPod) -> list[tuple[MemberPod, int]]:
         node = pod.region, pod.node
         peers = (each for each in assigned[node] if (node, (each.region, each.node)) not in clusters.dead_paths)
-        return [(peer, database.sql_port) for peer in peers if peer != pod] * MEMBER_CONNECTIONS
+        return [(peer, peer_port(plan, pod.region, peer.region)) for peer in peers if peer != pod] * MEMBER_CONNECTIONS
 
     def exchange(cluster: Cluster, pod: MemberPod) -> tuple[PayloadExchange, ...]:
         host = probe_set.entering(pod.region, pod.node)
@@ -209,7 +213,7 @@ def _service_paths(clusters: Clusters, prober: PairProber, members: Sequence[Mem
     for region, services in clusters.observe_regions(
         lambda cluster: cluster.items("/api/v1/services"), prober.gaps, "the database's Service"
     ).items():
-        if database.sql_port in _client_ports(plan, region, region):
+        if database.sql_port in client_ports(plan, region, region):
             specs = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in services}
             spec = specs.get((database.namespace(region), database.public_service_in(region)), {})
             # With the policy Local, a node without a database pod drops the connection by design.
@@ -348,8 +352,3 @@ def _assign(nodes: list[Node], members: list[MemberPod], count: int) -> dict[Nod
         if (own := assigned.get((pod.region, pod.node))) is not None and pod not in own:
             own.append(pod)
     return assigned
-
-
-def _client_ports(plan: Plan, source: str, target: str) -> list[int]:
-    allowed = plan.policy.ports((CLIENT, source), (DATABASE, target)) if plan.policy else None
-    return [port for port in database_of(plan).ports if allowed is None or port in allowed]

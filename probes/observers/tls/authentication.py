@@ -15,14 +15,18 @@ from typing import TypeAlias
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from meshproof.analysis.formation.members import client_regions, database_of
+from meshproof.analysis.formation.connections import (
+    client_regions,
+    login_database,
+    may_connect,
+)
+from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Gap, Login, LoginKind, PresentedChain, Tls
 from meshproof.model.plan import DatabasePlan, Plan
 from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.database.workload import ADMIN_DATABASE
 from meshproof.probes.messages import Handshake, HandshakesResult, HandshakeTarget
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import (
@@ -125,16 +129,19 @@ def observe_authentication(
     if access is None:  # a rejected login proves nothing without the control login, so none is attempted
         return _with_results(facts, run_in_pods(probes), (*trusted, *console_cas), gaps)
     routes = choose_routes(design, sorted(sources), addressable)
+    closed_rpc = [(source, pod) for source, pod in routes if not may_connect(design, source, pod.region, plan.rpc_port)]
     with closing(Tunnels(clusters, probe_set)) as tunnels:
         tunnels.start()
         control = ControlClient(tunnels, plan, access)
-        before = control.log_in(routes)
+        before = control.log_in(routes, closed_rpc)
         working = [route for route, logins in before.items() if logins[0].accepted]
         demo_users = _find_demo_users(control, working, gaps)
         for source, member in routes:
-            probes[source] += plan_rejected_logins(plan, member, access.user, demo_users or ())
+            for probe in plan_rejected_logins(plan, member, access.user, demo_users or ()):
+                if probe.port is not DatabasePort.RPC or (source, member) not in closed_rpc:
+                    probes[source].append(probe)
         results = run_in_pods(probes)
-        after = control.log_in(working)
+        after = control.log_in(working, closed_rpc)
     controls = tuple(login for logins in (*before.values(), *after.values()) for login in logins)
     facts = replace(facts, logins=controls, demo_users=demo_users)
     return _with_results(facts, results, (*trusted, *console_cas), gaps)
@@ -215,10 +222,11 @@ def choose_routes(design: Plan, sources: Sequence[str], members: Sequence[Member
 
     The regions take turns: a pod's flags apply to all clients, and CockroachDB's rules for a client to all pods.
     """
-    routes = []
+    plan, routes = database_of(design), []
     for turn, member in enumerate(members, start=1):
-        clients = client_regions(design, member.region, database_of(design).sql_port)
-        if admitted := [region for region in sources if region in clients]:
+        with_sql = [region for region in sources if may_connect(design, region, member.region, plan.sql_port)]
+        with_rpc = [region for region in with_sql if may_connect(design, region, member.region, plan.rpc_port)]
+        if admitted := with_rpc or with_sql:
             routes.append((admitted[turn % len(admitted)], member))
     return routes
 
@@ -255,7 +263,7 @@ def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredent
         return {**target, "name": probe.name, "ca": credentials.ca_pem}
     if probe.attempt is LoginKind.PLAINTEXT and not sql:
         return {**target, "plain": True, "request": base64.b64encode(console_request(probe, plan)).decode()}
-    login: HandshakeTarget = {**target, "startup": {"user": probe.user, "database": ADMIN_DATABASE}}
+    login: HandshakeTarget = {**target, "startup": {"user": probe.user, "database": login_database(plan)}}
     if probe.attempt is LoginKind.PLAINTEXT:
         return {**login, "plain": True, "upgrade": False}
     if probe.attempt is LoginKind.FOREIGN_NODE:

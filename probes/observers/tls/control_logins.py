@@ -9,18 +9,20 @@ from __future__ import annotations
 import socket
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
 
+from meshproof.analysis.formation.connections import (
+    login_database,
+)
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Login, LoginKind
 from meshproof.model.fleet import DatabaseAccess
 from meshproof.model.plan import DatabasePlan
 from meshproof.probes.database.interface import DatabaseError, Dialer
-from meshproof.probes.database.workload import ADMIN_DATABASE
 from meshproof.probes.observers.database_pods import MemberPod
 from meshproof.probes.observers.tls.certificates import HTTP2_PREFACE, HTTP2_SETTINGS
 
@@ -44,12 +46,16 @@ class ControlClient:
     plan: DatabasePlan
     access: DatabaseAccess
 
-    def log_in(self, routes: Sequence[Route]) -> dict[Route, list[Login]]:
-        """Log in on all routes concurrently. The first login of a route is that on the SQL port."""
-        ports = [DatabasePort.SQL]
-        if self.plan.engine == COCKROACHDB and self.access.certificate:
-            ports.append(DatabasePort.RPC)  # TLS on that port accepts any certificate of the CA
-        return dict(map_concurrently(lambda route: [self._attempt(route, port) for port in ports], routes))
+    def log_in(self, routes: Sequence[Route], closed_rpc: Collection[Route] = ()) -> dict[Route, list[Login]]:
+        """Log in on all routes concurrently: on the SQL port and then, except on `closed_rpc`, on the RPC port."""
+
+        def attempts(route: Route) -> list[Login]:
+            ports = [DatabasePort.SQL]
+            if self.plan.engine == COCKROACHDB and self.access.certificate and route not in closed_rpc:
+                ports.append(DatabasePort.RPC)  # TLS on that port accepts any certificate of the CA
+            return [self._attempt(route, port) for port in ports]
+
+        return dict(map_concurrently(attempts, routes))
 
     def find_users(self, routes: Sequence[Route], names: Sequence[str]) -> tuple[str, ...]:
         """Return those of the users that exist, from the first pod that answers. Raises DatabaseError or OSError."""
@@ -80,7 +86,7 @@ class ControlClient:
     def _open_session(self, source: str, member: MemberPod) -> SqlSession:
         from meshproof.probes.database import session  # psycopg is slow to load, and every process imports observers
 
-        parameters = session.login_parameters(self.access) | {"dbname": ADMIN_DATABASE}
+        parameters = session.login_parameters(self.access) | {"dbname": login_database(self.plan)}
         if "password" not in parameters:  # nothing secret is sent, and other requirements judge the certificate
             del parameters["sslrootcert"]
             parameters["sslmode"] = "require"

@@ -183,6 +183,11 @@ def test_rebalancing_is_inconclusive(plan, database):
     assert "rebalancing in progress" in verdict.observed
 
 
+def test_a_learner_beside_safe_voters_is_met(plan, database):
+    database = with_units(database, unit(A, B, C, moving=True))
+    assert test_replicas_are_spread_over_the_regions(plan, database).outcome is MET
+
+
 def test_cause_names_missing_region_tier(plan, database):
     verdict = test_replicas_are_spread_over_the_regions(plan, with_units(database, unit(A, B, "")))
     assert verdict.outcome is VIOLATED

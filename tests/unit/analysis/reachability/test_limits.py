@@ -172,6 +172,7 @@ def test_loss(change, expected, reported):
         (THERE, {}, "met"),
         (THERE, {"received": 1399}, "remark"),
         (THERE, {"acked": 1399}, "inconclusive"),
+        pytest.param(THERE, {"acked": 265, "received": 1}, "not-tested", id="--insecure"),
         (THERE, {"outcome": "unreachable"}, "inconclusive"),
         (THERE, {"sent": 100, "lost": 20}, "violated"),
         (THERE, {"sent": 1, "rtt_us": 400_000}, "met"),

@@ -24,7 +24,7 @@ from meshproof.probes.observers.tls.observer import observe_tls
 from meshproof.suites.tls import test_authentication as logins
 from meshproof.suites.tls import test_certificates as checks
 from meshproof.suites.tls.test_authentication import test_console_requires_https as check_console
-from tests.topologies import vary
+from tests.topologies import vary, with_documented_policy, with_flows
 from tests.unit.analysis.policy.conformance import policy_world
 from tests.unit.analysis.tls.tls_world import AT, EAST, PLAN, conforming_tls
 from tests.unit.probes.certificate_authority import CertificateAuthority
@@ -198,3 +198,24 @@ def test_declared_ca_of_the_console(monkeypatch, tmp_path, declared, outcome):
     )
     tls = observe_tls(clusters, Mock(clients=lambda: [Mock(region=region) for region in regions]))
     assert check_console(PLAN, tls).outcome.value == outcome
+
+
+def test_a_closed_rpc_port_and_the_login_database(monkeypatch):
+    database = replace(FLEET.plan.database, engine="cockroachdb", ports=(26257, 8080, 26258), login_database="shop")
+    plan = with_documented_policy(replace(FLEET.plan, database=database))
+    tls, sent, controls = observe(monkeypatch, plan)
+    targets = [target for region in sent for target in sent[region]]
+    assert {target["port"] for target in targets} == {26257}
+    assert {(each.source == each.region, each.port) for each in tls.logins} == {(True, DatabasePort.SQL)}
+    assert {each["startup"]["database"] for each in targets if "startup" in each} == {"shop"}
+    assert {each["dbname"] for each in controls} == {"shop"}
+    assert [check(plan, tls).outcome.value for check in LOGIN_CHECKS] == ["met", "met", "met", "not-tested"]
+
+
+@pytest.mark.parametrize("check", [*ALL, *LOGIN_CHECKS, check_console])
+def test_a_region_that_takes_no_clients_is_not_tested(check):
+    others = tuple(region.name for region in PLAN.regions if region.name != EAST)
+    plan = with_flows(with_documented_policy(PLAN), AllowedFlow(CLIENT, DATABASE, (26257, 8080), regions=others))
+    presented = tuple(each for each in SERVED.presented if each.region != EAST)
+    tls = replace(SERVED, presented=presented, logins=tuple(each for each in SERVED.logins if each.region != EAST))
+    assert check(plan, tls).outcome is Outcome.NOT_TESTED

@@ -86,3 +86,17 @@ def test_times_out(certificates):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         reply = get(Loopback(listener.getsockname()[1]), certificates / "ca.crt", within=timedelta(seconds=0.3))
     assert (reply.status, reply.detail) == (None, "no response within 0.3 s")
+
+
+def test_only_an_unverified_request_is_repeated_without_tls(certificates):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def serve():
+            for _ in range(3):
+                with listener.accept()[0] as client:
+                    client.sendall(b"HTTP/1.0 %d\r\n\r\n" % (200 if client.recv(65536).startswith(b"GET") else 400))
+
+        threading.Thread(target=serve, daemon=True).start()
+        dialer = Loopback(listener.getsockname()[1])
+        assert get(dialer, certificates / "ca.crt").status is None
+        assert https_get(dialer, "us-east-1", NAME, 8080, "/health", None, within=TIMEOUT).status == 200

@@ -1,6 +1,7 @@
 """Test the parsing of Patroni's responses and the PostgreSQL adapter's health checks."""
 
 import json
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock
 
@@ -9,12 +10,12 @@ import pytest
 from meshproof.model.facts import NodeRole
 from meshproof.model.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
 from meshproof.probes.database.https import HttpsResponse
-from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.interface import DatabaseError, SessionError
 from meshproof.probes.database.members import MemberCache
-from meshproof.probes.database.postgresql import observation, patroni
+from meshproof.probes.database.postgresql import client, observation, patroni
 from meshproof.probes.database.postgresql.adapter import PostgreSQL
 from meshproof.probes.runtime.clocks import estimate_clock_offset
-from tests.topologies import aws_calico
+from tests.topologies import aws_calico, with_documented_policy
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
@@ -241,3 +242,33 @@ def test_follows_a_replaced_pod(responses):
 
 def test_clock_offset_combines_the_fastest_request_and_the_fastest_response():
     assert estimate_clock_offset([(0, 1.01, 0.9), (2, 3.89, 2.9)]) == pytest.approx((1, 0.01))
+
+
+def test_the_manuals_policy_leaves_only_sql_within_each_region(monkeypatch):
+    names = [f"cockroachdb-0.{region}" for region in REGIONS]
+    senders, down = dict.fromkeys(names[1:], "streaming"), set()
+
+    def open_connection(parameters, name, *_):
+        region = name.split(".")[2]
+        if region in down or (region != REGIONS[0] and "target_session_attrs" in parameters):
+            raise SessionError("refused")
+        return region
+
+    def session(region, *_):
+        local = {"name": f"cockroachdb-0.{region}", "postgresql": {"connect_address": f"{host(region)}:26257"}}
+        files = json.dumps(local), json.dumps(SYNCHRONOUS)
+        row = region != REGIONS[0], 3, "17.1", 60.0, json.dumps(senders), f'"{names[1]}"', *files
+        return Mock(query=lambda *_, **__: [row])
+
+    monkeypatch.setattr(client, "open_connection", open_connection)
+    monkeypatch.setattr(client, "SqlSession", session)
+    fleet, dialer = database({}).fleet, Mock(last_error=lambda *_: "")
+    adapter = PostgreSQL(replace(fleet, plan=with_documented_policy(fleet.plan)), dialer, MemberCache(fleet.plan))
+    assert (adapter.unhealthy_reason(), adapter.primary_region()) == ("", REGIONS[0])
+    assert not adapter.sample_readiness(REGIONS[0])
+    adapter.connect(REGIONS[2], within=timedelta(minutes=1))
+    down.add(REGIONS[2])
+    assert adapter.unhealthy_reason() == f"the standby {names[2]} accepts no session"
+    del senders[names[2]]
+    assert "us-west-1: 0 live nodes" in adapter.unhealthy_reason()
+    assert {call.args for call in dialer.forward.mock_calls} == {(each, host(each), 26257) for each in REGIONS}

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.analysis.service.health import check_ranges
 from meshproof.model.plan import Canary
 from meshproof.model.verdict import Outcome
 from meshproof.scenarios.preconditions import failing_canary
@@ -112,3 +113,10 @@ def test_a_run_tries_the_canaries(cluster, servers, certificates, plan, error, f
     assert unmet(plan, facts) == expected
     assert bool(failing_canary(plan, database)) == bool(expected)
     assert unmet(plan, replace(facts, canaries=())) == {"DB-FORM-011": "inconclusive"}
+
+
+@pytest.mark.parametrize(("second", "advisory"), [({}, True), ({"slow_raft": 1}, False), ({"leaders": 0}, False)])
+def test_a_tripped_breaker_fails_a_run_only_with_a_second_symptom(cluster, database, plan, second, advisory):
+    cluster.nodes[0].tripped = 1
+    vars(cluster.nodes[1]).update(second)
+    assert {bool(each.advisory) for each in check_ranges(plan, database.observe()).violations} == {advisory}

@@ -1,0 +1,77 @@
+"""Decide which connections to the database a run may make (docs/reference/areas/policy.md, "Clients").
+
+What the environment file closes is not tried, and what only that connection could show is not tested.
+"""
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.facts import COCKROACHDB
+from meshproof.model.fleet import Fleet
+from meshproof.model.plan import CLIENT, DATABASE, DatabasePlan, Plan
+from meshproof.model.verdict import Finding, GapReason
+
+
+def may_connect(plan: Plan, source: str, target: str, port: int, role: str = CLIENT) -> bool:
+    """Return whether a role's pods in the region `source` may connect to a TCP port of the database in `target`.
+
+    A file that does not describe the database's policy closes nothing.
+    """
+    if plan.policy is None or not plan.protects_database:
+        return True
+    return port in plan.policy.ports((role, source), (DATABASE, target))
+
+
+def may_log_in(fleet: Fleet, source: str, target: str) -> bool:
+    """Like `may_connect`, for an SQL session. One through `database.access.addresses` comes from no client pod."""
+    direct = {region for region, _, _ in fleet.database.addresses} if fleet.database else set()
+    return {source, target} <= direct or may_connect(fleet.plan, source, target, database_of(fleet.plan).sql_port)
+
+
+def client_regions(plan: Plan, target: str, port: int) -> list[str]:
+    """Return the regions whose clients may connect to a port of the database in `target`."""
+    return [region.name for region in plan.regions if may_connect(plan, region.name, target, port)]
+
+
+def client_ports(plan: Plan, source: str, target: str) -> list[int]:
+    """Return the ports of the database in `target` to which the clients in `source` may connect."""
+    return [port for port in database_of(plan).ports if may_connect(plan, source, target, port)]
+
+
+def peer_port(plan: Plan, source: str, target: str) -> int:
+    """Return the port for probes between database pods: that of SQL or, if it is closed, that of RPC."""
+    database = database_of(plan)
+    return database.sql_port if may_connect(plan, source, target, database.sql_port, DATABASE) else database.rpc_port
+
+
+def is_http_open(plan: Plan, region: str) -> bool:
+    """Return whether a region's health and metrics endpoints may be requested, which its own clients do."""
+    return may_connect(plan, region, region, database_of(plan).console_port)
+
+
+def may_fail_over(plan: Plan, source: str) -> bool:
+    """Return whether a region's clients may use the SQL port of another region."""
+    others = (region.name for region in plan.regions if region.name != source)
+    return any(may_connect(plan, source, target, database_of(plan).sql_port) for target in others)
+
+
+def stand_in_remark(plan: Plan) -> str:
+    """Return what the stand-in's sessions do not show if clients may not reach every region, or ""."""
+    database = database_of(plan)
+    pairs = plan.ordered_pairs()
+    if database.engine == COCKROACHDB or all(may_connect(plan, a.name, b.name, database.sql_port) for a, b in pairs):
+        return ""
+    return "the stand-in has one primary: a client that may not reach it connected from the primary's region instead"
+
+
+def login_database(database: DatabasePlan) -> str:
+    """Return the SQL database of every login that needs no particular one."""
+    return database.login_database if database.engine == COCKROACHDB else "postgres"
+
+
+def needs_port(port: int) -> str:
+    """Return the reason why a connection to a closed port is not tried."""
+    return f"needs port {port} for the client in policy.allow"
+
+
+def closed_port_gap(subject: str, port: int) -> Finding:
+    """Return the gap that a closed port leaves. Without other findings, the requirement is not tested."""
+    return Finding(subject, "to be observed", needs_port(port), reason=GapReason.UNSUPPORTED)
