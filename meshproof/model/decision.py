@@ -136,8 +136,11 @@ def _is_measured(location: Location, paths: Sequence[Location]) -> bool:
     """Return whether the paths include the nodes of a location, in its direction and with its traffic.
 
     A control without paths has measured the regions as a whole, and so says nothing about one node or protocol.
+    A subject without a place may have lost it in an f-string, so no measurement is known to cover it.
     """
     ends = (*location.places, *location.targets)
+    if not ends:
+        return False
     if not paths:
         return not location.traffic and not any(place.node for place in ends)
     paths = [path for path in paths if set(location.traffic) <= set(path.traffic)]

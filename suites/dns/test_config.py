@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
 
-from meshproof import ClusterRef, Finding, Plan, PodRef, Verdict, conclude, gap_findings, requirement
+from meshproof import ClusterRef, Finding, Plan, PodRef, Subject, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.dns.coredns import (
     Forward,
     QueryHandling,
@@ -182,7 +182,8 @@ def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
         return []
     if plan.uses_clusterset or any(planned_forwards(plan, dns)):
         return []
-    return [Finding("the remote zones", "to be forwarded", "they resolve without a forward", controls=_RESOLUTION)]
+    subject = Subject("the remote zones", *(ClusterRef(region.name) for region in plan.regions))
+    return [Finding(subject, "to be forwarded", "they resolve without a forward", controls=_RESOLUTION)]
 
 
 def _describe_resolver(forward: Forward) -> str:
@@ -627,7 +628,8 @@ def _find_loops(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iter
             if frozenset(loop) not in known:
                 known.add(frozenset(loop))
                 observed = f"forwarding loop: {' -> '.join(loop)}"
-                yield Finding(f"zone {zone}", "no forwarding loop", observed, "no authoritative server is reached")
+                subject = Subject(f"zone {zone}", *map(ClusterRef, loop))
+                yield Finding(subject, "no forwarding loop", observed, "no authoritative server is reached")
 
 
 def _format_target(target: tuple[IPv4Address, int]) -> str:

@@ -22,6 +22,12 @@ def admitting(*cidrs):
     return {"cni": "native", "recorded policies": False, "objects": {"NetworkPolicy <ns>/database": policy}}
 
 
+def admitting_nodes_by_group():
+    rule = {"fromGroups": [{"aws": {"securityGroupsIds": ["sg-1"]}}]}
+    policy = {"apiVersion": "cilium.io/v2", "spec": {"endpointSelector": {}, "ingress": [rule]}}
+    return {"recording": "azure-cilium", "objects": {"CiliumNetworkPolicy <ns>/nodes": policy}}
+
+
 @pytest.mark.parametrize(
     ("case", "outcome"),
     [
@@ -31,6 +37,7 @@ def admitting(*cidrs):
         pytest.param(admitting("192.168.0.0/16"), "violated", id="only pods"),
         pytest.param({}, "violated", id="network sets"),
         pytest.param({"recording": "azure-cilium"}, "violated", id="identities"),
+        pytest.param(admitting_nodes_by_group(), "inconclusive", id="resolved at run time"),
     ],
 )
 def test_snat_fails_the_gate_only_if_policy_denies_the_node(case, outcome):

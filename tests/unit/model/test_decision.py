@@ -21,7 +21,14 @@ BINDING = Status.FAILS, Status.UNDECIDED
 ADVISORY = Status.ADVISORY, Status.ADVISORY_GAP
 
 
-def finding(subject="rule[2]", **fields):
+def placed(text):
+    return Subject(text, Place("a"))
+
+
+RULE = placed("rule[2]")
+
+
+def finding(subject=RULE, **fields):
     return Finding(subject, "expected", "observed", **fields)
 
 
@@ -93,7 +100,9 @@ PATHS = tuple((PathRef(*ends) + TCP).location for ends in ((A1, B1), (B1, A1), (
 @pytest.mark.parametrize(
     ("subject", "by_nodes", "by_regions"),
     [
-        ("the mesh", True, True),
+        (f"node {A1}", False, False),
+        (PathRef(f"node {A1}", f"node {B1}"), False, False),
+        ("node " + A1, True, False),
         (PathRef(RegionRef("a"), RegionRef("b")), True, True),
         (PathRef(RegionRef("a"), RegionRef("c")), False, True),
         (PodRef("a", "typha"), True, True),
@@ -132,7 +141,10 @@ def verdict(violations=(), gaps=()):
 
 
 def test_a_verdict_states_its_worst_finding():
-    found = verdict([finding("ping"), finding("tunnel", controls=())], [finding("x", controls=("met",)), finding("y")])
+    found = verdict(
+        [finding(placed("ping")), finding("tunnel", controls=())],
+        [finding(placed("x"), controls=("met",)), finding("y")],
+    )
     decided, _ = decide_verdict(found, context(CONTROLLED))
     assert [each.subject for each in decided.findings] == ["tunnel", "ping", "y", "x"]
     assert [each.status for each in decided.decisions] == [BINDING[0], ADVISORY[0], BINDING[1], ADVISORY[1]]

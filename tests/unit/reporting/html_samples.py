@@ -9,7 +9,7 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import GateScope
-from meshproof.model.subjects import locate
+from meshproof.model.subjects import RegionRef, locate
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.compliance import Report, build_compliance
@@ -57,7 +57,7 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
             remedy=text,
             subjects=(text,),
             locations=(locate(text),),
-            decisions=decided(name, Verdict(Outcome.VIOLATED, "", "", (Finding(text, "", ""),))).decisions,
+            decisions=decided(name, Verdict(Outcome.VIOLATED, "", "", (Finding(RegionRef("a"), "", text),))).decisions,
         )
         if (text := (violated or {}).get(name))
         else CheckResult(name, name, "call", Outcome.MET, "fine", 0, evidence=evidence)

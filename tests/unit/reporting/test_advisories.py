@@ -10,6 +10,7 @@ from meshproof.lab.faults import CATALOGUES
 from meshproof.lab.faults.expectations import HARMLESS
 from meshproof.model.catalogue import Ground, Level, Severity
 from meshproof.model.plan import GateScope
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult
 from meshproof.reporting.gate import Gate
@@ -33,7 +34,7 @@ def concluded(identifier, violations=(), gaps=(), controls=Outcome.MET):
 def violated(identifier, *advisory, refutes=None, has_gaps=False, controls=Outcome.MET):
     """Return a violated requirement with one finding for each flag. No control overrules one that is False."""
     findings = [
-        Finding("a", "b", "c", advisory=each, refutes=refutes, controls=() if each is False else None)
+        Finding(RegionRef("a"), "b", "c", advisory=each, refutes=refutes, controls=() if each is False else None)
         for each in advisory
     ]
     return concluded(identifier, findings, [Finding("gap", "", "")] * has_gaps, controls)
@@ -91,7 +92,7 @@ def test_a_declared_budget_binds_a_should_requirement(advisory, code):
 
 @pytest.mark.parametrize(("measured", "others", "code"), [(1, 0, 0), (20, 0, 0), (20, 1, 11), (0, 0, 11)])
 def test_a_working_design_need_not_be_understood(measured, others, code):
-    gaps = [Finding(f"zone {number}", "", "", controls=("NET-DNS-006",)) for number in range(measured)]
+    gaps = [Finding(RegionRef(f"zone {number}"), "", "", controls=("NET-DNS-006",)) for number in range(measured)]
     result = concluded("NET-DNS-005", gaps=gaps + [Finding("a", "", "")] * others)
     assert (exit_code(result), exit_code(result, level="all")) == (code, 11)
     assert answer("dns", result).answer.value == ("partly" if code else "yes")
@@ -142,6 +143,10 @@ def test_a_verdict_states_the_finding_that_fails_the_gate():
 )
 def test_the_findings_decide_an_answer(question, changed, expected):
     assert answer(question, changed).answer.value == expected
+
+
+def test_a_partly_selected_requirement_is_undecided_despite_an_advisory():
+    assert answer("pods", replace(violated("NET-POD-002", True), partial=True)).answer.value == "partly"
 
 
 @pytest.mark.parametrize("advisory", [None, True])

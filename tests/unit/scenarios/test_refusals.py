@@ -6,6 +6,7 @@ import pytest
 
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.plan import Waiver
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding, GapReason, Outcome, conclude, not_tested
 from meshproof.reporting.gate import describe_risk
 from meshproof.scenarios.refusals import Prerequisites, unmet_findings
@@ -13,7 +14,7 @@ from tests.checks import decided, with_waivers
 
 CATALOGUE = load_catalogue()
 OUTAGE = Prerequisites.of_outage(CATALOGUE)
-VIOLATED = conclude(expected="", examined=1, violations=[Finding("east", "", "broken")], gaps=())
+VIOLATED = conclude(expected="", examined=1, violations=[Finding(RegionRef("east"), "", "broken")], gaps=())
 UNKNOWN = conclude(expected="", examined=1, gaps=[Finding("east", "", "unreadable")])
 
 

@@ -18,6 +18,7 @@ CLIENT, PEER, NO_ROLE, TARGET = range(4)
         pytest.param(False, "refused open dropped dropped", "blocked passed blocked blocked", id="one source"),
         pytest.param(False, "refused refused refused refused", "blocked blocked undecided undecided", id="all reset"),
         pytest.param(False, "refused refused dropped dropped", "undecided undecided blocked blocked", id="no listener"),
+        pytest.param(False, "refused open refused refused", "blocked passed undecided undecided", id="rate limit"),
         pytest.param(True, "refused refused refused refused", "passed passed passed passed", id="placeholder"),
     ],
 )
