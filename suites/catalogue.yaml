@@ -17,6 +17,9 @@ questions:
     related: [NET-ROUTE]
     refuted_by:
       NET-ROUTE-008: A node lacks a correct route to remote pods
+      NET-ROUTE-006: A connection between two clusters is broken
+      NET-ROUTE-007: A cluster has no peering with another one
+      NET-ROUTE-001: The identifiers of two clusters conflict
       NET-ROUTE-019: An agent has a wrong list of remote nodes
     stand_ins: [calico, cilium]
   pods:
@@ -81,6 +84,8 @@ questions:
       DB-SURV-012: A database would not survive a region's loss
       DB-FORM-014: A region's loss would cost quorum or writes
       DB-FORM-002: The regions run separate databases
+      NET-ROUTE-006: &split After a region's loss, two others would have no routes to each other
+      NET-ROUTE-007: *split
     stand_ins: [database]
   ports:
     title: Only {ports}

@@ -5,6 +5,7 @@ import re
 
 import yaml
 
+from meshproof.model.catalogue import load_catalogue
 from tests.paths import ROOT
 
 
@@ -17,8 +18,17 @@ def recorded_rows(report):
     return [row for row in report["requirements"] if not unrecorded.search(row["reason"])]
 
 
+def assert_answers_agree_with_gate(report):
+    """Assert that no answer in compliance.json is yes while one of its essential requirements fails the gate."""
+    essential = {each.name: each.essential.keys() for each in load_catalogue().questions}
+    for answer in report["answers"]:
+        if essential[answer["question"]] & set(report["gate"]["blocking"]):
+            assert answer["answer"] != "yes", answer
+
+
 def assert_stored_verdicts(recording, report):
     """Assert that each requirement in compliance.json has its stored verdict. With $UPDATE_VERDICTS, store it first."""
+    assert_answers_agree_with_gate(report)
     table = ROOT / f"tests/recordings/verdicts/{recording}.yaml"
     observed = {row["id"]: row["verdict"] for row in report["requirements"]}
     if os.environ.get("UPDATE_VERDICTS"):

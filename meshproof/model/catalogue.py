@@ -265,12 +265,14 @@ class Catalogue:
         """Return the entry without the effects that need an implied failure mode which a run's outcomes rule out.
 
         A mode that the entry's `causes` name stays: the violation can concern traffic that the controls do not send.
+        A requirement that does not apply to the design is no effect either.
         """
         modes, reached = self.failure_modes, set(entry.causes)
         for name in reversed(list(modes)):  # each precedes those that it implies
             if name in reached:
                 reached.update(each for each in modes[name].implies if not modes[each].is_ruled_out(outcomes))
         symptoms = {each.id for each in self.requirements if not reached.isdisjoint(each.symptom_of)}
+        symptoms -= {each for each, outcome in outcomes.items() if outcome is Outcome.NOT_APPLICABLE}
         return replace(entry, higher_layer_effects=entry.higher_layer_effects & (reached | symptoms))
 
     def select(self, selectors: Iterable[str]) -> tuple[Requirement, ...]:

@@ -76,6 +76,9 @@ DATABASE_CAN_REJOIN = (
 )
 """The `requires` of regional outages, and of the deletion of a database pod."""
 
+SURVIVORS_ARE_CONNECTED = ("NET-ROUTE-006", "NET-ROUTE-007")
+"""Before an outage, traffic does not show whether its routes come from the region that will be lost."""
+
 _DNS_CAN_START = ("NET-DNS-004", _NODES_ARE_READY)
 _CNI_CAN_START = ("MESH-CP-001", _NODES_ARE_READY)
 

@@ -60,6 +60,7 @@ def answer_questions(
     results: RunResults,
     plan: Plan,
     *,
+    blocking: Collection[str] = (),
     access: Collection[Capability] | None = None,
     stand_ins: Collection[str] = (),
     outages: Sequence[OutageEntry] = (),
@@ -72,6 +73,7 @@ def answer_questions(
     Args:
         results: the verdicts and the questions.
         plan: the content of the environment file.
+        blocking: the ids that fail the run's gate, which can be stricter than the default one.
         access: the run's effective capabilities. With them, each answer says what it rests on.
         stand_ins: the components that the environment simulates.
         outages: those of the run, for the worst RTO and the regions that were lost.
@@ -83,7 +85,7 @@ def answer_questions(
     evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
     fields = _sentence_fields(results, plan, measured)
     run = _Run(results, plan, evidence, stand_ins, outages, fields, file, whole_run)
-    return tuple(_answer(_Basis.of(question, results), run) for question in results.questions)
+    return tuple(_answer(_Basis.of(question, results, blocking), run) for question in results.questions)
 
 
 @dataclass(frozen=True)
@@ -102,31 +104,40 @@ class _Run:
 
 @dataclass(frozen=True)
 class _Basis:
-    """The results that bear on a question, by their effect on the answer. `violated` omits the advisories."""
+    """The results that bear on a question, by their effect on the answer.
+
+    `violated` omits the advisories. `failed` has the essential ones that fail the gate but leave the sentence true.
+    """
 
     question: Question
     essential: list[RequirementResult]
     met: list[RequirementResult]
     undecided: list[RequirementResult]
+    failed: list[RequirementResult]
     waived: list[RequirementResult]
     advisories: list[RequirementResult]
     violated: list[RequirementResult]
     refuting: list[RequirementResult]
 
     @classmethod
-    def of(cls, question: Question, results: RunResults) -> Self:
+    def of(cls, question: Question, results: RunResults, blocking: Collection[str]) -> Self:
         decisive = dict.fromkeys((*question.refuted_by, *question.essential))
         rows = [results.row(each) for each in decisive | dict.fromkeys(question.related)]
         essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
+        own = {*question.essential, *question.related}
+        rows = [row for row in rows if row.requirement.id in own or _is_relevant(row, question)]
         violated = [row for row in rows if Status.FAILS in row.statuses]
         refuting = [row for row in violated if _refutes(row, question)]
-        undecided = [row for row in essential if _is_undecided(row, question)]
+        undecided = [row for row in essential if Status.UNDECIDED in row.statuses or row.partial]
+        failed = [row for row in essential if row in violated or row.requirement.id in blocking]
+        waived = [row for row in map(results.row, decisive) if row.verdict is Outcome.WAIVED]
         return cls(
             question=question,
             essential=essential,
             met=[row for row in essential if row.verdict is Outcome.MET],
             undecided=[row for row in undecided if row not in refuting],
-            waived=[row for row in map(results.row, decisive) if row.verdict is Outcome.WAIVED],
+            failed=[row for row in failed if row not in refuting and row not in undecided],
+            waived=[row for row in waived if row in essential or _is_relevant(row, question)],
             advisories=[row for row in rows if row.advisory],
             violated=violated,
             refuting=refuting,
@@ -136,7 +147,7 @@ class _Basis:
     def answer(self) -> Answer:
         if self.refuting:
             return Answer.NO
-        if self.waived:
+        if self.waived or self.failed:
             return Answer.PARTLY
         if self.undecided == self.essential:
             return Answer.NOT_TESTED
@@ -147,7 +158,7 @@ class _Basis:
     @property
     def stated(self) -> RequirementResult | None:
         """The result that gives the answer its sentence."""
-        return next(iter((*self.refuting, *self.waived, *self.met)), None)
+        return next(iter((*self.refuting, *self.waived, *self.met, *self.failed)), None)
 
     @property
     def worst_undecided(self) -> RequirementResult | None:
@@ -161,21 +172,18 @@ def _refutes(row: RequirementResult, question: Question) -> bool:
     findings = [each.finding for each in row.violations]
     if not findings:
         return True
-    return any(_is_refutation(finding, question) for finding in findings)
+    return any(finding.status is Status.FAILS and _can_refute(finding, question) for finding in findings)
 
 
-def _is_refutation(finding: Finding, question: Question) -> bool:
-    if finding.status is not Status.FAILS:
-        return False
+def _can_refute(finding: Finding, question: Question) -> bool:
     return finding.refutes is None or question.name in finding.refutes
 
 
-def _is_undecided(row: RequirementResult, question: Question) -> bool:
-    """A violation that leaves the sentence true must not hide the gaps that could make it false."""
-    can_refute = row.requirement.id in question.refuted_by
-    if row.verdict is Outcome.VIOLATED and not can_refute:
-        return False
-    return Status.UNDECIDED in row.statuses or row.partial
+def _is_relevant(row: RequirementResult, question: Question) -> bool:
+    """Return whether one of its findings would refute the sentence, if it failed the gate."""
+    findings = [each.finding for each in row.violations]
+    findings = findings or [finding for check in row.checks for finding in check.findings]
+    return not findings or any(_can_refute(finding, question) for finding in findings)
 
 
 def _prerequisites(row: RequirementResult) -> int:
@@ -192,7 +200,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
         notes=tuple(filter(None, _notes(basis, run))),
         step=_next_step(basis, run),
         requirement=source.requirement.id if source else None,
-        unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.waived, *basis.undecided)),
+        unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.failed, *basis.waived, *basis.undecided)),
     )
 
 
@@ -213,6 +221,10 @@ def _sentence(basis: _Basis, run: _Run) -> str:
     if row is None:
         return ""
     identifier = row.requirement.id
+    if row in basis.failed:
+        return f"{identifier} is {row.verdict.value}"
+    if row in basis.waived and not _is_relevant(row, basis.question):
+        return f"{identifier} is violated"
     if row.verdict is not Outcome.MET:
         return basis.question.refuted_by.get(identifier, f"{identifier} is violated")
     downtime = _describe_downtime(run.outages) if row.requirement.outages else ""
@@ -276,8 +288,9 @@ def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
     """Yield what limits an answer that no violation refutes."""
     if basis.waived:
         yield "waived"
-    if basis.violated:
-        yield pluralize(len(basis.violated), "related violation")
+    yield from (f"{row.requirement.id} is {row.verdict.value}" for row in basis.failed if row is not basis.stated)
+    if related := [row for row in basis.violated if row not in basis.failed]:
+        yield pluralize(len(related), "related violation")
     yield count_advisories(len(basis.advisories))
     yield _why_undecided(basis)
     rests_on_outages = any(row.requirement.outages for row in basis.met)
@@ -363,8 +376,7 @@ def _pod_evidence(plan: Plan, *, from_database: bool) -> str:
 
 
 def _next_step(basis: _Basis, run: _Run) -> str:
-    if basis.violated:
-        row = basis.violated[0]
+    if row := next(iter((*basis.refuting, *basis.failed, *basis.violated)), None):
         return f"fix {_lowest_cause(row, run.results)}, then {_run_again(row, run)}"
     if undecided := basis.worst_undecided:
         return _decide(undecided, run)

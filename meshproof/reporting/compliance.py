@@ -231,6 +231,7 @@ def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tu
     return answer_questions(
         report.gate.results,
         fleet.plan,
+        blocking={row.requirement.id for row in report.gate.blocking},
         access=fleet.effective_capabilities,
         stand_ins=dict(fleet.stand_ins),
         outages=outages,

@@ -6,7 +6,7 @@ from typing import Self
 
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.decision import decide_outcome
-from meshproof.model.disruption import DATABASE_CAN_REJOIN, Disruption
+from meshproof.model.disruption import DATABASE_CAN_REJOIN, SURVIVORS_ARE_CONNECTED, Disruption
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Status, Verdict
 from meshproof.scenarios.preconditions import survival_requirements
@@ -20,17 +20,19 @@ class Prerequisites:
     Attributes:
         related: a violation refuses it, if the run has selected the check.
         required: these are evaluated whatever is selected, and a missing fact refuses it too.
+        evaluated: related ones that are evaluated whatever is selected. Not every tier can verify them.
     """
 
     catalogue: Catalogue
     related: frozenset[str] = frozenset()
     required: frozenset[str] = frozenset()
+    evaluated: frozenset[str] = frozenset()
 
     @classmethod
     def of_outage(cls, catalogue: Catalogue) -> Self:
         """Return those of a regional outage."""
         required = frozenset(DATABASE_CAN_REJOIN)
-        return cls(catalogue, required | survival_requirements(catalogue), required)
+        return cls(catalogue, required | survival_requirements(catalogue), required, frozenset(SURVIVORS_ARE_CONNECTED))
 
     @classmethod
     def of(cls, catalogue: Catalogue, disruption: Disruption | None) -> Self:
@@ -44,7 +46,9 @@ class Prerequisites:
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
         """Require neither `exempt`, nor that the idle pods of a lab without a database can rejoin one."""
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
-        return replace(self, required=self.required.difference(exempt, idle))
+        return replace(
+            self, required=self.required.difference(exempt, idle), evaluated=self.evaluated.difference(exempt)
+        )
 
     def refusals(self, findings: Iterable[Unmet]) -> Iterator[str]:
         """Yield a reason and a way forward for each finding that refuses the disruption, worst first."""

@@ -72,7 +72,7 @@ requirements:
       file is correct, give each cluster its own datastore, name and id, then delete the foreign entries.
     layer: rib
     symptom_of: [session-loss]
-    causes: [route-loss]
+    causes: [route-loss, NET-ROUTE-020]
 
   MESH-CP-004:
     title: Remote clusters have read-only access to every datastore.

@@ -1,7 +1,7 @@
 # The fields are described in docs/internals/catalogue.md.
 area: NET-POL
 name: Policy and ports
-depends_on: [NET-UNDR-006, NET-POD-002]
+depends_on: [NET-UNDR-006, NET-ROUTE-020, NET-POD-002]
 
 requirements:
   NET-POL-001:

@@ -402,7 +402,7 @@ requirements:
     symptom_of: [declared-flows-denied, pod-traffic-loss, slow-pod-traffic, NET-MTU-001, NET-MTU-002]
     causes: [declared-flows-denied, database-outage]
     explains: [NET-MTU-010]
-    depends_on: [DB-FORM-001]
+    depends_on: [DB-FORM-001, NET-ROUTE-020]
 
   NET-POD-023:
     title: The route that each node's kernel selects for a database pod and port is that of the pod's neighbours.

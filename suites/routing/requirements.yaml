@@ -146,18 +146,21 @@ requirements:
         remote cluster. With Cilium, every connection is up, ready and synchronized, and reports no unplanned cluster
         id. Both ends must report a BGP session. With `cni.bgp: full-mesh`, one session between any two nodes of each
         pair of clusters suffices. A session that keeps restarting (see NET-ROUTE-005) does not count.
-      violated: A route reflector, agent or KVStoreMesh has no such connection to a remote cluster.
+      violated: >-
+        A route reflector, agent or KVStoreMesh has no such connection to a remote cluster, or a Calico cluster learns
+        the routes to another one's pods only from a third.
       inconclusive: >-
         The inventory or the status of a route reflector, agent or KVStoreMesh could not be read, or a Calico cluster
         has no route reflector.
-    remedy: >-
-      Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct,
-      check the connection between the clusters.
+    remedy: Restore the connection between the clusters.
     cni_remedy:
-      calico: Check the BGPPeers of both, and TCP 179 between the route reflectors.
+      calico: >-
+        Check the BGPPeers of both, TCP 179 between the route reflectors, and `regions[].as_number` in the environment
+        file.
       cilium: >-
         Run `cilium-dbg troubleshoot clustermesh` in the agent. With KVStoreMesh, an agent connects only to its own
-        cluster: run `clustermesh-apiserver kvstoremesh-dbg troubleshoot` in the container `kvstoremesh`.
+        cluster: run `clustermesh-apiserver kvstoremesh-dbg troubleshoot` in the container `kvstoremesh`. Check
+        `regions[].cluster_id` and `cluster_name` in the environment file.
     layer: session
     end_to_end: true  # a missing update shows no layer; the checks that read a connection's state give it
     symptom_of: [session-loss]
@@ -474,7 +477,7 @@ requirements:
       `cilium-dbg identity list` on the affected node and in the remote cluster, and restart an agent that missed
       updates.
     layer: rib
-    symptom_of: [route-loss]
+    symptom_of: [session-loss]
     causes: [database-outage, cross-region-flows-denied, NET-POL-016]
 
   NET-ROUTE-021:

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
+from itertools import permutations, product
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.bgp import (
@@ -23,6 +24,7 @@ from meshproof.analysis.routing.expected import (
     list_reflectors,
 )
 from meshproof.analysis.routing.stability import FLAPPING_RESTARTS, RECENT, changed_within
+from meshproof.analysis.routing.transit import RegionPair, refuted_questions, transit_only
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     BgpPeering,
@@ -238,13 +240,42 @@ def test_ebgp_sessions_are_established(
         what=f"BGP peerings of a {speaker} with a remote cluster{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=False),
         warnings=_age_remarks(plan, inventory, routing, internal=False),
-        violations=_group_findings(dict.fromkeys(faults), inventory),
+        violations=_connection_findings(plan, inventory, index, faults),
         gaps=[
             *gap_findings(inventory.gaps),
             *map(index.gap, dict.fromkeys(unobserved)),
             *_reflector_gaps(plan, inventory),
         ],
     )
+
+
+def _connection_findings(
+    plan: Plan, inventory: Inventory, index: _SessionIndex, faults: Iterable[_SessionFault]
+) -> Iterator[Finding]:
+    """Report the faulty sessions, then the pairs of clusters whose sessions are up but carry no routes."""
+    by_pair = grouped(((each.node.region, each.peer.region), each) for each in dict.fromkeys(faults))
+    down = {pair for pair in by_pair if _has_no_session(plan, inventory, index, pair)}
+    down |= {(remote, local) for local, remote in down}
+    filtered = {pair: via for pair, via in transit_only(plan, inventory, index.routing) if pair not in down}
+    disconnected = down | filtered.keys()
+    refutes = {pair: refuted_questions(plan, pair, disconnected) for pair in (*by_pair, *filtered)}
+    judged = (replace(each, refutes=refutes[pair]) for pair, group in by_pair.items() for each in group)
+    yield from _group_findings(judged, inventory)
+    for (local, remote), via in filtered.items():
+        yield Finding(
+            PathRef(RegionRef(local), RegionRef(remote)),
+            "routes from that cluster itself",
+            f"learns the routes to its pods only from {format_list(via)}",
+            cause="a filter at one end of the direct session rejects them",
+            layer=Layer.RIB,
+            remedy=f"Check the BGPFilters of the BGPPeers between {local} and {remote}, in both clusters.",
+            refutes=refutes[local, remote],
+        )
+
+
+def _has_no_session(plan: Plan, inventory: Inventory, index: _SessionIndex, pair: RegionPair) -> bool:
+    nodes, peers = (list_border_nodes(plan, inventory, region) for region in pair)
+    return all(index.is_down(node, peer) or index.is_down(peer, node) for node, peer in product(nodes, peers))
 
 
 def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
@@ -278,9 +309,11 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
         if owner and owner in border and owner.region != peering.region:
             peered.add((peering.region, owner.region))
         else:
-            violations.append(_wrong_peer_ip(peering, owner, role))
+            violations.append(replace(_wrong_peer_ip(peering, owner, role), refutes=()))
     observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
-    violations += _missing_peerings(plan, observed, peered, role)
+    named = {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
+    disconnected = set(permutations(observed, 2)) - named
+    violations += _missing_peerings(plan, observed, peered, disconnected, role)
     return conclude(
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=len(peerings),
@@ -302,11 +335,16 @@ def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Findin
     return Finding(subject, expected, observed)
 
 
-def _missing_peerings(plan: Plan, observed: set[str], peered: set[tuple[str, str]], role: str) -> Iterator[Finding]:
+def _missing_peerings(
+    plan: Plan, observed: set[str], peered: set[RegionPair], disconnected: set[RegionPair], role: str
+) -> Iterator[Finding]:
     for region, other in plan.ordered_pairs():
         if region.name in observed and other.name in observed and (region.name, other.name) not in peered:
             yield Finding(
-                ClusterRef(region.name), f"a peering with {other.name}", f"no BGPPeer names a {role} of {other.name}"
+                ClusterRef(region.name),
+                f"a peering with {other.name}",
+                f"no BGPPeer names a {role} of {other.name}",
+                refutes=refuted_questions(plan, (region.name, other.name), disconnected),
             )
 
 
@@ -321,6 +359,7 @@ class _SessionFault:
     cause: str | None
     misconfigured: bool = False
     remedy: str = ""
+    refutes: tuple[str, ...] | None = None
 
 
 class _SessionIndex:
@@ -351,6 +390,10 @@ class _SessionIndex:
         """Return the node's sessions with the peer, in any state."""
         sessions, address = self._sessions.get((planned.node.region, planned.node.name), ()), planned.peer.internal_ip
         return [session for session in sessions if address is not None and session.peer_address == address]
+
+    def is_down(self, node: Node, peer: Node) -> bool:
+        """Return whether the node is known to have no lasting session with the peer, whatever ASN is planned."""
+        return self.is_observed(node) and self.check(ExpectedSession(node, peer, None)) is not None
 
     def check(self, planned: ExpectedSession) -> _SessionFault | None:
         """Return the deviation at the session's local end; None if it is Established with the planned ASN."""
@@ -426,6 +469,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             fault.cause,
             Layer.SESSION,
             remedy=fault.remedy,
+            refutes=fault.refutes,
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]

@@ -52,7 +52,9 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
     for kind, value in _planned_identity(plan, region).items():
         if actual.get(kind) != value:
             observed = f"{kind} {actual[kind]}" if kind in actual else f"no {kind}"
-            yield Finding(ClusterRef(region.name), f"{kind} {value}", observed, _mismatch_cause(region, kind))
+            yield Finding(
+                ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
+            )
 
 
 def _overridden_asns(planned: Mapping[str, RegionPlan], configuration: MeshConfiguration) -> Iterator[Finding]:
@@ -63,6 +65,7 @@ def _overridden_asns(planned: Mapping[str, RegionPlan], configuration: MeshConfi
                 "node " + NodeRef(override.region, override.node),
                 f"{AS} {cluster.as_number} of its cluster",
                 f"overridden with {AS} {override.as_number}",
+                refutes=(),
             )
 
 

@@ -3,7 +3,7 @@
 With that access, `test_remote_clusters.py` and `test_sync.py` verify the same requirements on the agents' own state.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from meshproof import NodeRef, PathRef, requirement
@@ -22,7 +22,7 @@ from meshproof.suites import skips
 _KVSTORE = "clustermesh-apiserver"
 _PROBES_FAILED = "needs the tier node-access, because the probes failed"
 _NOT_SHARED = "needs the tier node-access, because no cluster used the remote backends of a global Service"
-_UNKNOWN_CAUSE = "the remote cluster's name, address, port or certificates are wrong, or its kvstore is unreachable"
+_EFFECT = "new pods of that cluster cannot reach a database behind policy here"
 
 
 class _Explanation(NamedTuple):
@@ -57,8 +57,17 @@ def test_nodes_receive_updates_of_remote_clusters(
             gaps.append(_unsupported(path, _NOT_SHARED))
             continue
         observed = f"receives no updates: after {budget:g} s, it lacks that cluster's backends of a new global Service"
-        cause = cause or _UNKNOWN_CAUSE
-        violations.append(Finding(path, "connected and synchronized", observed, cause, layer, remedy=remedy))
+        violations.append(
+            Finding(
+                path,
+                "connected and synchronized",
+                f"{observed}; {_EFFECT}",
+                cause=cause or _side_at_fault(trials, local, remote),
+                layer=layer,
+                remedy=remedy,
+                refutes=("routes",),
+            )
+        )
     unsampled = len(planned_nodes(plan, inventory)) - len(trials)
     return conclude(
         expected=f"every node receives the updates of all {len(plan.regions) - 1} remote clusters",
@@ -116,6 +125,22 @@ def _explain(plan: Plan, inventory: Inventory, federation: Federation, local: st
         remedy = f"Allow that port from the nodes of {local}, in security groups and host firewalls."
         return _Explanation(cause, Layer.UNDERLAY, remedy)
     return _Explanation(cause)
+
+
+def _side_at_fault(trials: Sequence[LoadBalancingTrial], local: str, remote: str) -> str:
+    """Return the likely cause, from the pairs of clusters that do exchange updates."""
+    working = {(each.region, region) for each in trials for region, _ in each.served_by if region != each.region}
+    if (local, remote) in working:
+        return f"other nodes of {local} receive them, so the agents on these nodes are disconnected or stuck"
+    readers = sorted(reader for reader, source in working if source == remote)
+    sources = sorted(source for reader, source in working if reader == local)
+    if readers and not sources:
+        evidence = f"{local} reads no cluster, while {format_list(readers)} can read {remote}"
+        return f"the client certificate, trusted CA or KVStoreMesh of {local} is at fault: {evidence}"
+    if sources and not readers:
+        evidence = f"no cluster reads {remote}, while {local} can read {format_list(sources)}"
+        return f"the {_KVSTORE} of {remote}, or its certificate, is at fault: {evidence}"
+    return f"{local} has the wrong name, address, port or certificates for {remote}, or cannot reach its kvstore"
 
 
 @requirement("NET-ROUTE-019", skip_if=[skips.agents_are_queried])

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
@@ -236,8 +237,9 @@ def _group_connection_failures(
                 PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote)),
                 "connected, ready and synchronized",
                 f"{problem}: {message}" if message else problem,
-                disconnection_cause(message) if link else _NOT_CONFIGURED,
-                Layer.SESSION,
+                cause=disconnection_cause(message) if link else _NOT_CONFIGURED,
+                layer=Layer.SESSION,
+                refutes=("routes",) if _problem(link) else (),  # an unplanned id alone breaks no connection
             )
 
 
@@ -290,7 +292,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
         examined=len(settings),
         what="remote cluster endpoints",
         measured=format_groups((each.remote, f"{ip}:{each.port}") for each in settings for ip in each.addresses),
-        violations=violations,
+        violations=(replace(each, refutes=()) for each in violations),  # another address may still work
         gaps=gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
         reference_gaps=gap_findings(inventory.gaps),
         remedy="set clustermesh.config.clusters[].ips and .port to those of the other cluster",

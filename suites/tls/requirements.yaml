@@ -1,7 +1,7 @@
 # The fields are described in docs/internals/catalogue.md.
 area: SEC-TLS
 name: TLS and certificates
-depends_on: [NET-UNDR-006, SEC-TLS-009]
+depends_on: [NET-UNDR-006, NET-ROUTE-020, SEC-TLS-009]
 
 requirements:
   SEC-TLS-001:

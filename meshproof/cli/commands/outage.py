@@ -150,7 +150,7 @@ def _requirements_to_verify(
         prerequisites.append(Prerequisites.of_outage(load_catalogue()))
     requirements: set[str] = set()
     for each in prerequisites:
-        requirements |= each.in_fleet(fleet).required | (each.related & selected)
+        requirements |= each.in_fleet(fleet).required | each.evaluated | (each.related & selected)
     return requirements
 
 

@@ -10,6 +10,8 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import mesh_name
 from meshproof.model.verdict import Outcome
 from tests.cases.real_calico.test_node_status import DefaultTier
+from tests.unit.reporting.test_advisories import concluded
+from tests.unit.reporting.test_answers import answer
 
 ROUTE_EXCHANGE = ("NET-ROUTE-006", "NET-ROUTE-008", "NET-ROUTE-019")
 
@@ -105,3 +107,28 @@ def test_a_stale_cilium_node_is_named():
 @pytest.mark.parametrize("requirement", ["NET-ROUTE-008", "NET-ROUTE-019"])
 def test_a_filtered_tunnel_is_not_taken_for_a_missing_route(requirement):
     assert cilium("cases/real_faults/cilium-tunnel-in-network").verdict(requirement).outcome is Outcome.NOT_TESTED
+
+
+@pytest.mark.parametrize(
+    ("lacks", "cause"),
+    [
+        (lambda node, _: node.name == "crdb-eastus-node2", "other nodes of eastus receive them"),
+        (lambda node, _: node.region == "eastus", "KVStoreMesh of eastus is at fault"),
+        (lambda _, region: region == "westus", "the clustermesh-apiserver of westus"),
+        (eastus_lacks_westus, "eastus has the wrong name"),
+    ],
+)
+def test_the_pairs_that_work_show_the_side_at_fault(lacks, cause):
+    mesh = cilium(lacks=lambda node, region: is_remote(node, region) and lacks(node, region))
+    found = mesh.verdict("NET-ROUTE-006").violations
+    assert {(cause in each.cause, each.refutes) for each in found} == {(True, ("routes",))}
+
+
+@pytest.mark.parametrize(("cluster_id", "expected"), [(1, "no"), (9, "yes")], ids=["duplicate", "only unplanned"])
+def test_a_duplicate_cluster_id_refutes_route_exchange(cluster_id, expected):
+    mesh = cilium()
+    identities = mesh.configuration.identities
+    edited = (replace(each, cluster_id=cluster_id) if each.cluster_id == 2 else each for each in identities)
+    mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
+    result = concluded("NET-ROUTE-001", mesh.verdict("NET-ROUTE-001").violations)
+    assert answer("routes", result).answer.value == expected

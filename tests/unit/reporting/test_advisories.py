@@ -13,12 +13,13 @@ from meshproof.model.plan import GateScope
 from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult
+from meshproof.reporting.answers import answer_questions
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.html.page import render_html
 from meshproof.reporting.markdown import render_markdown
 from meshproof.reporting.terminal import format_summary
 from tests.checks import decided
-from tests.unit.reporting.html_samples import finished_run
+from tests.unit.reporting.html_samples import PLAN, finished_run
 from tests.unit.reporting.test_answers import CATALOGUE, answer, results, row
 
 
@@ -133,7 +134,11 @@ def test_a_verdict_states_the_finding_that_fails_the_gate():
     ("question", "changed", "expected"),
     [
         ("ports", violated("NET-POL-007", None), "no"),
-        ("ports", violated("NET-POL-007", None, refutes=()), "yes"),
+        ("ports", violated("NET-POL-007", None, refutes=()), "partly"),
+        ("routes", violated("NET-ROUTE-006", None, refutes=()), "partly"),
+        ("routes", violated("NET-ROUTE-005", True, has_gaps=True), "partly"),
+        ("survival", violated("NET-ROUTE-006", None, refutes=("routes",)), "yes"),
+        ("survival", replace(violated("NET-ROUTE-006", None, refutes=()), verdict=Outcome.WAIVED), "yes"),
         ("ports", violated("NET-POL-007", None, refutes=(), has_gaps=True), "partly"),
         ("pods", violated("NET-POL-005", None), "no"),
         ("pods", violated("NET-POD-022", None, refutes=("pods",)), "no"),
@@ -143,6 +148,17 @@ def test_a_verdict_states_the_finding_that_fails_the_gate():
 )
 def test_the_findings_decide_an_answer(question, changed, expected):
     assert answer(question, changed).answer.value == expected
+
+
+@pytest.mark.parametrize(("advisory", "level"), [(None, "must"), (True, "all")])
+def test_no_yes_while_an_essential_requirement_fails_the_gate(advisory, level):
+    for index, question in enumerate(CATALOGUE.questions):
+        for identifier in question.essential:
+            run = results(violated(identifier, advisory, refutes=()))
+            assert Gate(run, level, GateScope(), (), date.min).blocks(run.row(identifier))
+            found = answer_questions(run, PLAN, blocking=[identifier] if advisory else [])[index]
+            assert (found.answer.value, found.unmet) == ("partly", (identifier,))
+            assert f"{identifier} is violated" in found.text
 
 
 def test_a_partly_selected_requirement_is_undecided_despite_an_advisory():

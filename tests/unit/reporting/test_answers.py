@@ -176,7 +176,7 @@ def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
         ("routes", ["NET-ROUTE-020"], "1 advisory", ""),
         ("dns", ["NET-DNS-013"], "1 advisory", ""),
         ("routes", ["NET-ROUTE-002", "NET-ROUTE-020"], "2 advisories", ""),
-        ("routes", ["NET-ROUTE-006"], "1 related violation", "fix NET-ROUTE-006, then run `meshproof run FILE`"),
+        ("routes", ["NET-ROUTE-003"], "1 related violation", "fix NET-ROUTE-003, then run `meshproof run FILE`"),
         ("mtu", ["NET-MTU-010"], "1 related violation", "fix NET-MTU-010, then run `meshproof run FILE`"),
     ],
 )

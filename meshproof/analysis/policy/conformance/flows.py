@@ -317,7 +317,7 @@ def _denied_client_findings(passed: list[ObservedFlow], predictor: PolicyPredict
 
 
 def _unreachable_finding(group: list[ObservedFlow]) -> Finding:
-    observed = "no traffic passes between their nodes, and no policy explains that: check routing and the underlay"
+    observed = "no new pod's probe passes between their nodes, and no policy explains that"
     return Finding(flow_subject(group[0]), f"a working path on which to probe {format_flows(group)}", observed)
 
 

@@ -242,7 +242,7 @@ def test_broken_path_is_not_violated(judge):
     verdict = run_judge(judge, partitioned(EAST, WEST))
     assert verdict.outcome in (Outcome.INCONCLUSIVE, Outcome.MET)
     if judge in (test_database_pods_reach_peers_and_dependencies, test_pods_without_a_role_connect):
-        assert "no traffic passes" in verdict.observed
+        assert "no new pod's probe passes" in verdict.observed
 
 
 def test_deny_all_policy_is_violated():
