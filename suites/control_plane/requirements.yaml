@@ -124,14 +124,17 @@ requirements:
     severity: critical
     ground: measured
     confirm: kvstore
-    needs: [federation, cilium-agents]
+    needs: [federation]
     method:
       observation: >-
         Fetches each datastore's certificate chain from every other region. With Cilium, it is verified against the
         connecting cluster's CAs and configured host name. With Calico, it is verified against the CA in the kubeconfig
-        and a control plane node's address, and Typha's log is checked for certificate errors.
+        and a control plane node's address, and Typha's log is checked for certificate errors. With Cilium below the
+        tier `node-access`, probe pods read only the dates, which can violate the requirement but not meet it.
       met: Verification succeeds for every ordered pair of clusters.
-      violated: A certificate is outside its validity period, lacks the SAN or is from an untrusted CA.
+      violated: >-
+        A certificate is outside its validity period, is overdue for renewal as in SEC-TLS-012, lacks the SAN or is from
+        an untrusted CA.
       inconclusive: No certificate was received, or the trusted CAs could not be read.
     remedy: >-
       Check `regions[].cluster_name` in the environment file. If the file is correct, reissue the server certificate

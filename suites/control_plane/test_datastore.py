@@ -5,8 +5,10 @@ The datastore is what remote clusters read: the Cluster Mesh kvstore (Cilium) or
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
+from meshproof.analysis.certificate_renewal import min_leaf_validity
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.model.facts import (
     AccessKind,
@@ -18,11 +20,12 @@ from meshproof.model.facts import (
     Node,
 )
 from meshproof.model.facts.findings import gap_findings
+from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Plan, mesh_name, regions_by_mesh_name
+from meshproof.model.plan import Cni, Plan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested
 from meshproof.suites import skips
 
 SERVER_ROLES = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
@@ -34,6 +37,8 @@ _UNTRUSTED = {
     CredentialKind.UNTRUSTED: "with a certificate from an untrusted CA",
     CredentialKind.PLAINTEXT: "without TLS",
 }
+
+_RENEW_KVSTORE = "Renew the certificate in that cluster's Secret clustermesh-apiserver-server-cert."
 
 _NO_EMBEDDED_ETCD = skips.not_applicable_if(
     lambda plan: not plan.has_embedded_etcd, "the design has no k3s with embedded etcd (embedded_etcd)"
@@ -178,7 +183,7 @@ def _check_rejected(subject: str, trials: Sequence[AccessTrial], control_passed:
     return Findings(gaps=[Finding(subject, "rejected, while valid credentials are accepted", observed)])
 
 
-@requirement("MESH-CP-006", may_need=["node-probes"])
+@requirement("MESH-CP-006", needs=["cilium-agents"], may_need=["node-probes"])
 def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     """Verify every datastore's certificate with each remote cluster's CAs and host name (MESH-CP-006)."""
     certificates = {(item.seen_from, item.region): item for item in federation.certificates}
@@ -208,9 +213,62 @@ def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
         examined=examined,
         what="server certificate verifications",
         measured=format_values(f"{c.host} until {c.not_after or 'an unknown date'}" for c in certificates.values()),
-        violations=violations,
+        violations=[*violations, *_invalid_dates(plan, (each for each in certificates.values() if each.verified))],
         gaps=gaps,
+        warnings=_renewal_remarks(plan, federation.certificates),
     )
+
+
+@requirement("MESH-CP-006", needs=["cilium"], supplementary=True, skip_if=[skips.agents_are_queried])
+def test_served_certificates_are_current(fleet: Fleet, plan: Plan, federation: Federation) -> Verdict:
+    """Verify the dates of the certificates that the kvstores serve, which needs no trusted CA (MESH-CP-006)."""
+    expected = "every kvstore serves a certificate that is valid now, and is not overdue for renewal"
+    served = federation.certificates
+    if not served:
+        return not_tested(expected, "needs the tier node-access, because no pod reached a kvstore", opt_in=True)
+    return conclude(
+        expected=expected,
+        examined=len({each.region for each in served}),
+        what="kvstores that a pod reached",
+        measured=format_groups(((each.region, each.not_after) for each in served), "until"),
+        violations=_invalid_dates(plan, served),
+        gaps=gap_findings(federation.gaps, "certificates"),
+        warnings=_renewal_remarks(plan, served),
+    )
+
+
+def _invalid_dates(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> Iterator[Finding]:
+    for certificate in {(each.region, each.not_after): each for each in certificates}.values():
+        if problem := _date_problem(plan, certificate):
+            yield Finding(
+                "certificate of the datastore of " + RegionRef(certificate.region),
+                "valid now, and not overdue for renewal",
+                problem,
+                cause="it was not renewed, or a clock is wrong; open connections hide that until a client reconnects",
+                effects=None if certificate.out_of_date else (),
+                remedy=_RENEW_KVSTORE if plan.cni is Cni.CILIUM_CLUSTERMESH else "Renew the API server's certificate.",
+            )
+
+
+def _date_problem(plan: Plan, certificate: DatastoreCertificate) -> str:
+    if certificate.remaining is None or certificate.lifetime is None:
+        return ""
+    if certificate.remaining < timedelta(0):
+        return f"expired at {certificate.not_after}"
+    if certificate.remaining > certificate.lifetime:
+        return "not valid yet"
+    if certificate.remaining < min_leaf_validity(certificate.lifetime, plan.budgets.certificate, renewed=True):
+        return f"expires at {certificate.not_after}"
+    return ""
+
+
+def _renewal_remarks(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> list[str]:
+    remarks = {
+        f"the certificate of {each.region} expires at {each.not_after}: renew it, unless that happens automatically"
+        for each in certificates
+        if each.remaining and timedelta(0) < each.remaining < plan.budgets.certificate
+    }
+    return sorted(remarks)
 
 
 @requirement("MESH-CP-019", skip_if=[_NO_EMBEDDED_ETCD])

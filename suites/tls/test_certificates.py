@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
+from meshproof.analysis.certificate_renewal import min_leaf_validity
 from meshproof.analysis.formation.connections import client_regions, closed_port_gap
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
@@ -27,9 +28,6 @@ TLS_PAIR = ("tls.crt", "tls.key")
 GROUP_AND_OTHERS = 0o077
 GROUP_READ = 0o040
 """An fsGroup adds this to a Secret's files, which belong to root. CockroachDB accepts such keys."""
-
-RENEWED_MARGIN, SHORT_LIVED_MARGIN = 0.01, 0.05
-"""Fractions of a lifetime. The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %."""
 
 NODE, ROOT = "node", "root"
 """The principals that CockroachDB requires."""
@@ -500,12 +498,9 @@ def _unread_pods(tls: Tls) -> list[Finding]:
 
 
 def _min_validity(certificate: Certificate, budget: timedelta, *, renewed: bool) -> timedelta:
-    lifetime = certificate.not_after - certificate.not_before
     if certificate.is_ca:
         return budget
-    if lifetime < budget:
-        return lifetime * SHORT_LIVED_MARGIN
-    return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget
+    return min_leaf_validity(certificate.not_after - certificate.not_before, budget, renewed=renewed)
 
 
 def _exclusive_names(plan: Plan, tls: Tls, region: str, other: str) -> list[str]:

@@ -4,6 +4,7 @@ A cluster's datastore is what remote clusters read: the clustermesh etcd (Cilium
 """
 
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
@@ -96,6 +97,8 @@ class DatastoreCertificate:
         issuer: the issuer's distinguished name (RFC 4514).
         not_after: the expiry time (RFC 3339).
         out_of_date: it had expired, or was not valid yet.
+        lifetime: its whole validity period; None if unknown.
+        remaining: the time until its expiry when it was presented; None if unknown.
     """
 
     region: str
@@ -107,6 +110,8 @@ class DatastoreCertificate:
     issuer: str = ""
     not_after: str = ""
     out_of_date: bool = False
+    lifetime: timedelta | None = None
+    remaining: timedelta | None = None
 
 
 class CredentialKind(str, Enum):

@@ -4,17 +4,26 @@ A global Service that is created now reaches a node only through the remote clus
 node's agent. Traffic between pods shows none of these, and their own status lags a lost connection by minutes.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors
 from meshproof.model.cidr import parse_ipv4
-from meshproof.model.facts import DatastoreProbe, Federation, Gap, LoadBalancingTrial, PublishedNode
+from meshproof.model.facts import (
+    DatastoreCertificate,
+    DatastoreProbe,
+    Federation,
+    Gap,
+    LoadBalancingTrial,
+    PublishedNode,
+)
 from meshproof.model.formatting import grouped
-from meshproof.model.plan import mesh_name
+from meshproof.model.plan import mesh_name, regions_by_mesh_name
 from meshproof.model.sampling import shuffle_key
 from meshproof.polling import poll
+from meshproof.probes.messages import Handshake
 from meshproof.probes.observers.cilium.api import cilium_objects
 from meshproof.probes.observers.cilium.settings import SELECTOR, host_aliases
 from meshproof.probes.observers.control_plane.global_service import (
@@ -27,6 +36,14 @@ from meshproof.probes.observers.control_plane.global_service import (
 )
 from meshproof.probes.observers.control_plane.tcp_connect import DatastoreEndpoint, connect_from
 from meshproof.probes.observers.observer import node_results
+from meshproof.probes.observers.tls.certificates import (
+    CertificateCheck,
+    TlsTarget,
+    presented_chain,
+    tls_operation,
+    verify_certificate,
+)
+from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, cilium_namespace
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
@@ -35,17 +52,20 @@ MAX_NODES = 32
 """In each cluster. Each run draws another sample."""
 
 KVSTORE = "clustermesh-apiserver"
+DOMAIN = "mesh.cilium.io"
 
 
 def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTestService) -> Federation:
-    """Read the CiliumNodes, and connect to the new global Service from each node."""
+    """Read the CiliumNodes and the kvstores' certificates, and connect to the new global Service from each node."""
     gaps = list(service.gaps)
     published = clusters.observe_regions(_published_nodes, gaps, "CiliumNodes", ("published_nodes",))
     clients = _Clients(clusters, service, [pod for pod in probe_set.on_pods() if pod.region in service.objects])
     clients.run(_sample([pod for pod in first_on_each_node(probe_set) if pod.region in service.objects], clusters))
+    ports = _node_ports(clusters)
     return Federation(
         balance=tuple(clients.trials.values()),
-        connects=_probe_kvstores(clusters, clients.pending),
+        connects=_probe_kvstores(clusters, clients.pending, ports),
+        certificates=_served_certificates(clusters, probe_set.on_pods(), ports),
         published_nodes=tuple(node for nodes in published.values() for node in nodes),
         gaps=(*gaps, *clients.gaps),
         without_agents=True,
@@ -108,28 +128,70 @@ class _Clients:
         return not missing or bool(trial.served_by and trial.failed and missing.isdisjoint(trial.direct))
 
 
-def _probe_kvstores(clusters: Clusters, pods: Sequence[ProbePod]) -> tuple[DatastoreProbe, ...]:
+def _probe_kvstores(
+    clusters: Clusters, pods: Sequence[ProbePod], ports: Mapping[str, int]
+) -> tuple[DatastoreProbe, ...]:
     """Connect to the other clusters' kvstores from one of these pods in each region. This only explains a failure."""
-    if not pods:
-        return ()
-    ports = clusters.observe_regions(_node_port, [], "the kvstore's port")
-    names = {mesh_name(clusters.fleet.plan.region(region)): port for region, port in ports.items() if port}
 
     def connect(cluster: Cluster, pod: ProbePod) -> list[DatastoreProbe]:
-        # The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents.
-        clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
-        aliases = next(filter(None, map(host_aliases, clients)), {})
-        endpoints = [
-            DatastoreEndpoint(name, address, port)
-            for host, addresses in aliases.items()
-            for name, port in names.items()
-            if host.startswith(f"{name}.")
-            for address in addresses[:MAX_NODES]
-        ]
+        endpoints = _node_port_endpoints(cluster, ports, limit=MAX_NODES)
         return connect_from(cluster, pod, endpoints) if endpoints else []
 
     results = clusters.each(first_pods(pods), lambda pod: pod.region, connect)
     return tuple(probe for _, probes in results if not isinstance(probes, ProbeError) for probe in probes)
+
+
+def _served_certificates(
+    clusters: Clusters, pods: Sequence[ProbePod], ports: Mapping[str, int]
+) -> tuple[DatastoreCertificate, ...]:
+    """Fetch the kvstores' certificates from a pod in each region. Pods need not reach them, so a failure is no gap."""
+    plan = clusters.fleet.plan
+    regions = regions_by_mesh_name(plan)
+
+    def fetch(cluster: Cluster, pod: ProbePod) -> list[DatastoreCertificate]:
+        endpoints = _node_port_endpoints(cluster, ports, limit=1)
+        endpoints += _cluster_ip_endpoints(cluster, mesh_name(plan.region(pod.region)))
+        if not endpoints:
+            return []
+        targets = [TlsTarget(each.address, each.port, f"{each.remote}.{DOMAIN}", request=b"") for each in endpoints]
+        handshakes = run_operation(cluster, pod, tls_operation(targets))["targets"]
+        return [
+            dates.of_datastore(regions[endpoint.remote].name, pod.region, target.name)
+            for endpoint, target, handshake in zip(endpoints, targets, handshakes, strict=True)
+            if (dates := _read_dates(handshake))
+        ]
+
+    results = clusters.each(first_pods(pods), lambda pod: pod.region, fetch)
+    return tuple(each for _, served in results if not isinstance(served, ProbeError) for each in served)
+
+
+def _read_dates(handshake: Handshake) -> CertificateCheck | None:
+    """The trusted CAs are in a Secret, so the certificate stays unverified."""
+    if chain := presented_chain(handshake):
+        with ignore_errors("reading a kvstore's certificate", ValueError):
+            return replace(verify_certificate(chain[0], DOMAIN, []), verified=None, problem="")
+    return None
+
+
+def _node_port_endpoints(cluster: Cluster, ports: Mapping[str, int], *, limit: int) -> list[DatastoreEndpoint]:
+    """Return up to `limit` endpoints that the cluster has for each kvstore in `ports`, which is by cluster name."""
+    # The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents.
+    clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
+    aliases = next(filter(None, map(host_aliases, clients)), {})
+    return [
+        DatastoreEndpoint(name, address, port)
+        for host, addresses in aliases.items()
+        for name, port in ports.items()
+        if host.startswith(f"{name}.")
+        for address in addresses[:limit]
+    ]
+
+
+def _cluster_ip_endpoints(cluster: Cluster, name: str) -> list[DatastoreEndpoint]:
+    """Return the endpoint of the cluster's own kvstore, which a Service of type LoadBalancer has too."""
+    spec = _service_spec(cluster)
+    address = parse_ipv4(spec.get("clusterIP"))
+    return [DatastoreEndpoint(name, address, int(spec["ports"][0]["port"]))] if address else []
 
 
 def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
@@ -138,11 +200,19 @@ def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
     return [pod for pod in pods if pod["metadata"]["namespace"] == namespace]
 
 
-def _node_port(cluster: Cluster) -> int | None:
+def _node_ports(clusters: Clusters) -> dict[str, int]:
     """A load balancer is left out, because the policy of the probe pods need not allow its address."""
+    specs = clusters.observe_regions(_service_spec, [], "the kvstore's port")
+    return {
+        mesh_name(clusters.fleet.plan.region(region)): int(spec["ports"][0]["nodePort"])
+        for region, spec in specs.items()
+        if spec.get("type") == "NodePort"
+    }
+
+
+def _service_spec(cluster: Cluster) -> KubeObject:
     namespace = cilium_namespace(cluster)
     for service in cluster.items("/api/v1/services"):
-        is_kvstore = (service["metadata"]["namespace"], service["metadata"]["name"]) == (namespace, KVSTORE)
-        if is_kvstore and service["spec"].get("type") == "NodePort":
-            return int(service["spec"]["ports"][0]["nodePort"])
-    return None
+        if (service["metadata"]["namespace"], service["metadata"]["name"]) == (namespace, KVSTORE):
+            return dict(service["spec"])
+    return {}

@@ -8,6 +8,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, ip_address
 
 from cryptography import x509
@@ -136,6 +137,8 @@ class CertificateCheck:
     problem: str
     verified: bool | None
     out_of_date: bool
+    lifetime: timedelta
+    remaining: timedelta
 
     def of_datastore(self, region: str, seen_from: str, host: str) -> DatastoreCertificate:
         """Return the result as a fact about the datastore of `region`."""
@@ -175,6 +178,8 @@ def verify_certificate(
         problem,
         None if undecided else not problem,
         bool(find_validity_error(certificate)),
+        lifetime=certificate.not_valid_after_utc - certificate.not_valid_before_utc,
+        remaining=certificate.not_valid_after_utc - datetime.now(UTC),
     )
 
 

@@ -1,11 +1,20 @@
 """Cluster Mesh without exec into the agents: the nodes and probes of real Cilium, with trials of a global Service."""
 
 from dataclasses import replace
+from datetime import timedelta
 from ipaddress import IPv4Address
 
 import pytest
 
-from meshproof.model.facts import DatastoreProbe, Federation, Gap, LoadBalancingTrial, ProbeOutcome, PublishedNode
+from meshproof.model.facts import (
+    DatastoreCertificate,
+    DatastoreProbe,
+    Federation,
+    Gap,
+    LoadBalancingTrial,
+    ProbeOutcome,
+    PublishedNode,
+)
 from meshproof.model.layer import Layer
 from meshproof.model.plan import mesh_name
 from meshproof.model.verdict import Outcome
@@ -132,3 +141,12 @@ def test_a_duplicate_cluster_id_refutes_route_exchange(cluster_id, expected):
     mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
     result = concluded("NET-ROUTE-001", mesh.verdict("NET-ROUTE-001").violations)
     assert answer("routes", result).answer.value == expected
+
+
+def test_an_expired_server_certificate_is_found_at_the_default_tier():
+    mesh = cilium()
+    expired = DatastoreCertificate("westus", "eastus", "", (), None, lifetime=timedelta(365), remaining=timedelta(-1))
+    mesh.federation = replace(mesh.federation, certificates=(expired,))
+    (finding,) = mesh.verdict("MESH-CP-006").violations
+    assert finding.subject.endswith("westus")
+    assert "clustermesh-apiserver-server-cert" in finding.remedy

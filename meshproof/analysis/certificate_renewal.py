@@ -1,0 +1,13 @@
+"""When a certificate is overdue for renewal."""
+
+from datetime import timedelta
+
+RENEWED_MARGIN, SHORT_LIVED_MARGIN = 0.01, 0.05
+"""Fractions of a lifetime. The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %."""
+
+
+def min_leaf_validity(lifetime: timedelta, budget: timedelta, *, renewed: bool) -> timedelta:
+    """Return for how long a leaf must remain valid. `renewed` means that it may be renewed automatically."""
+    if lifetime < budget:
+        return lifetime * SHORT_LIVED_MARGIN
+    return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget
