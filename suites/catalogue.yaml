@@ -51,7 +51,7 @@ questions:
       NET-MTU-002: A path mishandles large packets
       NET-MTU-003: A bulk transfer stalls, fails or is changed
       NET-MTU-004: Packets are not in the planned tunnel
-      NET-MTU-006: The encapsulation differs from the plan
+      NET-MTU-006: The encapsulation differs from the plan, or between nodes
       NET-MTU-012: Packets are not encrypted as planned
       NET-POD-022: Large packets to or from the database are lost
     stand_ins: [calico, cilium, encapsulation]

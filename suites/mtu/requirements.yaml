@@ -140,18 +140,19 @@ requirements:
     causes: [pod-traffic-loss]
 
   NET-MTU-006:
-    title: All clusters use the planned encapsulation, in the same mode, and not IP-in-IP on Azure.
+    title: All clusters use the planned encapsulation, with the same settings, and not IP-in-IP on Azure.
     severity: normal
     ground: declared
     confirm: encapsulation
     method:
       observation: >-
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
-        CIDR. Without `probes.host_network`, only the pools are evaluated.
-      met: All nodes and pools use `cni.encapsulation`, and all pools have the same mode.
+        CIDR. Compares the tunnel's UDP port, Calico's VNI and Cilium's encryption, as configured and as in effect.
+        Without `probes.host_network`, only the configuration is evaluated.
+      met: All nodes and pools use `cni.encapsulation`, all pools have the same mode, and the settings agree.
       violated: >-
-        A node or pool uses another encapsulation, a pool's mode differs from the majority, or IP-in-IP is planned and
-        `underlay.cloud` is `azure`, which drops it.
+        A node or pool uses another encapsulation, a pool's mode differs from the majority, two nodes differ in one of
+        those settings, or IP-in-IP is planned and `underlay.cloud` is `azure`, which drops it.
       inconclusive: A cluster's pools or some of the datapaths could not be read, or a cluster has neither.
     remedy: >-
       Check `cni.encapsulation` in the environment file. If the file is correct, configure the same encapsulation in all

@@ -9,6 +9,7 @@ from meshproof import NodeRef, ObjectRef, PathRef, PodRef, RegionRef, Subject, r
 from meshproof.analysis.cni_state import unread_interfaces
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.reachability.integrity import corruption_finding, describe_compared
+from meshproof.analysis.underlay.tunnel_port import differing_settings
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -260,6 +261,7 @@ def test_encapsulation_is_consistent(
         violations.append(Finding("the plan", "another encapsulation", encapsulation, cause))
     violations += _nodes_with_other_encapsulation(encapsulation, nodes, inventory)
     violations += _pools_with_other_mode(encapsulation, pools)
+    violations += _incompatible_datapaths(plan, inventory, components)
     seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
     # If no node was read, the verdict is based on the pools alone.
     fact_gaps = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
@@ -284,6 +286,16 @@ def _nodes_with_other_encapsulation(planned: str, nodes: Sequence[Datapath], inv
     expected = f"{planned}, as on {len(conforming)} of {len(nodes)} nodes"
     for kind, affected in sorted(by_kind.items()):
         yield Finding(describe_nodes(affected, inventory), expected, kind, cause)
+
+
+def _incompatible_datapaths(plan: Plan, inventory: Inventory, components: Components) -> Iterable[Finding]:
+    """Report the settings that differ between nodes now, or will after a restart."""
+    findings: dict[tuple[str, str], Finding] = {}
+    for datapaths in (components.configured, components.datapaths):
+        comparable = [each for each in datapaths if each.encapsulation == plan.encapsulation.value]
+        for finding in differing_settings(plan, inventory, comparable):
+            findings.setdefault((finding.subject, finding.observed), finding)
+    return findings.values()
 
 
 def _pools_with_other_mode(planned: str, pools: Sequence[AddressPool]) -> Iterator[Finding]:

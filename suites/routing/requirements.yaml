@@ -18,7 +18,9 @@ requirements:
       met: >-
         Each value equals `regions[].as_number`, `cluster_name` (by default the region name) or `cluster_id`, where
         planned, and is unique in the mesh. Clusters may share an ASN if the plan gives them the same one.
-      violated: A value differs from the plan, is shared against the plan, or a node overrides the ASN.
+      violated: >-
+        A value differs from the plan or is shared against it, a node overrides the ASN, or Cilium's
+        `max-connected-clusters` differs between clusters.
       inconclusive: A cluster's CNI configuration could not be read.
     remedy: >-
       Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct,

@@ -1,6 +1,6 @@
 """Verify each cluster's identifiers in the mesh: its BGP ASN, or its Cilium cluster name and id."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
@@ -35,6 +35,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
             clusters_by_id[kind, str(value)].add(identity.region)
     violations += _overridden_asns(planned, configuration)
     violations += _shared_identifiers(plan, clusters_by_id)
+    violations += _differing_id_ranges(identities)
     return conclude(
         expected="every cluster has its planned identifiers: "
         + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
@@ -81,6 +82,18 @@ def _shared_identifiers(plan: Plan, clusters_by_id: Mapping[tuple[str, str], set
             "AS path loop detection drops the routes of the other cluster"
             if kind == AS
             else "each cluster treats the other's nodes and security identities as local",
+        )
+
+
+def _differing_id_ranges(identities: list[MeshIdentity]) -> Iterator[Finding]:
+    limits = {each.region: each.max_clusters for each in identities if each.max_clusters}
+    for limit, _ in Counter(limits.values()).most_common()[1:]:
+        yield Finding(
+            format_list(ClusterRef(region) for region in limits if limits[region] == limit),
+            "the same max-connected-clusters in all clusters",
+            f"max-connected-clusters {limit}",
+            cause="Cilium does not connect to a cluster that has another value",
+            remedy="Install all clusters with the same Helm value `clustermesh.maxConnectedClusters`.",
         )
 
 

@@ -14,7 +14,8 @@ DB-SURV-013 test_graceful_shutdown: disruptive
 DB-SURV-014 test_clients_fail_over_to_remote_region: disruptive
 MESH-CP-001 test_no_cni_container_crashes: supplementary
 MESH-CP-005 test_datastores_reject_unauthorized_clients: may_need node-probes
-MESH-CP-006 test_certificates_verify: may_need node-probes
+MESH-CP-006 test_certificates_verify: needs cilium-agents, may_need node-probes
+MESH-CP-006 test_served_certificates_are_current: supplementary, needs cilium
 MESH-CP-010 test_other_clusters_stay_connected: disruptive, needs cilium, needs cni-agents, needs cni-disruption
 MESH-CP-010 test_traffic_continues_during_outage: disruptive, needs cni-disruption
 MESH-CP-011 test_ipcache_converges_after_recovery: disruptive, needs cilium, needs cni-agents, needs cni-disruption

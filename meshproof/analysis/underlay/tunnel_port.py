@@ -1,11 +1,13 @@
-"""Find the setting because of which the tunnels of two nodes have different UDP ports."""
+"""Find the settings, such as the UDP port, in which the two ends of a tunnel disagree."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 
 from meshproof.analysis.routing.settings import calico_setting
-from meshproof.model.facts import Datapath, TunnelInterface
+from meshproof.model.facts import Datapath, Inventory, TunnelInterface
+from meshproof.model.facts.findings import describe_nodes
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
-from meshproof.model.verdict import Setting
+from meshproof.model.verdict import Finding, Setting
 
 
 def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterface]) -> Setting | None:
@@ -33,3 +35,31 @@ def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterfa
         resources=("configmap",),
         namespace=plan.cni_settings.namespace or "kube-system",
     )
+
+
+def differing_settings(plan: Plan, inventory: Inventory, datapaths: Sequence[Datapath]) -> Iterator[Finding]:
+    """Compare the port, VNI and encryption of datapaths that have the same encapsulation. Unknown values are ignored.
+
+    The right value is the planned one if a node has it, and otherwise the most common one.
+    """
+    port_key = "`vxlanPort` in FelixConfiguration" if plan.cni is Cni.CALICO_BGP else "`tunnel-port` in cilium-config"
+    comparisons = (
+        ("port", "UDP port", plan.tunnel_port, port_key),
+        ("vni", "VNI", None, "`vxlanVNI` in FelixConfiguration"),
+        ("encryption", "encryption", plan.cni_settings.encryption.value, "the Helm values `encryption.*`"),
+    )
+    for field, name, planned, key in comparisons:
+        nodes = grouped((value, (each.region, each.node)) for each in datapaths if (value := getattr(each, field)))
+        if len(nodes) < 2:
+            continue
+        right = planned if planned in nodes else max(nodes, key=lambda value: len(nodes[value]))
+        setting = unplanned_tunnel_port(plan, datapaths) if field == "port" else None
+        for value in sorted(nodes.keys() - {right}):
+            yield Finding(
+                describe_nodes(nodes[value], inventory),
+                f"{name} {right}, as on {len(nodes[right])} of {len(datapaths)} nodes",
+                f"{name} {value}",
+                cause="nodes that differ in this drop each other's packets, at the latest after their agents restart",
+                setting=setting if setting and setting.region in dict(nodes[value]) else None,
+                remedy=f"Set {key} alike in all clusters, and restart the agents of these nodes.",
+            )

@@ -19,6 +19,7 @@ class MeshIdentity:
         advertised_external_cidrs: Calico's `serviceLoadBalancerIPs` and `serviceExternalIPs`.
         program_cluster_routes: that field of Calico's BGPConfiguration; "" if it is unset.
         node_tunnel_sources: (node, CIDRs) where the FelixConfiguration `node.NAME` replaces `accepted_tunnel_sources`.
+        max_clusters: Cilium's `max-connected-clusters`, which sets the width of the cluster id in an identity.
     """
 
     region: str
@@ -31,6 +32,7 @@ class MeshIdentity:
     advertised_external_cidrs: tuple[IPv4Network, ...] = ()
     program_cluster_routes: str = ""
     node_tunnel_sources: tuple[tuple[str, tuple[IPv4Network, ...]], ...] = ()
+    max_clusters: int | None = None
 
 
 @dataclass(frozen=True)
@@ -141,6 +143,7 @@ class Datapath:
         foreign_devices: interfaces of other CNI plugins, such as flannel.1.
         masquerades: whether the node applies SNAT to pod egress traffic; None if unknown.
         not_masqueraded: destination CIDRs that are exempt from SNAT.
+        encryption: "wireguard", "ipsec" or "none", as in cilium-config; None if that was not the source.
     """
 
     region: str
@@ -152,6 +155,7 @@ class Datapath:
     foreign_devices: tuple[str, ...] = ()
     masquerades: bool | None = None
     not_masqueraded: tuple[IPv4Network, ...] = ()
+    encryption: str | None = None
 
 
 @dataclass(frozen=True)
@@ -161,9 +165,11 @@ class Components(FactFamily):
     Attributes:
         configured_only: no probe pod may use the host network, so no node's interfaces were read. Each datapath is then
             what its cluster is configured for, and native routing has none.
+        configured: otherwise, the datapaths that the nodes will have after a restart of their agents.
     """
 
     components: tuple[Component, ...]
     datapaths: tuple[Datapath, ...] = ()
     gaps: tuple[Gap, ...] = ()
     configured_only: bool = False
+    configured: tuple[Datapath, ...] = ()

@@ -2,15 +2,18 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.model.fleet import Capability
+from meshproof.model.plan import VXLAN_PORT
 from meshproof.probes.observers.calico.addressing import read_pool
+from meshproof.probes.observers.calico.configuration import felix_environment
 from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from meshproof.probes.runtime.clusters import Clusters
@@ -20,6 +23,8 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 
 TUNNELS = {("vxlan", "vxlan.calico"): "vxlan", ("ipip", "tunl0"): "ipip"}
 """The encapsulation of Calico's tunnel interfaces, by (link kind, name)."""
+
+DEFAULT_VNI = 4096
 
 FOREIGN_DEVICE = re.compile(r"flannel[.-]|cni0$|cilium_|lxc|weave|kube-bridge$|antrea-|ovn|genev_sys_|eni[0-9a-f]{11}$")
 
@@ -32,21 +37,40 @@ def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
     for region, result in clusters.observe_regions(_observe, gaps, "Calico's components").items():
         components += result[0]
         pools[region] = result[1]
+    by_region = clusters.observe_regions(partial(_configured_datapaths, pools), gaps, "calico-node's settings")
+    configured = tuple(each for datapaths in by_region.values() for each in datapaths)
     if Capability.NODE_PROBES not in clusters.fleet.effective_capabilities:
-        agents = clusters.observe_regions(calico_agents, gaps, "calico-node pods")
-        configured = (
-            configured_datapath(region, agent.node, pools[region])
-            for region in pools
-            for agent in agents.get(region, ())
-            if pools[region]
-        )
-        return Components(tuple(components), tuple(configured), tuple(gaps), configured_only=True)
+        return Components(tuple(components), configured, tuple(gaps), configured_only=True)
     kernels = observe_kernels(clusters, probe_set, NO_TABLE)
     by_node: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
     for link in kernels.links:
         by_node[link.region, link.node].append(link)
     datapaths = [read_datapath(region, node, links, pools.get(region)) for (region, node), links in by_node.items()]
-    return Components(tuple(components), tuple(datapaths), (*gaps, *kernels.gaps))
+    return Components(tuple(components), tuple(datapaths), (*gaps, *kernels.gaps), configured=configured)
+
+
+def _configured_datapaths(pools: Mapping[str, list[AddressPool]], cluster: Cluster) -> list[Datapath]:
+    if not pools.get(cluster.region):
+        return []
+    agents = calico_agents(cluster)
+    datapaths = [configured_datapath(cluster.region, agent.node, pools[cluster.region]) for agent in agents]
+    if all(each.encapsulation != "vxlan" for each in datapaths):
+        return datapaths
+    items = calico_objects(cluster, calico_group(cluster), "felixconfigurations")
+    specs = {item["metadata"]["name"]: item.get("spec") or {} for item in items}
+    return [with_vxlan_settings(each, specs, agent.pod) for each, agent in zip(datapaths, agents, strict=True)]
+
+
+def with_vxlan_settings(datapath: Datapath, specs: Mapping[str, KubeObject], pod: KubeObject) -> Datapath:
+    """Add the port and the VNI: from calico-node's environment, or else the FelixConfigurations' specs, by name."""
+    spec = {**specs.get("default", {}), **specs.get(f"node.{datapath.node}", {})}
+    environment = felix_environment([pod])
+
+    def read(key: str, default: int) -> int | None:
+        value = str(environment.get(f"FELIX_{key.upper()}") or spec.get(key) or default)
+        return int(value) if value.isdecimal() else None
+
+    return replace(datapath, port=read("vxlanPort", VXLAN_PORT), vni=read("vxlanVNI", DEFAULT_VNI))
 
 
 def _observe(cluster: Cluster) -> tuple[list[Component], list[AddressPool]]:

@@ -48,9 +48,9 @@ def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
         components += (read_agent(agent, status) for agent, status in statuses)
     else:
         components += map(read_agent_pod, agents)
+    configured = tuple(configured_datapath(agent, configs[agent.region]) for agent in agents if agent.region in configs)
     if Capability.NODE_PROBES not in allowed:
-        configured = (configured_datapath(agent, configs[agent.region]) for agent in agents if agent.region in configs)
-        return Components(tuple(components), tuple(configured), tuple(gaps), configured_only=True)
+        return Components(tuple(components), configured, tuple(gaps), configured_only=True)
     kernels = observe_kernels(clusters, probe_set, table=NO_TABLE)
     links = grouped(((link.region, link.node), link) for link in kernels.links)
     datapaths = (
@@ -58,7 +58,7 @@ def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
         for agent, status in statuses
         if (agent.region, agent.node) in links and agent.region in configs
     )
-    return Components(tuple(components), tuple(datapaths), (*gaps, *kernels.gaps))
+    return Components(tuple(components), tuple(datapaths), (*gaps, *kernels.gaps), configured=configured)
 
 
 def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
@@ -101,10 +101,11 @@ def _image_version(agent: AgentPod) -> str:
 def configured_datapath(agent: AgentPod, config: dict[str, str]) -> Datapath:
     """Return the datapath in cilium-config, which an agent reads only at startup."""
     encapsulation = encapsulation_of(config)
+    encryption = next((kind for kind in ("wireguard", "ipsec") if config.get(f"enable-{kind}") == "true"), "none")
     if encapsulation == "none":
-        return Datapath(agent.region, agent.node, "native", encapsulation)
+        return Datapath(agent.region, agent.node, "native", encapsulation, encryption=encryption)
     port = int(config.get("tunnel-port") or 0) or DEFAULT_TUNNEL_PORTS.get(encapsulation)
-    return Datapath(agent.region, agent.node, "tunnel", encapsulation, port)
+    return Datapath(agent.region, agent.node, "tunnel", encapsulation, port, encryption=encryption)
 
 
 def read_datapath(

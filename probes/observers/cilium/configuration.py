@@ -14,6 +14,7 @@ from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 MAX_AGENTS_QUERIED = 3
+DEFAULT_MAX_CLUSTERS = 255
 
 
 def observe_configuration(clusters: Clusters, _probe_set: ProbeSet) -> MeshConfiguration:
@@ -48,6 +49,7 @@ def read_identity(region: str, config: dict[str, str]) -> MeshIdentity:
         region=region,
         cluster_id=int(config.get("cluster-id") or 0),
         cluster_name=config.get("cluster-name") or "default",
+        max_clusters=int(config.get("max-connected-clusters") or DEFAULT_MAX_CLUSTERS),
     )
 
 
@@ -57,4 +59,5 @@ def running_identity(configured: MeshIdentity, status: AgentStatus) -> MeshIdent
         region=configured.region,
         cluster_id=configured.cluster_id if status.cluster_id is None else status.cluster_id,
         cluster_name=status.cluster or configured.cluster_name,
+        max_clusters=configured.max_clusters,
     )

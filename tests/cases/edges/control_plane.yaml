@@ -45,7 +45,7 @@ MESH-CP-005 on cilium:
 - met: federation.trials[credential=plain][0] {allowed=null}
 - violated: federation.trials[credential=plain] {allowed=true}; federation.trials[credential=plain][2] {detail=answered}
 MESH-CP-006 on cilium:
-- violated: federation.certificates[0] {lifetime=31536000, remaining=86400}
+- violated: federation.certificates[region=westus] {lifetime=31536000, remaining=86400}
 - inconclusive: federation.certificates[0] {verified=null, problem=timeout}
 - violated: federation.certificates[0] removed; federation.certificates[0] {verified=false, out_of_date=true}
 - violated: federation.certificates[0] {verified=false, names=[], issuer=''}

@@ -44,6 +44,10 @@ NET-MTU-004 on tunnels:
 - met: plan.cni_settings {encapsulation=ipip}; encapsulation.captures.packets {protocol=4, dont_fragment=true}
 - violated: encapsulation.captures[0].packets[0] {marked=false}; encapsulation.captures[0].packets[1] {vni=1}
 - inconclusive: encapsulation.captures[0] {control_seen=false, interface=''}
+NET-MTU-006 on cilium:
+- violated: components.datapaths[0] {port=4789}
+- met: components.datapaths {port=4789}
+- met: components.datapaths[0] {port=null}
 NET-MTU-006 on calico:
 - violated: addressing.pools {encapsulation=ipip}
 - violated: addressing.pools[0] {encapsulation=ipip}

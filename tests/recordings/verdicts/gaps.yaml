@@ -24,6 +24,7 @@ MESH-CP-003 test_datastores_hold_local_state: {examined: 3, federation: '* conte
 MESH-CP-004 test_remote_access_is_read_only: {examined: 6, federation: '* trials'}
 MESH-CP-005 test_datastores_reject_unauthorized_clients: {examined: 9, federation: '* trials'}
 MESH-CP-006 test_certificates_verify: {examined: 6, federation: '* certificates'}
+MESH-CP-006 test_served_certificates_are_current: {}
 MESH-CP-008 test_remote_clusters_are_configured: {examined: 6, federation: '* settings'}
 MESH-CP-012 test_mesh_endpoints_are_open: {examined: 24, federation: none, inventory: all}
 MESH-CP-014 test_datapaths_match: {examined: 6, components: none, inventory: all}

@@ -1,6 +1,7 @@
 """The clients of the global Service wait for each cluster's backends, unless waiting cannot change the result."""
 
 from base64 import b64encode
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import LoadBalancingTrial
+from meshproof.model.tier import Tier
 from meshproof.probes.observers.cilium import updates
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.suites.control_plane import test_datastore
@@ -103,7 +105,8 @@ def test_the_dates_of_served_certificates(make_cluster, make_mesh, monkeypatch, 
     facts = updates.observe_updates(
         mesh, ProbeSet("run", "meshproof", "", (POD,)), SimpleNamespace(objects={}, gaps=())
     )
-    verdict = test_datastore.test_served_certificates_are_current(mesh.fleet, mesh.fleet.plan, facts)
+    fleet = replace(mesh.fleet, tier=Tier.PROBES)
+    verdict = test_datastore.test_served_certificates_are_current(fleet, fleet.plan, facts)
 
     assert dialled == ["10.1.1.4:32379"] * (kind == "NodePort") + ["10.96.0.9:2379"]
     assert verdict.outcome.value == outcome
