@@ -64,6 +64,7 @@ questions:
     refuted_by:
       NET-DNS-006: A database name does not resolve correctly
       NET-DNS-007: Database pods do not resolve each other
+      NET-POL-009: Database pods do not reach their DNS
   survival:
     title: Quorum and survival
     essential:

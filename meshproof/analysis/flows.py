@@ -4,8 +4,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import Enum
 
+from meshproof.analysis.policy.conformance.denied import describe_denial, not_overruled
 from meshproof.analysis.policy.conformance.observed import FlowResult, ObservedFlow, resolve_trials
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor
+from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.probe_policies import is_probe_policy
 from meshproof.analysis.trace import analyse_trace
 from meshproof.model.facts import Participant, PeerKind, Policies, ProbeOutcome, forwards
@@ -75,6 +77,7 @@ class FlowEvaluator:
         self._plan, self._flows = plan, flows
         self._trials = resolve_trials(flows.participants, flows.trials)
         self._policy = PolicyPredictor(plan, policies, flows.participants)
+        self._required = required_connections(policies, plan)
 
     def verdicts(self, flow: DeclaredFlow) -> Iterator[FlowVerdict]:
         """Yield the flow's verdict in each of its source regions."""
@@ -94,6 +97,8 @@ class FlowEvaluator:
                     probe = None if attempt.trial is None else self._trials[attempt.trial]
                     results.append(FlowVerdict(flow, region, outcome, text, layer, probe))
                     connections.setdefault((attempt.source, attempt.trial), set()).add(outcome)
+            if all(each.outcome is not Outcome.VIOLATED for each in results):
+                results += self._denied_by_objects(flow, region)
             worst = min(
                 results,
                 key=lambda each: (-each.outcome.rank, [*FlowLayer, None].index(each.layer)),
@@ -105,6 +110,12 @@ class FlowEvaluator:
             limits = ", ".join(unprobed + ["IPv6"] * self._plan.dual_stack)
             probes = tuple(each.probe for each in results if each.probe and each.outcome is worst.outcome)
             yield replace(worst, evidence=worst.evidence + share + (limits and f"; not probed: {limits}"), alike=probes)
+
+    def _denied_by_objects(self, flow: DeclaredFlow, region: str) -> Iterator[FlowVerdict]:
+        denied = () if flow.closed else self._required.denied_of_flow(flow, region)
+        for each in not_overruled(denied, self._trials):
+            ends = f"real pod {each.denial.flow.source.name} to {each.target.description}"
+            yield FlowVerdict(flow, region, Outcome.VIOLATED, f"{describe_denial(each)} [{ends}]", FlowLayer.POLICY)
 
     def _rtt(self, attempt: FlowAttempt) -> float:
         return 0 if attempt.trial is None else self._flows.trials[attempt.trial].rtt or 0

@@ -79,6 +79,9 @@ DATABASE_CAN_REJOIN = (
 SURVIVORS_ARE_CONNECTED = ("NET-ROUTE-006", "NET-ROUTE-007")
 """Before an outage, traffic does not show whether its routes come from the region that will be lost."""
 
+POLICY_ALLOWS_CONNECTIONS = ("NET-POL-005", "NET-POL-009", "NET-POL-012", "NET-FLOW-001")
+"""An outage ends the open connections that hide a denial. These need not be met, which can take root on the nodes."""
+
 _DNS_CAN_START = ("NET-DNS-004", _NODES_ARE_READY)
 _CNI_CAN_START = ("MESH-CP-001", _NODES_ARE_READY)
 

@@ -712,7 +712,11 @@ class AllowedFlow(Section):
         "the role that accepts the connection or, from database, an IPv4 CIDR", name="to", example="database"
     )
     ports: Ports = setting("TCP ports", example=[26257, 8080])
-    regions: tuple[str, ...] = setting("the destination regions; by default all", default=(), example=["us-east-1"])
+    regions: tuple[str, ...] = setting(
+        "the destination regions or, with external hosts, the database's; by default all",
+        default=(),
+        example=["us-east-1"],
+    )
     same_region: Flag = setting("whether both pods must be in the same region", default=False)
 
     @property
@@ -726,12 +730,13 @@ class AllowedFlow(Section):
 
 @dataclass(frozen=True)
 class ExternalFlow:
-    """TCP connections that are permitted between database pods and hosts outside the clusters. None is probed.
+    """TCP connections between database pods and hosts that are known by address or name. None is probed.
 
     Attributes:
         dns_names: names, or patterns with a leading "*." that stands for any number of labels. Only for egress.
         ingress: the hosts open the connection.
         role: the hosts' name in the environment file; "" for a CIDR that the flow itself states.
+        regions: those of the database pods; empty for all.
     """
 
     cidrs: tuple[IPv4Network, ...]
@@ -739,6 +744,7 @@ class ExternalFlow:
     dns_names: tuple[str, ...] = ()
     ingress: bool = False
     role: str = ""
+    regions: tuple[str, ...] = ()
 
 
 class PolicyPlan(Section):
@@ -774,11 +780,17 @@ class PolicyPlan(Section):
         """The flows to and from hosts outside the clusters."""
         return tuple(filter(None, map(self._external, self.all_flows)))
 
+    def external_flows(self, region: str, *, ingress: bool) -> list[ExternalFlow]:
+        """Return the `external` flows of a region's database pods in one direction."""
+        in_region = (flow for flow in self.external if not flow.regions or region in flow.regions)
+        return [flow for flow in in_region if flow.ingress == ingress]
+
     def _external(self, flow: AllowedFlow) -> ExternalFlow | None:
         for role in self.all_roles:
             if role.external and role.name in (flow.source, flow.target):
-                return ExternalFlow(role.cidrs, flow.ports, role.dns_names, role.name == flow.source, role.name)
-        return ExternalFlow((flow.cidr,), flow.ports) if flow.cidr else None
+                ingress = role.name == flow.source
+                return ExternalFlow(role.cidrs, flow.ports, role.dns_names, ingress, role.name, regions=flow.regions)
+        return ExternalFlow((flow.cidr,), flow.ports, regions=flow.regions) if flow.cidr else None
 
     def role(self, name: str) -> PolicyRole:
         """Return the role with this name. Raises KeyError if it is unknown."""

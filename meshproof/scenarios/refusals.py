@@ -6,7 +6,7 @@ from typing import Self
 
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.decision import decide_outcome
-from meshproof.model.disruption import DATABASE_CAN_REJOIN, SURVIVORS_ARE_CONNECTED, Disruption
+from meshproof.model.disruption import DATABASE_CAN_REJOIN, POLICY_ALLOWS_CONNECTIONS, SURVIVORS_ARE_CONNECTED, Disruption
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Status, Verdict
 from meshproof.scenarios.preconditions import survival_requirements
@@ -31,8 +31,7 @@ class Prerequisites:
     @classmethod
     def of_outage(cls, catalogue: Catalogue) -> Self:
         """Return those of a regional outage."""
-        required = frozenset(DATABASE_CAN_REJOIN)
-        return cls(catalogue, required | survival_requirements(catalogue), required, frozenset(SURVIVORS_ARE_CONNECTED))
+        return cls._of_database(catalogue, frozenset(DATABASE_CAN_REJOIN), SURVIVORS_ARE_CONNECTED)
 
     @classmethod
     def of(cls, catalogue: Catalogue, disruption: Disruption | None) -> Self:
@@ -40,8 +39,14 @@ class Prerequisites:
         if disruption is None:
             return cls(catalogue)
         required = frozenset(disruption.requires)
-        survival = survival_requirements(catalogue) if disruption.affects_database else frozenset()
-        return cls(catalogue, required | survival, required)
+        if disruption.affects_database:
+            return cls._of_database(catalogue, required)
+        return cls(catalogue, required, required)
+
+    @classmethod
+    def _of_database(cls, catalogue: Catalogue, required: frozenset[str], further: Iterable[str] = ()) -> Self:
+        evaluated = frozenset((*POLICY_ALLOWS_CONNECTIONS, *further))
+        return cls(catalogue, required.union(survival_requirements(catalogue), evaluated), required, evaluated)
 
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
         """Require neither `exempt`, nor that the idle pods of a lab without a database can rejoin one."""

@@ -67,7 +67,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     def peers(*, ingress: bool) -> list[tuple[Manifest, list[int]]]:
         return [
             *((peer(rule), list(rule.ports)) for rule in peer_rules(plan, intent, region, ingress=ingress)),
-            *(({"nets": cidrs}, list(ports)) for cidrs, ports in _cidr_rules(intent, ingress=ingress)),
+            *(({"nets": cidrs}, list(ports)) for cidrs, ports in _cidr_rules(intent, region, ingress=ingress)),
         ]
 
     tcp = {"action": "Allow", "protocol": "TCP"}
@@ -98,9 +98,9 @@ def _calico_role(role: PolicyRole) -> str:
     return f"({' && '.join(pods)}) || ({_selector(network_sets.role_label(role))} && !has({NAMESPACE}))"
 
 
-def _cidr_rules(intent: PolicyPlan, *, ingress: bool) -> list[tuple[list[str], tuple[int, ...]]]:
+def _cidr_rules(intent: PolicyPlan, region: RegionPlan, *, ingress: bool) -> list[tuple[list[str], tuple[int, ...]]]:
     """Return the CIDRs and ports of each external flow in one direction."""
-    flows = (each for each in intent.external if each.cidrs and each.ingress == ingress)
+    flows = (each for each in intent.external_flows(region.name, ingress=ingress) if each.cidrs)
     return [(list(map(str, each.cidrs)), each.ports) for each in flows]
 
 
@@ -127,7 +127,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
             ),
             *(
                 {f"{side}CIDR": cidrs, "toPorts": to_ports(ports)}
-                for cidrs, ports in _cidr_rules(intent, ingress=ingress)
+                for cidrs, ports in _cidr_rules(intent, region, ingress=ingress)
             ),
         ]
 
@@ -136,7 +136,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
             "toFQDNs": [{"matchPattern" if "*" in name else "matchName": name} for name in each.dns_names],
             "toPorts": to_ports(each.ports),
         }
-        for each in intent.external
+        for each in intent.external_flows(region.name, ingress=False)
         if each.dns_names
     ]
     proxy = {"rules": {"dns": [{"matchPattern": "*"}]}} if by_name else {}  # toFQDNs learns addresses from the proxy
@@ -177,7 +177,7 @@ def kubernetes_policy(
         )
         external = (
             ([{"ipBlock": {"cidr": cidr}} for cidr in blocks], ports)
-            for blocks, ports in _cidr_rules(intent, ingress=ingress)
+            for blocks, ports in _cidr_rules(intent, region, ingress=ingress)
         )
         return [
             {field: listed, "ports": [{"port": port, "protocol": "TCP"} for port in ports]}

@@ -112,8 +112,8 @@ def _check_flows(policy: PolicyPlan) -> Iterator[Problem]:
         ends = (("from", flow.source), ("to", flow.target))
         unknown = [(key, role) for key, role in ends if role not in known and not (key == "to" and flow.cidr)]
         external = flow.cidr or any(roles[role].external for _, role in ends if role in roles)
-        if external and (flow.regions or flow.same_region):
-            yield Problem(at, "limits external hosts to regions", "neither regions nor same_region", flow.target)
+        if external and flow.same_region:
+            yield Problem(at, "limits external hosts to a region", "no same_region", flow.target)
         if flow.source in roles and roles[flow.source].dns_names:
             what = "has a dns_name, which no policy can match as a source"
             yield Problem((*at, "from"), what, "a role with only a cidr", flow.source)

@@ -18,7 +18,8 @@ requirements:
       met: Every TCP flow connects and every UDP datagram is answered, with a lowest RTT within `latency`.
       violated: >-
         The target has no address, a connection fails or is too slow, or four SYNs to one address get no answer. For
-        UDP, silence counts only if the target answers another probe. The finding names the layer.
+        UDP, silence counts only if the target answers another probe. The finding names the layer. Or the policy objects
+        deny the flow from a real pod to a role, a Service or an external address, and no probe from that pod passed.
       inconclusive: >-
         A probe or a look-alike pod failed, policy may treat the look-alike unlike the real pods, or UDP gets no answer
         from anywhere.

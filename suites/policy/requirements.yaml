@@ -103,9 +103,11 @@ requirements:
       observation: >-
         Opens TCP connections from every database pod to those of all regions, and to existing pods of the other roles
         that `policy.allow` lets the database reach. Without `probes.workload_access`, test pods send the probes.
+        Evaluates the policies for the same connections, for declared external hosts, and always for the RPC port.
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
-        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while other
+        traffic passes between the same nodes.
         Or a real pod resets it, and the same port accepts another pod or also resets one without a role.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
@@ -153,10 +155,11 @@ requirements:
     method:
       observation: >-
         Sends DNS queries from every database pod to its cluster's DNS Service over UDP and TCP. Without
-        `probes.workload_access`, test pods send the probes.
+        `probes.workload_access`, test pods send the probes. Evaluates the policies for the real pods.
       met: Both protocols reach the server in every region, and no query is blocked.
       violated: >-
-        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while other
+        traffic passes between the same nodes.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
@@ -202,10 +205,11 @@ requirements:
     method:
       observation: >-
         Opens TCP connections to database pods from real pods or a test pod of each role that `policy.allow` declares as
-        a client of the database.
+        a client of the database. Evaluates the policies for the real pods of these roles, and for external clients.
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
-        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while other
+        traffic passes between the same nodes.
         Or a real pod resets it, and the same port accepts another pod or also resets one without a role.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not

@@ -20,6 +20,7 @@ from meshproof.analysis.policy.conformance.observed import (
     is_local_dns_query,
     role_of,
 )
+from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.model.facts import (
     Enforcement,
     PeerKind,
@@ -30,7 +31,7 @@ from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.suites import skips
 
 
-@requirement("NET-POL-005", needs=["policy"], predicted_skip=skips.no_database_sender)
+@requirement("NET-POL-005", needs=["policy"], refutes_without=["enforcement"], predicted_skip=skips.no_database_sender)
 def test_database_pods_reach_peers_and_dependencies(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> Verdict:
@@ -47,7 +48,8 @@ def test_database_pods_reach_peers_and_dependencies(
     others = {role.name for role in intent.roles} - {DATABASE}
     cases = {DATABASE: declared} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
     expected = "database pods reach those of every region, and their dependencies, on the declared ports"
-    if not any(cases.values()):
+    denied = list(required_connections(policies, plan).denied_from_database())
+    if not denied and not any(cases.values()):
         return not_applicable(expected, "policy.allow declares no such connection")
     verdict = check_allowed(
         plan,
@@ -66,6 +68,7 @@ def test_database_pods_reach_peers_and_dependencies(
             for key, name in _describe_required(ports, DATABASE, role).items()
         },
         what="connections from database pods to peers and dependencies",
+        denied=denied,
     )
     return replace(verdict, warnings=(*verdict.warnings, *_ambient_mode_remarks(plan, policies)))
 
@@ -78,7 +81,7 @@ def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
             yield f"the database of {each.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
 
 
-@requirement("NET-POL-009", needs=["policy"], predicted_skip=skips.no_database_sender)
+@requirement("NET-POL-009", needs=["policy"], refutes_without=["enforcement"], predicted_skip=skips.no_database_sender)
 def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
     return check_allowed(
@@ -96,16 +99,25 @@ def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: En
             for protocol in DNS_PROTOCOLS
         },
         what="DNS queries from database pods",
+        denied=required_connections(policies, plan).denied_to_dns(),
     )
 
 
 def _no_clients(plan: Plan) -> Verdict | None:
-    if any(_declared_ports(plan, role.name, DATABASE) for role in intent_of(plan).roles if role.name != DATABASE):
+    if any(flow.source != DATABASE for flow in intent_of(plan).all_flows):
         return None
     return not_applicable("", "policy.allow declares no clients of the database")
 
 
+def _only_external_clients(plan: Plan) -> Verdict | None:
+    if any(flow.source != DATABASE for flow in intent_of(plan).allow):
+        return None
+    return not_applicable("", "policy.allow declares only external clients, which cannot be probed")
+
+
 def _no_client_sender(fleet: Fleet, policies: Policies) -> Verdict | None:
+    if skip := _only_external_clients(fleet.plan):
+        return skip
     if Capability.WORKLOAD_PROBES in fleet.effective_capabilities:
         return None
     clients = {flow.source for flow in intent_of(fleet.plan).allow if flow.target == DATABASE} - {DATABASE}
@@ -115,9 +127,18 @@ def _no_client_sender(fleet: Fleet, policies: Policies) -> Verdict | None:
     return None
 
 
-@requirement("NET-POL-012", needs=["policy"], skip_if=[_no_clients], predicted_skip=_no_client_sender)
+@requirement(
+    "NET-POL-012",
+    needs=["policy"],
+    refutes_without=["enforcement"],
+    skip_if=[_no_clients],
+    predicted_skip=_no_client_sender,
+)
 def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that each declared client role reaches the database (NET-POL-012)."""
+    denied = list(required_connections(policies, plan).denied_to_database())
+    if not denied and (skip := _only_external_clients(plan)):
+        return skip
     intent = intent_of(plan)
     sources = [role.name for role in intent.roles if role.name != DATABASE]
     required: dict[Hashable, str] = {
@@ -138,6 +159,7 @@ def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement:
         key=lambda flow: (role_of(flow.source), (flow.source.region, flow.target.region, flow.trial.port)),
         required=required,
         what="connections from declared clients to database pods",
+        denied=denied,
     )
 
 

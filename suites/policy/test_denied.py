@@ -23,6 +23,7 @@ from meshproof.analysis.policy.conformance.observed import (
 from meshproof.analysis.policy.conformance.predicted import shared_predictor
 from meshproof.analysis.policy.conformance.scans import ingress_coverage, sampling_remarks, scan_findings, scans_from
 from meshproof.analysis.policy.model import Direction
+from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Enforcement,
     PeerKind,
@@ -108,6 +109,7 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
         for a in names
         for b in names
         for port in database_of(plan).ports
+        if not _is_open_to_pod_cidr(plan, a, b, port)
     }
     return check_denied(
         [
@@ -176,6 +178,12 @@ def test_undeclared_egress_is_denied(plan: Plan, policies: Policies, enforcement
         gaps=[*unknown, *probe_gaps(enforcement), *_ipv6_gaps(plan, enforcement)],
         what="probes of undeclared egress from database pods",
     )
+
+
+def _is_open_to_pod_cidr(plan: Plan, source: str, target: str, port: int) -> bool:
+    """Return whether the file lets pods of one region reach the database of another by their address alone."""
+    flows = (flow for flow in intent_of(plan).external_flows(target, ingress=True) if port in flow.ports)
+    return any(overlaps(plan.region(source).pod_cidrs, cidr) for flow in flows for cidr in flow.cidrs)
 
 
 def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:

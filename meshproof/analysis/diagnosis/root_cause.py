@@ -291,6 +291,8 @@ def _may_be_same_fault(one: Violation, other: Violation) -> bool:
         return False
     if one.layer_index != other.layer_index:
         return False
+    if other.setting and one.shown_layer is None:  # nothing shows that the measured failure is in the setting's layer
+        return False
     if not (_overlaps(one, other) and _overlaps(other, one)):
         return False
     return _are_related(one.requirement, other.requirement)

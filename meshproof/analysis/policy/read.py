@@ -297,13 +297,15 @@ def _services(policies: Policies) -> Iterator[Service]:
                 each.region,
                 each.namespace,
                 each.name,
-                tuple(_backends(each, pods[each.region, each.namespace])),
+                tuple(service_backends(each, pods[each.region, each.namespace])),
                 dict(each.labels),
                 None if each.selector is None else dict(each.selector),
             )
 
 
-def _backends(service: PolicyService, pods: Iterable[PolicyEndpoint]) -> Iterator[tuple[IPv4Address, Protocol, int]]:
+def service_backends(
+    service: PolicyService, pods: Iterable[PolicyEndpoint]
+) -> Iterator[tuple[IPv4Address, Protocol, int]]:
     """Yield (address, protocol, port) per backend. A Service without a selector is represented by its ClusterIP."""
     if service.selector is None:
         if service.address is not None:

@@ -4,10 +4,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.conformance.deciders import allowing_rule
 from meshproof.analysis.policy.conformance.flows import observed_flows
 from meshproof.analysis.policy.conformance.observed import FlowResult, database_pods, intent_of, planned_pod
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
+from meshproof.analysis.policy.conformance.required import required_connections
 from meshproof.analysis.policy.model import Direction, EndpointKind, Engine, PolicySnapshot
 from meshproof.analysis.policy.read import CLUSTER_POLICY_GROUP, snapshot_of
 from meshproof.analysis.policy.remainder.flows import DEFAULT_ALLOW
@@ -17,7 +19,7 @@ from meshproof.model.cache import cached_on_facts
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import Enforcement, Gap, Participant, PeerKind, Policies, WitnessProbe
 from meshproof.model.facts.findings import gap_findings
-from meshproof.model.plan import DATABASE, Plan
+from meshproof.model.plan import DATABASE, AllowedFlow, Plan
 from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding
 
@@ -118,7 +120,19 @@ def evaluate_remainder(
         if all(pod.cluster != region.name for pod in database)
     ]
     snapshot = replace(snapshot, endpoints=(*snapshot.endpoints, *planned))
+    plan = _with_closed_ports(plan, policies)
     return snapshot, compute_remainder(plan, snapshot, [*database, *planned], transient.union(policies.transient))
+
+
+def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:
+    """Permit rules for those of the database's own ports that are closed between all members, if only at one end."""
+    required, intent = required_connections(policies, plan), intent_of(plan)
+    members = [pod for region in plan.regions for pod in required.database(region.name)]
+    ports = tuple(port for port in database_of(plan).ports if required.is_closed(members, members, port))
+    if not ports:
+        return plan
+    flow = AllowedFlow(source=DATABASE, target=DATABASE, ports=ports)
+    return replace(plan, policy=replace(intent, all_flows=(*intent.all_flows, flow)))
 
 
 def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforcement: Enforcement) -> bool:

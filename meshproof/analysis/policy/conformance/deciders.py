@@ -1,6 +1,7 @@
 """Name the API object that decides a flow, from the path of a rule or a tier ("gnp/name/ingress/0")."""
 
-from meshproof.analysis.policy.model import DirectionDecision, Policy, PolicySnapshot
+from meshproof.analysis.policy.denial import Denial
+from meshproof.analysis.policy.model import DirectionDecision, Engine, Policy, PolicySnapshot
 from meshproof.analysis.policy.read import CALICO_GROUPS, POLICY_KINDS
 from meshproof.model.formatting import format_list
 from meshproof.model.verdict import Setting
@@ -38,6 +39,28 @@ def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Se
     )
 
 
+def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Setting | None:
+    """Return the rule that denies some `traffic`, such as "UDP 53 to DNS", or else a policy that isolates the pod."""
+    cluster, decision, section = denial.pod.cluster, denial.decision, denial.direction.value
+    consequence = "open connections may last, but new ones fail"
+    if policy := policy_of(snapshot, cluster, decision.decider):
+        remedy = f"Narrow or remove that rule of {policy.name}."
+        if snapshot.engine is Engine.CALICO:
+            remedy = f"Allow {traffic} before that rule of {policy.name}, or narrow the rule."
+        effect = f"denies {traffic}; {consequence}"
+        return _rule_setting(policy, decision.decider, effect=effect, remedy=remedy, is_root=True)
+    isolating = filter(None, (policy_of(snapshot, cluster, f"{path}/") for path in decision.isolated_by))
+    # A default deny has no rules, and is not the one to change.
+    policy = max(isolating, key=lambda each: len(each.specs[0].get(section) or ()), default=None)
+    if policy is None:
+        return None
+    remedy = f"Add an {section} rule to {policy.name} in {cluster} that allows {traffic}."
+    if decision.deciding_tier not in ("", "default"):
+        remedy += " To leave the decision to a later tier, give it `action: Pass`."
+    path = f"spec.{section}" if len(policy.specs) == 1 else f"specs[*].{section}"
+    return _policy_setting(policy, path, effect=f"does not allow {traffic}; {consequence}", remedy=remedy, is_root=True)
+
+
 def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
     """Return the setting for a rule that allows an undeclared flow; None if a default allows it."""
     if not (policy := policy_of(snapshot, cluster, rule)):
@@ -67,15 +90,19 @@ def passing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting |
 
 
 def _rule_setting(policy: Policy, rule: str, *, effect: str, remedy: str, is_root: bool) -> Setting:
-    types = [api_type for api_type, kind in POLICY_KINDS.items() if kind is policy.kind]
     *specs, section, index = rule.removeprefix(f"{policy.path}/").split("/")
     # The number of a Cilium policy's entry in `specs` also counts its `spec`, if it has one.
     spec = "specs[*]" if specs else "spec"
+    return _policy_setting(policy, f"{spec}.{section}[{index}]", effect=effect, remedy=remedy, is_root=is_root)
+
+
+def _policy_setting(policy: Policy, path: str, *, effect: str, remedy: str, is_root: bool) -> Setting:
+    types = [api_type for api_type, kind in POLICY_KINDS.items() if kind is policy.kind]
     return Setting(
         policy.cluster,
         kind=types[0][1],
         name=policy.name,
-        path=f"{spec}.{section}[{index}]",
+        path=path,
         effect=effect,
         remedy=remedy,
         resources=tuple(sorted(f"{kind.lower()}.{group}" for group, kind in types)),

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from meshproof.analysis.policy.conformance.denied import denial_findings, not_overruled, not_reported
 from meshproof.analysis.policy.conformance.observed import (
     FlowResult,
     ObservedFlow,
@@ -12,6 +13,7 @@ from meshproof.analysis.policy.conformance.observed import (
     resolve_trials,
 )
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor, shared_predictor
+from meshproof.analysis.policy.conformance.required import DeniedConnection, required_connections
 from meshproof.analysis.policy.conformance.resets import resets_of
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.catalogue import set_in_file
@@ -23,7 +25,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef, Subject, Traffic
-from meshproof.model.verdict import Finding, Outcome, Verdict, conclude
+from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
 
 CaseKey = Callable[[ObservedFlow], Hashable]
 FlowGroups = dict[tuple[str, str], list[ObservedFlow]]
@@ -78,8 +80,9 @@ def check_allowed(
     key: CaseKey,
     required: Mapping[Hashable, str],
     what: str,
+    denied: Iterable[DeniedConnection] = (),
 ) -> Verdict:
-    """Verify that all `flows` passed.
+    """Verify that all `flows` passed, and that one has overruled each connection that is `denied` by the objects.
 
     A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes, or if
     a default deny stops it at one of the run's own pods.
@@ -112,13 +115,16 @@ def check_allowed(
         for flow in inconclusive
         if PeerKind.MEMBER in (flow.source.kind, flow.target.kind) or (key(flow), flow.target.family) not in covered
     ]
-    unprobed = _coverage_gaps(plan, enforcement, flows, key, required)
+    only_in_objects = not_reported(not_overruled(denied, flows), blocked)
     verdict = conclude(
         expected=expected,
         examined=len(blocked) + len(passed),
         what=what,
         measured=_with_pods_used(format_counts((flow.port_label for flow in passed), "allowed"), passed),
-        violations=[_blocked_finding(group, flows, predictor) for group in group_by_peers(blocked).values()],
+        violations=[
+            *(_blocked_finding(group, flows, predictor) for group in group_by_peers(blocked).values()),
+            *denial_findings(only_in_objects, required_connections(policies, plan)),
+        ],
         gaps=[
             *probe_gaps(enforcement),
             *unrepresentative,
@@ -126,10 +132,10 @@ def check_allowed(
             *_denied_client_findings(passed, predictor),
             *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
             *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
-            *unprobed,
+            *_coverage_gaps(plan, enforcement, flows, key, required),
         ],
     )
-    return verdict if flows else _without_probes(plan, enforcement, verdict, unprobed)
+    return _with_next_step(verdict)
 
 
 def check_denied(
@@ -163,7 +169,6 @@ def check_denied(
     denied = [flow for flow in representative if flow.result is FlowResult.BLOCKED and not flow.uncertainty]
     inconclusive = [flow for flow in representative if flow.result is not FlowResult.PASSED and flow.uncertainty]
     counts = format_counts((flow.port_label for flow in denied), "positive controls passed; denied")
-    unprobed = _coverage_gaps(predictor.plan, enforcement, flows, key, required)
     verdict = conclude(
         expected=expected,
         examined=len(passed) + len(denied),
@@ -175,24 +180,25 @@ def check_denied(
             *_not_admitted_findings(missed, predictor),
             *unrepresentative,
             *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
-            *unprobed,
+            *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
         ],
         warnings=tuple(warnings),
     )
-    return verdict if flows else _without_probes(predictor.plan, enforcement, verdict, unprobed)
+    return _with_next_step(verdict)
 
 
-def _without_probes(plan: Plan, enforcement: Enforcement, verdict: Verdict, unprobed: Sequence[Finding]) -> Verdict:
-    """Return not tested if all that is missing is the permission to send from the real pods.
+def _with_next_step(verdict: Verdict) -> Verdict:
+    return replace(verdict, remedy=NEEDS_REAL_PODS.remedy) if verdict.opt_in else verdict
+
+
+def _needs_real_pods(plan: Plan, enforcement: Enforcement) -> bool:
+    """Return whether nothing may send the database's flows.
 
     Test pods that are unusable in only some regions indicate that the regions' policies differ. That is inconclusive.
     """
     unusable_everywhere = len({gap.region for gap in unused_test_pods(enforcement)}) == len(plan.regions)
     real_pods_sent = any(flow.source.kind is PeerKind.MEMBER for flow in observed_flows(enforcement))
-    only_unprobed = verdict.outcome is Outcome.INCONCLUSIVE and set(verdict.findings) == set(unprobed)
-    if unusable_everywhere and only_unprobed and not real_pods_sent:
-        return replace(NEEDS_REAL_PODS, expected=verdict.expected)
-    return verdict
+    return unusable_everywhere and not real_pods_sent and not probe_gaps(enforcement)
 
 
 def split_representative(
@@ -271,6 +277,8 @@ def _coverage_gaps(
         to_pods = {key(flow) for flow in flows if flow.target.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)}
         cases = {case: name + " (IPv6)" for case, name in required.items() if case in to_pods}
         gaps += unprobed_findings(cases, {key(flow) for flow in flows if flow.target.family == 6})
+    if gaps and not flows and _needs_real_pods(plan, enforcement):
+        return [Finding("the database pods", "to send probes", NEEDS_REAL_PODS.observed, reason=GapReason.UNSUPPORTED)]
     if gaps and not any(flow.source.kind is PeerKind.MEMBER for flow in flows):
         unused = (replace(gap, error=f"{gap.error}; {USE_REAL_PODS}") for gap in unused_test_pods(enforcement))
         return [*gap_findings(unused), *gaps]

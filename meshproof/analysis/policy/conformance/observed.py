@@ -193,10 +193,12 @@ def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
 
 def _may_cover(external: ExternalFlow, flow: ObservedFlow) -> bool:
     """Return whether a flow may be a declared external one. A DNS name can resolve to any host outside."""
-    peer = flow.source if external.ingress else flow.target
+    peer, pod = (flow.source, flow.target) if external.ingress else (flow.target, flow.source)
+    if external.regions and pod.region not in external.regions:
+        return False
     by_name = bool(external.dns_names) and peer.kind is PeerKind.OUTSIDE
     by_address = any(peer.ip in cidr for cidr in external.cidrs)
-    return role_of(peer) != DATABASE and flow.trial.port in external.ports and (by_name or by_address)
+    return role_of(pod) == DATABASE and flow.trial.port in external.ports and (by_name or by_address)
 
 
 def is_dns_query(flow: ObservedFlow) -> bool:

@@ -322,7 +322,7 @@ class PolicyPredictor:
                 continue
             decision = predictor._decide(ObservedFlow(pod, flow.target, flow.trial))
             if decision and not decision.egress.allowed:
-                reason = _explain_decider(decision.egress, pod.region)
+                reason = explain_decider(decision.egress, pod.region)
                 return f"policy denies the egress of the real pod {pod.namespace}/{pod.name} ({reason})"
         return ""
 
@@ -476,12 +476,13 @@ def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]
     ends = (("egress", flow.source, decision.egress), ("ingress", flow.target, decision.ingress))
     for direction, participant, end in ends:
         if decision.allowed or not end.allowed:
-            yield f"{direction}: {_explain_decider(end, participant.region)}"
+            yield f"{direction}: {explain_decider(end, participant.region)}"
             if not decision.allowed:
                 return
 
 
-def _explain_decider(end: DirectionDecision, region: str) -> str:
+def explain_decider(end: DirectionDecision, region: str) -> str:
+    """Name the rule or the default that decided one end of a flow."""
     if end.isolated_by and not end.allowed:
         scope = region
         if end.deciding_tier not in ("", "default"):

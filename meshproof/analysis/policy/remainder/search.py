@@ -189,9 +189,8 @@ def intended_flows(
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
     implied = _own_node(snapshot, pod) if direction is Direction.INGRESS else _dns(plan, snapshot, pod.cluster)
     external = (
-        all_of(any_of(*_external_hosts(flow)), with_protocol(Protocol.TCP), among(PORT, flow.ports))
-        for flow in intent.external
-        if flow.ingress == (direction is Direction.INGRESS)
+        all_of(any_of(*external_hosts(flow)), with_protocol(Protocol.TCP), among(PORT, flow.ports))
+        for flow in intent.external_flows(pod.cluster, ingress=direction is Direction.INGRESS)
     )
     return any_of(*_declared(intent, clusters, pod.cluster, direction), *external, implied)
 
@@ -221,7 +220,8 @@ def _pods(role: PolicyRole) -> Selector:
     )
 
 
-def _external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
+def external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
+    """Yield the conditions, one of which holds for each of a flow's hosts."""
     outside = Equal(flows.KIND, flows.WORLD)
     yield flows.within(ADDRESS, ipv4_set(flow.cidrs))
     if any(cidr.prefixlen == 0 for cidr in flow.cidrs):  # any host, in either IP family

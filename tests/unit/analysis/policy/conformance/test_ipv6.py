@@ -53,6 +53,11 @@ def test_remainder_knows_the_owner_of_an_address(cidr, peer):
 
 @pytest.mark.parametrize("judge", [test_database_pods_reach_peers_and_dependencies, test_undeclared_ingress_is_denied])
 def test_ipv4_probes_do_not_verify_dual_stack(judge):
-    verdict = judge(PLAN, POLICIES, world.enforcement())
+    verdict = judge(PLAN, world.policies(), world.enforcement())
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "(IPv6): not probed" in verdict.observed
+
+
+def test_network_sets_without_ipv6_addresses_deny_the_peers():
+    verdict = test_database_pods_reach_peers_and_dependencies(PLAN, POLICIES, world.enforcement())
+    assert {each.subject.endswith("(IPv6)") for each in verdict.violations} == {True}

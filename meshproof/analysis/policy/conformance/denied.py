@@ -1,0 +1,112 @@
+"""Report the required connections that the policy objects deny, unless a probe has decided them."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from meshproof.analysis.policy.conformance import deciders
+from meshproof.analysis.policy.conformance.observed import (
+    FlowResult,
+    ObservedFlow,
+    format_protocol_port,
+    intent_of,
+    role_of,
+)
+from meshproof.analysis.policy.conformance.predicted import explain_decider
+from meshproof.analysis.policy.conformance.required import DeniedConnection, RequiredConnections
+from meshproof.analysis.policy.model import Direction, Engine
+from meshproof.model.facts import PeerKind
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.layer import Layer
+from meshproof.model.plan import DATABASE
+from meshproof.model.subjects import PathRef, Subject, Traffic
+from meshproof.model.verdict import Finding, Setting
+
+_IDENTITIES = "NET-POL-016"
+"""A denial can follow from this requirement or from one of its causes, such as a missing label."""
+
+
+def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedFlow]) -> list[DeniedConnection]:
+    """Omit the connections that a probe has made. A test pod does not count for a real one."""
+    passed = grouped((_probed_case(each), each) for each in probes if each.direct and each.result is FlowResult.PASSED)
+
+    def has_passed(connection: DeniedConnection) -> bool:
+        candidates = passed.get(_case(connection), ())
+        return any(connection.source.includes(x.source) and connection.target.includes(x.target) for x in candidates)
+
+    return [each for each in denied if not has_passed(each)]
+
+
+def not_reported(denied: Iterable[DeniedConnection], blocked: Iterable[ObservedFlow]) -> list[DeniedConnection]:
+    """Omit the connections whose roles, regions and port are those of a blocked probe, which has its own finding."""
+    reported = {(role_of(each.source), role_of(each.target), _probed_case(each)) for each in blocked}
+    return [each for each in denied if (each.source.role, each.target.role, _case(each)) not in reported]
+
+
+def _probed_case(probe: ObservedFlow) -> tuple[str, str, str, int, int]:
+    return probe.source.region, probe.target.region, probe.trial.protocol, probe.trial.port, probe.target.family
+
+
+def _case(connection: DeniedConnection) -> tuple[str, str, str, int, int]:
+    flow = connection.denial.flow
+    return connection.source.region, connection.target.region, flow.protocol.value, flow.port, flow.family
+
+
+def denial_findings(denied: Sequence[DeniedConnection], required: RequiredConnections) -> list[Finding]:
+    """Return a violation for each pair of roles and regions, and each rule or default that denies it."""
+    is_root = not all(_may_lack_identity(each, required) for each in denied)
+    groups = grouped(((_subject(each), each.denial.direction, each.denial.decision), each) for each in denied)
+    return [_finding(group, required, is_root=is_root) for group in groups.values()]
+
+
+def describe_denial(connection: DeniedConnection) -> str:
+    """Return "policy denies it at NAMESPACE/POD (DIRECTION: REASON)"."""
+    denial, pod = connection.denial, connection.denial.pod
+    reason = explain_decider(denial.decision, pod.cluster)
+    return f"policy denies it at {pod.namespace}/{pod.name} ({denial.direction.value}: {reason})"
+
+
+def _subject(connection: DeniedConnection) -> Subject:
+    family = " (IPv6)" if connection.denial.flow.family == 6 else ""
+    return PathRef(connection.source.description + family, connection.target.description + family)
+
+
+def _finding(group: list[DeniedConnection], required: RequiredConnections, *, is_root: bool) -> Finding:
+    first = group[0]
+    traffic = dict.fromkeys(Traffic(each.denial.flow.protocol.value, each.denial.flow.port) for each in group)
+    ports = format_list(format_protocol_port(each.protocol, each.port) for each in traffic)
+    setting = _setting(first, ports, required)
+    return Finding(
+        Subject(_subject(first), _subject(first), *traffic),
+        f"{ports} to be allowed",
+        f"{ports}: {describe_denial(first)}",
+        layer=Layer.POLICY,
+        setting=replace(setting, is_root=is_root) if setting else None,
+        symptom_of=_IDENTITIES,
+    )
+
+
+def _setting(connection: DeniedConnection, ports: str, required: RequiredConnections) -> Setting | None:
+    denial = connection.denial
+    is_ingress = denial.direction is Direction.INGRESS
+    peers, peer = (connection.source, denial.flow.source) if is_ingress else (connection.target, denial.flow.target)
+    traffic = f"{ports} {'from' if is_ingress else 'to'} the {peers.description}"
+    if peers.kind is PeerKind.OUTSIDE:
+        traffic = f"{ports} {'from' if is_ingress else 'to'} {peers.description}"
+    elif peers.kind is PeerKind.MEMBER and peers.role != DATABASE:
+        traffic += f", such as {peer.namespace}/{peer.name}"
+    return deciders.denying_policy(required.snapshot, denial, traffic)
+
+
+def _may_lack_identity(connection: DeniedConnection, required: RequiredConnections) -> bool:
+    """Return whether the rules may be right, and a pod's labels or Calico's list of remote pods wrong."""
+    ends = connection.source, connection.target
+    is_remote = len({end.region for end in ends if end.region}) > 1
+    if is_remote and required.snapshot.engine is Engine.CALICO:
+        return True
+    if not required.plan.protects_database:
+        return False
+    for end in (end for end in ends if end.role == DATABASE):
+        planned = intent_of(required.plan).labels(DATABASE, end.region)
+        if not planned.items() <= end.endpoints[0].labels.items():
+            return True
+    return False

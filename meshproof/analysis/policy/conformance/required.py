@@ -1,0 +1,325 @@
+"""List the connections that the database needs or the file declares, and that the policy objects deny.
+
+This needs no probe. Open connections usually outlast a change of policy, so nothing else may show such a denial until a
+pod restarts (NET-POL-005, 009 and 012, NET-FLOW-001).
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from ipaddress import IPv4Address
+from itertools import product
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labels
+from meshproof.analysis.policy.conformance.observed import database_pods, intent_of
+from meshproof.analysis.policy.conformance.predicted import with_probes_listed
+from meshproof.analysis.policy.denial import Denial, DenialFinder
+from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Flow, PolicySnapshot, Protocol
+from meshproof.analysis.policy.read import service_backends, snapshot_of
+from meshproof.analysis.policy.remainder import flows
+from meshproof.analysis.policy.remainder.search import NODE_LOCAL_DNS, external_hosts
+from meshproof.analysis.policy.selectors.syntax import Equal
+from meshproof.analysis.scope import is_probe
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.facts import Participant, PeerKind, Policies, PolicyEndpoint, PolicyService
+from meshproof.model.flows import DeclaredFlow, FlowEnd
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import CLIENT, DATABASE, ExternalFlow, Plan, PolicyRole
+from meshproof.model.subjects import RegionRef
+
+_ANY_HOST = IPv4Address("192.0.2.1")
+
+
+@dataclass(frozen=True)
+class Peers:
+    """One end of a required connection, which is denied only if it is denied for all of the endpoints.
+
+    Attributes:
+        description: such as "database pods of us-east-1".
+        kind: MEMBER for real pods, ROLE for those that a role or a region could have, DNS or OUTSIDE.
+    """
+
+    description: str
+    kind: PeerKind
+    endpoints: tuple[Endpoint, ...]
+    region: str = ""
+    role: str = ""
+
+    def includes(self, end: Participant) -> bool:
+        """Return whether the source or the target of a probe is one of them."""
+        if end.kind is not self.kind:
+            return False
+        if self.kind in (PeerKind.ROLE, PeerKind.DNS):
+            return (end.region, end.role) == (self.region, self.role)
+        return any(end.address == each.address for each in self.endpoints)
+
+
+@dataclass(frozen=True)
+class DeniedConnection:
+    """A required connection, with the denial of one of its flows."""
+
+    source: Peers
+    target: Peers
+    denial: Denial
+
+
+class RequiredConnections:
+    """Evaluates required connections between real pods. A region without clients is given possible ones.
+
+    Attributes:
+        snapshot: the policies and all these pods.
+    """
+
+    def __init__(self, plan: Plan, policies: Policies) -> None:
+        self.plan = plan
+        self._intent = intent_of(plan)
+        self._policies = policies
+        self._regions = [region.name for region in plan.regions]
+        self._members = set(database_pods(plan, policies)) if plan.database or plan.protects_database else set()
+        observed = snapshot_of(policies, plan)
+        self._pods = {(pod.cluster, pod.address): pod for pod in observed.endpoints if pod.kind is EndpointKind.POD}
+        self._new_clients = {region: tuple(self._build_clients(region)) for region in self._regions}
+        self.snapshot = self._with_new_clients(observed)
+        self._finder = DenialFinder(plan, policies, self.snapshot)
+
+    def denied_from_database(self) -> Iterator[DeniedConnection]:
+        """Yield those to peers, on the declared ports and always on the RPC port, and those to dependencies."""
+        for a, b in product(self._regions, repeat=2):
+            ports = {database_of(self.plan).rpc_port, *self._intent.ports((DATABASE, a), (DATABASE, b))}
+            yield from self._denied(self.database(a), self.database(b), ports)
+            for role in self._other_roles():
+                ports = set(self._intent.ports((DATABASE, a), (role.name, b)))
+                yield from self._denied(self.database(a), self._workloads(role, b), ports)
+        yield from self._denied_external(Direction.EGRESS)
+
+    def denied_to_database(self) -> Iterator[DeniedConnection]:
+        """Yield those from the other roles."""
+        for role, a, b in product(self._other_roles(), self._regions, self._regions):
+            sources = self._workloads(role, a)
+            # Without a mesh, a controller may list the addresses of remote clients once there are any.
+            if role.name == CLIENT and not sources and (a == b or self.snapshot.options.meshed):
+                sources = [self.new_clients(a)]
+            yield from self._denied(sources, self.database(b), self._intent.ports((role.name, a), (DATABASE, b)))
+        yield from self._denied_external(Direction.INGRESS)
+
+    def denied_to_dns(self) -> Iterator[DeniedConnection]:
+        """Yield the queries of database pods that can reach none of their cluster's resolvers."""
+        for region, protocol in product(self._regions, (Protocol.UDP, Protocol.TCP)):
+            for source in self.database(region):
+                resolvers = self._resolvers(source.endpoints[0])
+                target = Peers("DNS of " + RegionRef(region), PeerKind.DNS, resolvers, region)
+                denials = [self.denial(source, target, port, protocol) for port in self._dns_ports(region, protocol)]
+                if denials[0] and all(denials):
+                    yield DeniedConnection(source, target, denials[0])
+
+    def denied_of_flow(self, flow: DeclaredFlow, region: str) -> Iterator[DeniedConnection]:
+        """Yield those of an entry of `flows` from the real pods of a region to a role, a Service or an address."""
+        role = self.plan.source_role(flow)
+        sources = self._workloads(role, region) if role else []
+        for target, port in self._flow_targets(flow, region):
+            yield from self._denied(sources, [target], [port], Protocol(flow.protocol.upper()))
+
+    def denial(
+        self, source: Peers, target: Peers, port: int, protocol: Protocol = Protocol.TCP, family: int = 4
+    ) -> Denial | None:
+        """Return the first denial if every pair of endpoints has one. The policies of a possible pod do not count."""
+        ends = {Direction.EGRESS: source, Direction.INGRESS: target}
+        directions = [direction for direction, end in ends.items() if end.kind is not PeerKind.ROLE]
+        first = None
+        for sender, receiver in product(source.endpoints, target.endpoints):
+            denial = self._finder.find(Flow(sender, receiver, protocol, port, family=family), directions)
+            if denial is None:
+                return None
+            first = first or denial
+        return first
+
+    def is_closed(self, sources: Sequence[Peers], targets: Sequence[Peers], port: int) -> bool:
+        """Return whether there are sources and targets, and a TCP port is denied between all of them."""
+        pairs = [(_replica_of(a) if a == b else a, b) for a, b in product(sources, targets)]
+        return bool(pairs) and all(self.denial(source, target, port) for source, target in pairs)
+
+    def database(self, region: str) -> list[Peers]:
+        """Return each database pod of a region that has an address in the pod network."""
+        pods = self._endpoints(pod for pod in self._members if pod.region == region)
+        return [_pods_of(DATABASE, region, [pod]) for pod in pods]
+
+    def new_clients(self, region: str) -> Peers:
+        """Return a pod with the role `client` for each namespace in which a region can have one."""
+        return replace(_pods_of(CLIENT, region, self._new_clients[region]), kind=PeerKind.ROLE)
+
+    def new_pod(self, region: str) -> Peers:
+        """Return a pod without labels, to which other clusters can apply only rules for a whole CIDR."""
+        address = next(self._free_addresses(region), _ANY_HOST)
+        pod = Endpoint("new pod", EndpointKind.EXTERNAL, address)
+        return Peers("pods of " + RegionRef(region), PeerKind.ROLE, (pod,), region)
+
+    def _denied(
+        self,
+        sources: Sequence[Peers],
+        targets: Sequence[Peers],
+        ports: Iterable[int],
+        protocol: Protocol = Protocol.TCP,
+    ) -> Iterator[DeniedConnection]:
+        for source, target, port in product(sources, targets, sorted(ports)):
+            if source == target:
+                continue
+            for family in self._families(*source.endpoints, *target.endpoints):
+                if denial := self.denial(source, target, port, protocol, family):
+                    yield DeniedConnection(source, target, denial)
+
+    def _families(self, *pods: Endpoint) -> tuple[int, ...]:
+        has_ipv6 = self.plan.dual_stack and all(pod.ipv6_address for pod in pods)
+        return (4, 6) if has_ipv6 else (4,)
+
+    def _denied_external(self, direction: Direction) -> Iterator[DeniedConnection]:
+        for region in self._regions:
+            for flow in self._intent.external_flows(region, ingress=direction is Direction.INGRESS):
+                for pod, port in product(self.database(region), flow.ports):
+                    yield from self._denied_for_all_hosts(flow, pod, port)
+
+    def _denied_for_all_hosts(self, flow: ExternalFlow, pod: Peers, port: int) -> Iterator[DeniedConnection]:
+        """A rule may be narrower than the declared hosts, and a DNS name can have any address."""
+        address = flow.cidrs[0][0] if flow.cidrs else _ANY_HOST
+        hosts = Peers(format_list([*flow.cidrs, *flow.dns_names]), PeerKind.OUTSIDE, (_host(address),))
+        source, target = (hosts, pod) if flow.ingress else (pod, hosts)
+        by_name = Equal(flows.KIND, flows.WORLD) if flow.dns_names else flows.NO_FLOWS
+        example = Flow(source.endpoints[0], target.endpoints[0], Protocol.TCP, port)
+        direction = Direction.INGRESS if flow.ingress else Direction.EGRESS
+        if denial := self._finder.find_for_all(flows.any_of(*external_hosts(flow), by_name), example, direction):
+            yield DeniedConnection(source, target, denial)
+
+    def _other_roles(self) -> list[PolicyRole]:
+        return [role for role in self._intent.roles if role.name != DATABASE]
+
+    def _workloads(self, role: PolicyRole, region: str) -> list[Peers]:
+        """Group a role's pods by workload. If a role is a whole namespace, policy need not admit all of them."""
+        if role.name == DATABASE:
+            return self.database(region)
+        others = (pod for pod in self._policies.endpoints if pod.region == region and pod not in self._members)
+        pods = self._endpoints(pod for pod in others if pod.has_role(role) and not is_probe(pod.labels))
+        is_namespace = not role.labels and not role.service_account
+        workloads = grouped((None if is_namespace else _workload(pod), pod) for pod in pods)
+        return [_pods_of(role.name, region, each) for each in workloads.values()]
+
+    def _endpoints(self, pods: Iterable[PolicyEndpoint]) -> list[Endpoint]:
+        found = (self._pods[pod.region, pod.address] for pod in pods if pod.address and not pod.host_network)
+        return sorted(found, key=lambda pod: pod.name)
+
+    def _flow_targets(self, flow: DeclaredFlow, home: str) -> Iterator[tuple[Peers, int]]:
+        end = FlowEnd.parse(flow.target)
+        if end.role:
+            for region in [end.region or home] if end.region or flow.same_region else self._regions:
+                yield from product(self._workloads(self._intent.role(end.role), region), [flow.port])
+        elif end.address and self._is_external(address := IPv4Address(end.address)):
+            yield Peers(end.address, PeerKind.OUTSIDE, (_host(address),)), flow.port
+        for service in self._policies.services:
+            if (service.region, f"{service.namespace}/{service.name}") == (end.region or home, end.service):
+                for port, pods in self._backends(service, Protocol(flow.protocol.upper()), flow.port).items():
+                    yield _pods_of(service.name, service.region, pods), port
+
+    def _is_external(self, address: IPv4Address) -> bool:
+        services = (region.service_cidr for region in self.plan.regions)
+        return not any(address in cidr for cidr in (*self.plan.pod_cidrs, *self.plan.node_cidrs, *services))
+
+    def _backends(self, service: PolicyService, protocol: Protocol, port: int) -> dict[int, list[Endpoint]]:
+        """Return the pods behind one port of a Service, by their own port. Policy applies after DNAT."""
+        ports = tuple(each for each in service.ports if each[:2] == (protocol.value, port))
+        scope = service.region, service.namespace
+        candidates = (pod for pod in self._policies.endpoints if (pod.region, pod.namespace) == scope)
+        backends: dict[int, list[Endpoint]] = {}
+        for address, _, target_port in service_backends(replace(service, ports=ports), candidates):
+            if pod := self._pods.get((service.region, address)):
+                backends.setdefault(target_port, []).append(pod)
+        return backends
+
+    def _dns_ports(self, region: str, protocol: Protocol) -> list[int]:
+        """OpenShift's servers listen on another port than their Service."""
+        ports = {DNS_PORT}
+        for service in self._policies.services:
+            if (service.region, service.address) == (region, self.plan.region(region).dns_address):
+                ports.update(self._backends(service, protocol, DNS_PORT))
+        return sorted(ports)
+
+    def _resolvers(self, pod: Endpoint) -> tuple[Endpoint, ...]:
+        """Return all that policy may see as the target of a pod's queries; nothing if no server is known."""
+        region, namespace = self.plan.region(pod.cluster), self.plan.dns.namespace
+        labels = dns_labels(self.snapshot, region.name, namespace).items()
+        local = (each for each in self.snapshot.endpoints if each.cluster == region.name)
+        servers = [each for each in local if labels <= each.labels.items()]
+        caches = dns_caches(self.snapshot, region.name, namespace).values()
+        if caches or region.node_local_dns:
+            address = region.node_local_dns or NODE_LOCAL_DNS
+            own_node = Endpoint(pod.node, EndpointKind.NODE, address, region.name, node=pod.node)
+            return *servers, *caches, _host(address), _host(region.dns_address), own_node
+        if servers and self.snapshot.engine is Engine.KUBERNETES:  # the API leaves open whether DNAT comes first
+            return *servers, _host(region.dns_address)
+        return tuple(servers)
+
+    def _build_clients(self, region: str) -> Iterator[Endpoint]:
+        role = next((role for role in self._intent.roles if role.name == CLIENT), None)
+        if role is None:
+            return
+        existing = {each.name for each in self._policies.namespaces if each.region == region}
+        planned = {name for scope in self._policies.scopes if scope.region == region for name in scope.namespaces}
+        namespaces = role.namespaces or sorted(existing | planned)
+        for namespace, address in zip(namespaces, self._free_addresses(region), strict=False):
+            yield Endpoint(
+                name="new client",
+                kind=EndpointKind.POD,
+                address=address,
+                cluster=region,
+                namespace=namespace,
+                service_account=role.service_account or "default",
+                labels=role.labels,
+            )
+
+    def _free_addresses(self, region: str) -> Iterator[IPv4Address]:
+        """Yield those next to a database pod, because an estimated pod CIDR can be wider than the real one."""
+        cidrs = self.plan.region(region).pod_cidrs
+        start = next((each.endpoints[0].address for each in self.database(region)), cidrs[0][0])
+        taken = {*self._policies.transient, *(pod.address for pod in self._policies.endpoints)}
+        for distance in range(min(cidr.num_addresses for cidr in cidrs)):
+            if (address := IPv4Address(int(start) ^ distance)) not in taken:
+                yield address
+
+    def _with_new_clients(self, snapshot: PolicySnapshot) -> PolicySnapshot:
+        """Also add all but the database's pods to the lists of their role, whose controller lags behind new pods."""
+        new = [self.new_clients(region) for region in self._regions]
+        groups = list(new)
+        for role, region in product(self._other_roles(), self._regions):
+            groups += self._workloads(role, region)
+        listed = []
+        for group in groups:
+            for pod in group.endpoints:
+                ipv4 = Participant(group.region, PeerKind.ROLE, pod.name, pod.address, group.role)
+                listed += (replace(ipv4, ipv6_address=pod.ipv6_address, family=each) for each in self._families(pod))
+        clients = [pod for group in new for pod in group.endpoints]
+        future = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in clients}
+        return replace(
+            with_probes_listed(snapshot, self._intent, listed),
+            endpoints=(*snapshot.endpoints, *clients),
+            namespaces={**future, **snapshot.namespaces},
+        )
+
+
+@cached_on_facts
+def required_connections(policies: Policies, plan: Plan) -> RequiredConnections:
+    """Return one instance for all checks of the same facts."""
+    return RequiredConnections(plan, policies)
+
+
+def _pods_of(role: str, region: str, pods: Iterable[Endpoint]) -> Peers:
+    return Peers(f"{role} pods of ".lstrip() + RegionRef(region), PeerKind.MEMBER, tuple(pods), region, role)
+
+
+def _replica_of(peers: Peers) -> Peers:
+    """Policy does not apply to a pod's connections to itself, and a region may have no second pod yet."""
+    return replace(peers, endpoints=tuple(replace(pod, node="") for pod in peers.endpoints))
+
+
+def _host(address: IPv4Address) -> Endpoint:
+    return Endpoint(str(address), EndpointKind.EXTERNAL, address)
+
+
+def _workload(pod: Endpoint) -> tuple[str, str, frozenset[tuple[str, str]]]:
+    return pod.namespace, pod.service_account, frozenset(pod.labels.items())

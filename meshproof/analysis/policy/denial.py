@@ -1,0 +1,155 @@
+"""Decide whether the policy objects prove that a flow is denied. What cannot be evaluated proves nothing."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cache
+
+from meshproof.analysis.policy.calico.rules import CalicoAction
+from meshproof.analysis.policy.decide import Evaluator
+from meshproof.analysis.policy.identity import same_node
+from meshproof.analysis.policy.model import (
+    Direction,
+    DirectionDecision,
+    Endpoint,
+    EndpointKind,
+    Engine,
+    Flow,
+    PolicySnapshot,
+)
+from meshproof.analysis.policy.remainder import flows
+from meshproof.analysis.policy.remainder.allowed import build_chains, describe_rejected, describe_unmodelled
+from meshproof.analysis.policy.remainder.witness import PACKETS, PeerClasses
+from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
+from meshproof.analysis.policy.selectors.syntax import Selector
+from meshproof.model.facts import Policies
+from meshproof.model.plan import Plan
+
+_LABEL_PARTS = ("endpoints", "namespaces", "accounts")
+_RULE_PARTS = ("objects", "services", "settings")
+_RUN_TIME_KEYS = frozenset({flows.UNRESOLVED.key, flows.NAME})
+
+
+@dataclass(frozen=True)
+class Denial:
+    """The end of a flow at which policy certainly denies it."""
+
+    flow: Flow
+    direction: Direction
+    decision: DirectionDecision
+
+    @property
+    def pod(self) -> Endpoint:
+        """The pod whose policies deny the flow."""
+        return self.flow.subject(self.direction)
+
+
+class DenialFinder:
+    """Evaluates flows between the endpoints of `snapshot`. The gaps of `policies` say what it lacks."""
+
+    def __init__(self, plan: Plan, policies: Policies, snapshot: PolicySnapshot) -> None:
+        self._plan = plan
+        self._policies = policies
+        self._snapshot = snapshot
+        self._evaluator = Evaluator(snapshot)
+        self._pods = {(pod.cluster, pod.namespace, pod.name): pod for pod in snapshot.endpoints}
+        self._cached_chains = cache(self._build_exact_chains)
+
+    def find(self, flow: Flow, directions: Iterable[Direction]) -> Denial | None:
+        """Return the denial in the first of the directions that has one, whatever is unknown about the other."""
+        for direction in directions:
+            if flow.subject(direction).kind is not EndpointKind.POD:
+                continue
+            decision = self._evaluator.decide_direction(flow, direction)
+            if not decision.allowed and not decision.unresolved and self._is_certain(flow, direction):
+                return Denial(flow, direction, decision)
+        return None
+
+    def find_for_all(self, peers: Selector, example: Flow, direction: Direction) -> Denial | None:
+        """Return the denial of an example, if its protocol and port are also denied with every one of some peers."""
+        pod = example.subject(direction)
+        chains = self._exact_chains(pod, direction)
+        decision = self._evaluator.decide_direction(example, direction)
+        if chains is None or decision.allowed:
+            return None
+        allowed = flows.all_of(peers, _same_port(example), flows.any_of(*flows.allowed_by_rule(chains).values()))
+        classes = PeerClasses(self._plan, self._snapshot).classes(selector_keys(allowed), pod.cluster)
+        if any(_may_hold(each, allowed) for each in classes):
+            return None
+        return Denial(example, direction, decision)
+
+    def _is_certain(self, flow: Flow, direction: Direction) -> bool:
+        pod = flow.subject(direction)
+        peer = flow.source if direction is Direction.INGRESS else flow.target
+        chains = self._exact_chains(pod, direction)
+        if chains is None or self._is_unread(peer.cluster, *_LABEL_PARTS):
+            return False
+        if self._knows_identity(pod, peer):
+            return True
+        if self._is_unread(pod.cluster, "remotes") or self._has_unlisted_backends(pod.cluster, flow):
+            return False
+        if direction is Direction.INGRESS and self._admits_after_snat(flow):
+            return False
+        return not _may_allow_at_run_time(chains, flow)
+
+    def _exact_chains(self, pod: Endpoint, direction: Direction) -> Sequence[flows.RuleChain] | None:
+        """Return a pod's rules; None if some that may apply to it were not read or are not modelled."""
+        return self._cached_chains((pod.cluster, pod.namespace, pod.name), direction)
+
+    def _build_exact_chains(self, key: tuple[str, str, str], direction: Direction) -> Sequence[flows.RuleChain] | None:
+        pod = self._pods[key]
+        if self._is_unread(pod.cluster, *_LABEL_PARTS, *_RULE_PARTS):
+            return None
+        if any(describe_rejected(self._snapshot, pod, direction)):
+            return None
+        chains = build_chains(self._evaluator, pod, direction)
+        return None if any(describe_unmodelled(self._evaluator, pod, direction, chains)) else chains
+
+    def _is_unread(self, cluster: str, *parts: str) -> bool:
+        return any(gap.region in (cluster, "") for gap in self._policies.gaps_in(*parts))
+
+    def _knows_identity(self, pod: Endpoint, peer: Endpoint) -> bool:
+        """Otherwise the engine has only the peer's address, which a DNS name or a Service may also stand for."""
+        is_cluster_mesh = self._snapshot.engine is Engine.CILIUM and self._snapshot.options.meshed
+        return peer.kind is EndpointKind.POD and (peer.cluster == pod.cluster or is_cluster_mesh)
+
+    def _has_unlisted_backends(self, cluster: str, flow: Flow) -> bool:
+        """A rule can refer to a Service without a selector, whose EndpointSlices are not read."""
+        for service in self._snapshot.services:
+            ports = {port for _, _, port in service.backends}
+            if service.cluster == cluster and service.selector is None and flow.port in ports:
+                return True
+        return False
+
+    def _admits_after_snat(self, flow: Flow) -> bool:
+        """Native CNIs masquerade traffic to other VPCs by default, and a policy may be written for that."""
+        source = flow.source
+        if self._snapshot.options.meshed or source.kind is not EndpointKind.POD:
+            return False
+        hosts = (each for each in self._snapshot.endpoints if each.kind is EndpointKind.HOST_POD)
+        any_node = self._plan.region(source.cluster).node_cidrs[0][-1]
+        address = next((each.address for each in hosts if same_node(each, source)), any_node)
+        node = Endpoint(source.node, EndpointKind.NODE, address, source.cluster, node=source.node)
+        translated = Flow(node, flow.target, flow.protocol, flow.port)
+        return self._evaluator.decide_direction(translated, Direction.INGRESS).allowed
+
+
+def _may_allow_at_run_time(chains: Sequence[flows.RuleChain], flow: Flow) -> bool:
+    """Return whether a rule for the flow's port has peers that only the engine resolves, such as DNS names."""
+    for chain in chains:
+        for match in chain.matches:
+            if match.action is CalicoAction.DENY or _RUN_TIME_KEYS.isdisjoint(selector_keys(match.flows)):
+                continue
+            if _may_hold(match.flows, _same_port(flow)):
+                return True
+    return False
+
+
+def _same_port(flow: Flow) -> Selector:
+    return flows.all_of(flows.with_protocol(flow.protocol), flows.among(flows.PORT, [flow.port]))
+
+
+def _may_hold(*conditions: Selector) -> bool:
+    try:
+        return bool(solve(*conditions, PACKETS))
+    except UndecidedError:
+        return True
