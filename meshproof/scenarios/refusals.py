@@ -6,7 +6,12 @@ from typing import Self
 
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.decision import decide_outcome
-from meshproof.model.disruption import DATABASE_CAN_REJOIN, POLICY_ALLOWS_CONNECTIONS, SURVIVORS_ARE_CONNECTED, Disruption
+from meshproof.model.disruption import (
+    DATABASE_CAN_REJOIN,
+    POLICY_ALLOWS_CONNECTIONS,
+    SURVIVORS_ARE_CONNECTED,
+    Disruption,
+)
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import Status, Verdict
 from meshproof.scenarios.preconditions import survival_requirements

@@ -6,11 +6,10 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from http import HTTPStatus
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import click
 
-from meshproof.cli.draft.environment import dns_label, draft_environment
+from meshproof.cli.draft.environment import dns_label, draft_environment, load_draft
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.config import default_kubeconfig, read_kubeconfig
 from meshproof.kube.errors import KubeconfigError, suppress_status
@@ -18,7 +17,6 @@ from meshproof.model.fleet import ClusterHandle
 from meshproof.model.tier import DECLARABLE
 from meshproof.provision.connection import connected
 from meshproof.provision.environment.errors import EnvironmentFileError, one_of
-from meshproof.provision.environment.file import load_environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.reporting.gate import EXIT_UNDECIDED
 from meshproof.storage.files import describe_write_error, write_text
@@ -85,7 +83,7 @@ def init(
     file = "FILE" if output == STDOUT else shlex.quote(str(output))
     step = "It is incomplete: resolve the problems above" if problems else "Compare its values with your design"
     summary = f"Wrote {'the file to stdout' if output == STDOUT else file}. {step}, then run `meshproof doctor {file}`."
-    click.echo("\n".join([*draft.unsupported, *problems, summary]), err=True)
+    click.echo("\n".join([*draft.notes, *draft.unsupported, *problems, summary]), err=True)
     return EXIT_UNDECIDED if problems or draft.unsupported else 0
 
 
@@ -137,10 +135,8 @@ def _check_clusters(handles: Sequence[ClusterHandle]) -> None:
 
 
 def _validate(text: str, output: Path) -> list[str]:
-    with TemporaryDirectory() as folder:
-        (copy := Path(folder, "draft.yaml")).write_text(text, encoding="utf-8")
-        try:
-            load_environment(copy, kubeconfigs=False)
-        except EnvironmentFileError as error:
-            return [problem.render(output) for problem in error.problems]
+    try:
+        load_draft(text)
+    except EnvironmentFileError as error:
+        return [problem.render(output) for problem in error.problems]
     return []

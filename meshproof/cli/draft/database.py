@@ -2,20 +2,19 @@
 
 Secrets are not read: a run finds them by their certificates.
 
-The flows are a fixed baseline, or the section from which the add-on generated its policy. The rules of existing
-policies are never examined, so that a rule that allows too much cannot become intent. Only the pods to which a policy
-applies decide whether the section is enabled.
+The flows are a fixed baseline, or the section from which the add-on generated its policy. `flows.py` then fits
+them to the network. The pods to which a policy applies decide whether the section is enabled.
 """
 
 import json
 import re
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
-from typing import Any
 
 from meshproof.analysis.parsers.cockroach import expanded_start
 from meshproof.analysis.policy.model import Direction
 from meshproof.cli.draft.document import Entries, Entry, assumed, estimated, merge, observed
+from meshproof.cli.draft.flows import PolicyDraft
 from meshproof.cli.draft.policies import ClusterPolicies, read_cluster_policies
 from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
@@ -131,14 +130,14 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
     return section
 
 
-def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[dict[str, Any], bool]:
-    """Return the section, and whether a policy in any cluster selects a database pod."""
+def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDraft:
+    """Return the section that the add-on was given, or else the baseline."""
     survey = next(each for each in regions.values() if each.members)
     clusters = [read_cluster_policies(each) for each in regions.values() if each.members]
     with survey.reading(f"the annotation {POLICY_INTENT}"):
         policies = [policy for each in clusters for policy in each.objects]
         if intent := _installed_intent(policies):
-            return _describe_intent(intent), True
+            return _describe_intent(intent)
     directions = {direction for each in clusters for direction in each.directions}
     region_label = _region_label(regions)
     key, value = _database_label(regions, clusters, region_label)
@@ -152,10 +151,10 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
         roles["dcs"] = observed(dcs, "the etcd pods of Patroni")
         allow.append(_flow(DATABASE, "dcs", [ETCD_PORT], same_region=True))
     label = observed(region_label, "the label of database pods that has their region, if any")
-    section = {"roles": roles, "allow": allow, "region_label": label}
+    options = {"region_label": label}
     if directions == {Direction.INGRESS}:
-        section["ingress_only"] = observed(True, "no policy restricts the database's egress")
-    return section, bool(directions)
+        options["ingress_only"] = observed(True, "no policy restricts the database's egress")
+    return PolicyDraft(roles, allow, options, enabled=bool(directions), is_baseline=True)
 
 
 def _database_label(
@@ -196,12 +195,13 @@ def _installed_intent(policies: Sequence[KubeObject]) -> PolicyPlan | None:
     return next(iter(intents), None)
 
 
-def _describe_intent(intent: PolicyPlan) -> dict[str, Any]:
+def _describe_intent(intent: PolicyPlan) -> PolicyDraft:
     source = "the file from which the add-on was installed"
     values = intent.dump()
     roles = {name: observed(role, source) for name, role in values.pop("roles", {}).items()}
     allow = [observed(flow, source) for flow in values.pop("allow", ())]
-    return {"roles": roles, "allow": allow} | {key: observed(value, source) for key, value in values.items()}
+    options = {key: observed(value, source) for key, value in values.items()}
+    return PolicyDraft(roles, allow, options, enabled=True, is_baseline=False)
 
 
 def _service_selector(survey: Survey) -> dict[str, str]:

@@ -2,10 +2,11 @@
 
 import dataclasses
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.cli.draft.cidrs import (
@@ -20,15 +21,21 @@ from meshproof.cli.draft.cni import read_cni
 from meshproof.cli.draft.database import database_section, locality_region, policy_section, read_database
 from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
-from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey
+from meshproof.cli.draft.flows import PolicyDraft, fit_flows
+from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey, SurveyedClusters
 from meshproof.cli.draft.unsupported import describe_unsupported
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
-from meshproof.model.fleet import ENABLED_BY, Capability
+from meshproof.model.fleet import ENABLED_BY, Capability, Fleet
 from meshproof.model.plan import GCP_MTU, Budgets, RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
+from meshproof.probes.observers.policy.objects import read_policies
+from meshproof.provision.environment.errors import EnvironmentFileError
+from meshproof.provision.environment.file import load_environment
+from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.providers.attach import cluster_handles
 
 CLOUDS = {"aws": "aws", "azure": "azure", "gce": "gcp"}
 """`underlay.cloud` by the scheme of a Node's providerID."""
@@ -58,7 +65,7 @@ _CANARIES = """\
   # canaries:
   #   orders: {database: shop, query: SELECT id FROM orders LIMIT 1}"""
 _POLICY = (
-    "A least-privilege baseline, NOT derived from the rules of your policies. A run reports any other flow that they "
+    "A least-privilege baseline, less what your policies deny. A run reports any other flow that they "
     "allow to or from the database. Add a role and a flow for each one that you intend, such as metrics "
     "({namespace: monitoring, service_account: prometheus}) or backups ({cidr: 203.0.113.0/24}, or a dns_name)."
 )
@@ -77,11 +84,18 @@ _OPT_INS = """\
 
 @dataclass(frozen=True)
 class Draft:
-    """The text of an environment file, what the user must complete, and why the design cannot be verified."""
+    """The text of an environment file.
+
+    Attributes:
+        problems: what the user must complete.
+        unsupported: why the design cannot be verified.
+        notes: how the flows differ from the baseline.
+    """
 
     text: str
     problems: tuple[str, ...]
     unsupported: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 def draft_environment(
@@ -113,12 +127,49 @@ def draft_environment(
     top["tier"] = Entry(tier, f"what a run may do: {', '.join(DECLARABLE)}; `meshproof doctor` compares them")
     if any(survey.node_values(K3S_ARGUMENTS) and survey.node_values(ETCD_ROLE) for survey in surveys):
         top["embedded_etcd"] = observed(True, "k3s nodes with the etcd role")
-    sections = list(_sections(_name_regions(surveys), login or {}))
+    regions = _name_regions(surveys)
+    database = database_section(regions)
+    sections = [list(render(top)), *_sections(regions, database, login or {})]
+    notes: tuple[str, ...] = ()
+    if database:
+        policy = _fitted_policy(policy_section(regions, database), sections, regions)
+        sections.append(_policy_lines(policy))
+        notes = tuple(map(one_line, policy.notes))
     problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
     unsupported = tuple(map(one_line, describe_unsupported(surveys)))
-    blocks = ([_HEADER], *map(comment, unsupported), todo, list(render(top)), *sections, [_OPT_INS])
-    return Draft("\n\n".join("\n".join(block) for block in blocks if block) + "\n", problems, unsupported)
+    blocks = ([_HEADER], *map(comment, unsupported), todo, *sections, [_OPT_INS])
+    return Draft(_join(blocks), problems, unsupported, notes)
+
+
+def load_draft(text: str) -> Environment:
+    """Parse and validate a draft. Raises EnvironmentFileError, or OSError if no temporary file can be written."""
+    with TemporaryDirectory() as folder:
+        (copy := Path(folder, "draft.yaml")).write_text(text, encoding="utf-8")
+        return load_environment(copy, kubeconfigs=False)
+
+
+def _join(blocks: Iterable[Sequence[str]]) -> str:
+    return "\n\n".join("\n".join(block) for block in blocks if block) + "\n"
+
+
+def _fitted_policy(policy: PolicyDraft, sections: list[list[str]], regions: Mapping[str, Survey]) -> PolicyDraft:
+    """Read and evaluate the policies as a run with these sections would."""
+    if not policy.enabled:
+        return policy
+    try:
+        environment = load_draft(_join([*sections, _policy_lines(policy)]))
+    except (EnvironmentFileError, OSError):  # the command reports that for the whole file
+        return policy
+    fleet = Fleet(environment.plan(), environment.provider.kind, cluster_handles(environment), frozenset())
+    return fit_flows(policy, fleet, read_policies(SurveyedClusters(fleet, regions)))
+
+
+def _policy_lines(policy: PolicyDraft) -> list[str]:
+    lines = list(render({"policy": {"roles": policy.roles, "allow": policy.allow, **policy.options}}))
+    if not policy.enabled:
+        lines = [*comment(_NO_POLICY), *(f"# {line}" for line in lines)]
+    return [line for text in (_POLICY, *policy.notes) for line in comment(text)] + lines
 
 
 def dns_label(text: str) -> str:
@@ -198,7 +249,7 @@ def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
     return {survey.region["name"].value: survey for survey in surveys}
 
 
-def _sections(regions: Mapping[str, Survey], login: Mapping[str, str]) -> Iterator[list[str]]:
+def _sections(regions: Mapping[str, Survey], database: Entries, login: Mapping[str, str]) -> Iterator[list[str]]:
     surveys = list(regions.values())
     yield [*render({"cni": {"kind": MISSING} | merge({each.context: each.cni for each in surveys})})]
     yield [*render({"regions": [_region(each) for each in surveys]})]
@@ -206,14 +257,11 @@ def _sections(regions: Mapping[str, Survey], login: Mapping[str, str]) -> Iterat
     yield [*render({"dns": merge({each.context: each.dns for each in surveys})})]
     rtt = assumed(f"{Budgets.rtt.total_seconds() * 1000:g}ms", "a longer round trip between pods fails the run")
     yield [*render({"budgets": {"rtt": rtt}})]
-    if not (database := database_section(regions)):
+    if not database:
         yield comment("No CockroachDB pods were found, so the database and its network policy are not verified.")
         return
     access = {key: Entry(value) for key, value in login.items()}
     yield [*render({"database": {**database, "access": access}}), _CANARIES, *([] if login else [_ACCESS])]
-    policy, enabled = policy_section(regions, database)
-    lines = list(render({"policy": policy}))
-    yield comment(_POLICY) + (lines if enabled else comment(_NO_POLICY) + [f"# {line}" for line in lines])
     if not login:
         yield [*comment(_SCOPE), *render({"scope": {"exclude": Entry([ENABLED_BY[Capability.DATABASE]])}})]
 

@@ -1,11 +1,12 @@
 """What has been read from one cluster so far."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from ipaddress import IPv4Network
+from typing import cast
 
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.cli.draft.document import Entries
@@ -14,7 +15,10 @@ from meshproof.kube.database import command_of
 from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.nodes import list_nodes
 from meshproof.kube.redaction import redact
+from meshproof.kube.view import PODS, SERVICES
+from meshproof.model.fleet import Fleet
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
+from meshproof.probes.runtime.clusters import Clusters
 
 K3S_ARGUMENTS = "k3s.io/node-args"
 REGION_LABEL = "topology.kubernetes.io/region"
@@ -93,6 +97,33 @@ class Survey:
         text = "\n".join([*commands, *sorted(self.node_values(K3S_ARGUMENTS))])
         match = re.search(rf'--{name}[= ",]+((?:[\da-f.:]+/\d+,?)+)', text)
         return match[1].split(",") if match else []
+
+
+class SurveyedClusters(Clusters):
+    """Lets an observer read the surveyed clusters under the names of their regions."""
+
+    def __init__(self, fleet: Fleet, regions: Mapping[str, Survey]) -> None:
+        super().__init__(fleet, "init")
+        self._surveys = regions
+
+    def cluster(self, region: str) -> Cluster:
+        """Return the survey's client, which does not list the pods and Services again."""
+        return cast(Cluster, _SurveyedCluster(region, self._surveys[region]))
+
+
+@dataclass(frozen=True, eq=False)
+class _SurveyedCluster:
+    region: str
+    survey: Survey
+
+    def items(self, path: str, **query: str) -> list[KubeObject]:
+        listed = {PODS: self.survey.pods, SERVICES: self.survey.services}
+        if listed.get(path) and not query:
+            return listed[path]
+        return self.survey.cluster.items(path, **query)
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self.survey.cluster, name)
 
 
 def labels_of(item: KubeObject) -> dict[str, str]:
