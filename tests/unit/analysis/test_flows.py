@@ -299,9 +299,17 @@ def test_workload_access_needs_no_pods_in_the_users_namespaces(network):
 def test_a_look_alike_that_policy_treats_differently_proves_nothing(network):
     network.access = False
     network.isolate("web", EAST, "Egress")
-    verdict = network.verdict("api")
+    verdict = network.verdict("api", expect="closed")
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "probes.workload_access" in verdict.observed
+
+
+def test_a_look_alike_does_not_overrule_the_denial_of_the_real_pod(network):
+    network.access = False
+    network.isolate("web", EAST, "Egress")
+    verdict = network.verdict("api")
+    assert verdict.outcome is Outcome.VIOLATED
+    assert "knp/shop/isolate" in verdict.observed
 
 
 def test_a_new_pod_that_policy_allows_is_not_known_to_be_blocked(network):

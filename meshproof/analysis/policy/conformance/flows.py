@@ -129,7 +129,6 @@ def check_allowed(
             *probe_gaps(enforcement),
             *unrepresentative,
             *_not_admitted_findings(not_admitted, predictor),
-            *_denied_client_findings(passed, predictor),
             *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
             *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
             *_coverage_gaps(plan, enforcement, flows, key, required),
@@ -313,15 +312,6 @@ def _not_admitted_findings(flows: list[ObservedFlow], predictor: PolicyPredictor
         policies = format_list(denial.isolated_by) or denial.decider
         observed = f"denied at the test pod itself by {policies}; `meshproof doctor` gives the remedy"
         yield Finding(flow_subject(group[0]), f"a conclusive probe of {format_flows(group)}", observed)
-
-
-def _denied_client_findings(passed: list[ObservedFlow], predictor: PolicyPredictor) -> list[Finding]:
-    findings: dict[str, Finding] = {}
-    for flow in passed:
-        if flow.target.role == DATABASE and (denial := predictor.denial_at_real_source(flow)):
-            observed = f"a test pod reaches {flow.port_label}, but {denial}"
-            findings.setdefault(denial, Finding(flow_subject(flow), "a result that applies to the real pods", observed))
-    return list(findings.values())
 
 
 def _unreachable_finding(group: list[ObservedFlow]) -> Finding:

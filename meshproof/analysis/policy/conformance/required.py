@@ -288,7 +288,7 @@ class RequiredConnections:
         groups = list(new)
         for role, region in product(self._other_roles(), self._regions):
             groups += self._workloads(role, region)
-        listed = []
+        listed: list[Participant] = []
         for group in groups:
             for pod in group.endpoints:
                 ipv4 = Participant(group.region, PeerKind.ROLE, pod.name, pod.address, group.role)

@@ -58,6 +58,6 @@ def test_ipv4_probes_do_not_verify_dual_stack(judge):
     assert "(IPv6): not probed" in verdict.observed
 
 
-def test_network_sets_without_ipv6_addresses_deny_the_peers():
+def test_a_rule_with_only_ipv4_cidrs_denies_a_dependency():
     verdict = test_database_pods_reach_peers_and_dependencies(PLAN, POLICIES, world.enforcement())
     assert {each.subject.endswith("(IPv6)") for each in verdict.violations} == {True}

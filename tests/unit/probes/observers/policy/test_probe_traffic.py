@@ -258,7 +258,7 @@ def test_a_denial_at_our_own_pod_is_no_evidence(cni):
 
 
 @pytest.mark.parametrize("cni", Cni)
-@pytest.mark.parametrize(("egress", "outcome"), [([{}], Outcome.MET), ([], Outcome.INCONCLUSIVE)])
+@pytest.mark.parametrize(("egress", "outcome"), [([{}], Outcome.MET), ([], Outcome.VIOLATED)])
 def test_an_admitted_test_pod_does_not_hide_that_the_real_clients_are_denied(cni, egress, outcome):
     plan = fleet_of(cni).plan
     of_clients = kubernetes("clients", "web", egress=egress)
@@ -272,7 +272,7 @@ def test_an_admitted_test_pod_does_not_hide_that_the_real_clients_are_denied(cni
         next(FlowEvaluator(plan, flows, policies).verdicts(flow)),
     ):
         assert verdict.outcome is outcome
-        assert ("web/front" in verdict.observed) is (outcome is Outcome.INCONCLUSIVE)
+        assert ("web/front" in verdict.observed) is (outcome is Outcome.VIOLATED)
 
 
 def test_the_manifest_need_not_select_a_pod_between_runs():
