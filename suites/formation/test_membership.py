@@ -322,7 +322,7 @@ def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdic
 
 
 @requirement("DB-FORM-007", skip_if=[skips.stand_in_without("join list: its members use etcd for discovery")])
-def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
+def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that every join list has only database nodes and covers all regions."""
     expected = "every join list leads to database nodes only, and to several of each region that has several"
     violations: list[Finding] = []

@@ -58,7 +58,7 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
 
 
-@requirement("DB-FORM-004")
+@requirement("DB-FORM-004", refutes_without=["database"])
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every region has the planned number of Ready pods, with passing health checks and durable stores."""
     unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
@@ -418,7 +418,7 @@ def _gib(size: int | None) -> str:
     return "no size" if size is None else f"{size / GIB:g} GiB"
 
 
-@requirement("DB-FORM-009")
+@requirement("DB-FORM-009", needs=["database-workload"], refutes_without=["database"])
 def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Workloads) -> Verdict:
     """Verify node versions and image tags."""
     versions = grouped((node.version, node) for node in current_nodes(plan, database) if node.version)

@@ -110,7 +110,11 @@ def _decided_by_capture(fleet: Fleet) -> Verdict | None:
     return missing_capability_verdict(fleet, frozenset({Capability.PROBE_TRAFFIC}))
 
 
-@requirement("NET-MTU-004", skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED, _decided_by_capture])
+@requirement(
+    "NET-MTU-004",
+    skip_if=[skips.NO_ENCAPSULATION, skips.ENCRYPTED, _decided_by_capture],
+    refutes_without=["reachability", "mtu"],
+)
 def test_tunnel_hides_the_routers(
     plan: Plan, fleet: Fleet, inventory: Inventory, addressing: Addressing, reachability: ReachabilityMatrix, mtu: Mtu
 ) -> Verdict:

@@ -50,7 +50,7 @@ _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_M
 _WRONG_AS_REMEDY = "Set the peer ASN to the planned one or, if the plan is wrong, correct `regions[].as_number`."
 
 
-@requirement("NET-ROUTE-002", skip_if=[_FULL_MESH])
+@requirement("NET-ROUTE-002", skip_if=[_FULL_MESH], refutes_without=["routing"])
 def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
     """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
     identities = {identity.region: identity for identity in configuration.identities}

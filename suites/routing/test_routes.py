@@ -140,7 +140,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
     )
 
 
-@requirement("NET-ROUTE-011", needs=["node-probes"])
+@requirement("NET-ROUTE-011", needs=["node-probes"], refutes_without=["forwarding", "routing", "node-probes"])
 def test_nodes_have_routes_to_remote_services(
     plan: Plan,
     inventory: Inventory,

@@ -54,7 +54,13 @@ _NO_OUTER_PACKETS = skips.not_applicable_if(
 )
 
 
-@requirement("NET-UNDR-006", needs=["cloud-network"], supplementary=True)
+@requirement(
+    "NET-UNDR-006",
+    needs=["cloud-network"],
+    supplementary=True,
+    skip_if=[skips.NO_PROBE_TRAFFIC],
+    refutes_without=["node-probes", "probe-traffic"],
+)
 def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow ICMP echo requests from remote nodes (NET-UNDR-006)."""
     return _check_ingress(
@@ -66,7 +72,13 @@ def test_security_groups_allow_ping(plan: Plan, inventory: Inventory, node_netwo
     )
 
 
-@requirement("NET-UNDR-010", needs=["cloud-network", "node-probes"], supplementary=True, skip_if=[_NO_TUNNEL])
+@requirement(
+    "NET-UNDR-010",
+    needs=["cloud-network", "node-probes"],
+    supplementary=True,
+    skip_if=[_NO_TUNNEL],
+    refutes_without=["node-probes"],
+)
 def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
     if plan.encrypted:
@@ -80,7 +92,13 @@ def test_security_groups_allow_tunnel(plan: Plan, inventory: Inventory, node_net
     return _check_ingress(plan, inventory, node_networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
 
 
-@requirement("NET-UNDR-011", needs=["cloud-network", "node-probes"], supplementary=True, skip_if=[skip_port_checks])
+@requirement(
+    "NET-UNDR-011",
+    needs=["cloud-network", "node-probes"],
+    supplementary=True,
+    skip_if=[skip_port_checks],
+    refutes_without=["routing", "node-probes"],
+)
 def test_security_groups_allow_required_ports(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks, routing: Routing
 ) -> Verdict:
@@ -105,7 +123,13 @@ def test_security_groups_allow_required_ports(
     return replace(verdict, warnings=tuple(warnings))
 
 
-@requirement("NET-MTU-002", needs=["cloud-network"], supplementary=True, skip_if=[_NO_OUTER_PACKETS])
+@requirement(
+    "NET-MTU-002",
+    needs=["cloud-network"],
+    supplementary=True,
+    skip_if=[_NO_OUTER_PACKETS, skips.NO_PROBE_TRAFFIC],
+    refutes_without=["probe-traffic"],
+)
 def test_security_groups_allow_pmtu_discovery(
     plan: Plan, inventory: Inventory, node_networks: CloudNetworks
 ) -> Verdict:

@@ -9,7 +9,7 @@ from meshproof.model.facts import COCKROACHDB
 from meshproof.model.verdict import Outcome
 from meshproof.suites.formation.test_membership import test_join_lists_cover_all_regions
 from tests.topologies import aws_calico
-from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
+from tests.unit.analysis.formation.database_world import at, change, command, join_list, workloads
 
 
 @pytest.fixture
@@ -19,7 +19,7 @@ def plan():
 
 def judge(plan, words, region="us-east-2"):
     facts = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words)), at(region))
-    return test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan))
+    return test_join_lists_cover_all_regions(plan, facts)
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_empty_command_is_inconclusive(plan):
 
 def test_missing_stateful_set_is_inconclusive(plan):
     facts = change(workloads(plan), "stateful_sets", lambda sts: None, at("us-east-2"))
-    assert test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan)).outcome is Outcome.INCONCLUSIVE
+    assert test_join_lists_cover_all_regions(plan, facts).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("entries", "advisory"), [(slice(-2), True), (slice(1), False)])
@@ -159,7 +159,7 @@ def test_variables_of_the_join_list(plan, words, outcome):
     facts = change(
         workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words), variables=variables)
     )
-    assert test_join_lists_cover_all_regions(plan, facts, cockroachdb(plan)).outcome is outcome
+    assert test_join_lists_cover_all_regions(plan, facts).outcome is outcome
 
 
 @pytest.mark.parametrize(
