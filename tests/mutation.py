@@ -30,6 +30,7 @@ SOURCES = (
     "meshproof/analysis",
     "provision/outages",
     "meshproof/model/decision.py",
+    "meshproof/scenarios/refusals.py",
     "meshproof/reporting",
     "meshproof/gathering",
     "meshproof/kube",

@@ -40,9 +40,8 @@ from meshproof.probes.database.workload import CATALOG_QUERY
 from meshproof.probes.observers.formation.workloads import sample_pods
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
-from meshproof.storage.facts import GATHERING, OUTAGE_PREFIX
 from meshproof.storage.run_folder import Run
-from meshproof.storage.safety import stop_disruptions
+from meshproof.storage.safety import last_outage, stop_disruptions
 
 POLL_INTERVAL = timedelta(seconds=10)
 """CockroachDB refreshes its metrics no faster."""
@@ -271,11 +270,14 @@ def wait_for_degradation(
 ) -> str:
     """Poll until the stop condition trips, and return the reason; return "" once `finished` is set."""
     condition = StopCondition(plan, first_pods)
+    outage = last_outage(run)
     while True:
         # The outage runner knows which effects are predicted, and watches the database until it has recovered.
-        if any(run.facts.glob(f"{OUTAGE_PREFIX}*{GATHERING}")):
+        result = None if last_outage(run).active else poll()
+        previous, outage = outage, last_outage(run)
+        if result is None or outage != previous:  # an outage may have begun during the poll
             condition = StopCondition(plan)
-        elif reason := condition.evaluate(poll(), time.monotonic()):
+        elif reason := condition.evaluate(result, time.monotonic()):
             return reason
         if finished.wait(POLL_INTERVAL.total_seconds()):
             return ""

@@ -53,7 +53,7 @@ def require_recreation(
 
 
 def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject]) -> Established:
-    """Establish that no rollout, scale-down or drain is about to take one of the pods that must survive an outage."""
+    """Establish that no rollout, scale-down, drain or eviction is about to take a pod that must survive an outage."""
     stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
     nodes = cluster.items("/api/v1/nodes")
     for pod in pods:
@@ -61,13 +61,15 @@ def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeOb
         with reading(f"the state of pod {name}"):
             kind, controller = controller_of(pod)
             try:
-                _require_uncordoned(pod, _by_name(nodes)[pod["spec"]["nodeName"]])
+                _require_healthy_node(pod, _by_name(nodes)[pod["spec"]["nodeName"]])
                 if kind == STATEFUL_SET:
                     _require_same_replica(pod, _by_name(stateful_sets)[controller], scale_down=False)
             except PreconditionError as error:
                 what = f"pod {name} must survive the outage, but may stop during it"
                 raise PreconditionError(what, observed=error.observed, remedy=error.remedy) from None
-    return Established("Survivors", f"{cluster.region}: no rollout is pending, and no database node is cordoned")
+    return Established(
+        "Survivors", f"{cluster.region}: no rollout is pending, and no node is cordoned or under pressure"
+    )
 
 
 def require_stateless_recreation(cluster: Cluster, pods: Iterable[KubeObject]) -> list[Established]:
@@ -131,21 +133,23 @@ def _require_same_replica(pod: KubeObject, stateful_set: KubeObject, *, scale_do
         raise PreconditionError(_CHANGED, observed=observed, remedy=_FINISH_ROLLOUT)
 
 
-def _require_uncordoned(pod: KubeObject, node: KubeObject) -> None:
+def _require_healthy_node(pod: KubeObject, node: KubeObject) -> None:
+    """A node that is not Ready or is under pressure evicts pods, and takes no new ones."""
+    subject = f"node {node['metadata']['name']} of pod {pod['metadata']['name']}"
     if is_cordoned(node):
-        observed = f"node {node['metadata']['name']} of pod {pod['metadata']['name']} is cordoned or is being removed"
+        observed = f"{subject} is cordoned or is being removed"
         raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="uncordon the node, or finish draining it")
+    conditions = {each["type"]: each["status"] for each in node["status"]["conditions"]}
+    for condition, healthy in _HEALTHY_NODE.items():
+        if conditions[condition] != healthy:
+            raise PreconditionError(_NOT_SCHEDULED, observed=f"{subject} has {condition}={conditions[condition]}")
 
 
 def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
     """Return the node's name. A local volume, anti-affinity or a lack of room can rule out every other node."""
     name = str(node["metadata"]["name"])
     subject = f"node {name} of pod {pod['metadata']['name']}"
-    _require_uncordoned(pod, node)
-    conditions = {each["type"]: each["status"] for each in node["status"]["conditions"]}
-    for condition, healthy in _HEALTHY_NODE.items():
-        if conditions[condition] != healthy:
-            raise PreconditionError(_NOT_SCHEDULED, observed=f"{subject} has {condition}={conditions[condition]}")
+    _require_healthy_node(pod, node)
     taints = ", ".join(f"{taint['key']}:{taint['effect']}" for taint in node["spec"].get("taints", ())) or "none"
     if not (may_run_on(node, pod["spec"]) and matches_node_affinity(node, pod["spec"])):
         observed = f"{subject} no longer matches its tolerations, nodeSelector or node affinity (taints: {taints})"

@@ -1,7 +1,7 @@
 """Pass the one disruption that a check has declared to the guard, together with its preconditions."""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
@@ -47,6 +47,17 @@ class Disruptor:
     accepted: Collection[str] = ()
     restarts: RestartHistory = field(default_factory=RestartHistory)
 
+    def wait_for_catch_up(self, report: Callable[[str], None]) -> None:
+        """Wait for the nodes that the run has hit, if the disruption may stop or cut off another.
+
+        Call it before the check starts its measurements, which would expire meanwhile.
+        """
+        declared = self.declared
+        if declared and (declared.affects_database or declared.consent is Capability.CNI_DISRUPTION):
+            with suppress(OutageError):  # `applied` reports the refusal
+                self.guard.require_permission()
+                self.restarts.wait_for_catch_up(self.guard.fleet.plan, (), report)
+
     @contextmanager
     def applied(
         self,
@@ -74,6 +85,8 @@ class Disruptor:
         try:
             with self.guard.applied(description, plan, ttl=component_ttl(fleet.plan), precondition=require_safe):
                 self.restarts.record(stopped)
+                if disruption.affects_database:
+                    self.restarts.record_lag(regions)
                 yield
         except (OutageError, PreconditionError, QuorumLossError) as error:
             raise RequirementInconclusive(on_one_line(str(error))) from error

@@ -10,7 +10,7 @@ from datetime import timedelta
 from meshproof.analysis.formation.members import count_planned_nodes, database_of
 from meshproof.analysis.service.headroom import require_headroom
 from meshproof.analysis.service.health import describe_failure
-from meshproof.analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
+from meshproof.analysis.survival.impact import describe_impact, predict_impact, refusal_remedy
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import log
 from meshproof.model.catalogue import Catalogue
@@ -26,7 +26,7 @@ from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.scenarios.restarts import RestartHistory
 
 LAST_CHECK = timedelta(seconds=10)
-"""The wait for health just before the injection. It allows for one failed request, and not for a recovery."""
+"""The wait for health just before the injection. It allows for a second reading, and not for a recovery."""
 
 FAILOVER = "DB-SURV-001"
 PLACEMENT = frozenset({"DB-FORM-003", "DB-FORM-014", "DB-SURV-012"})
@@ -83,7 +83,9 @@ def require_healthy(
         except ProbeError as error:
             return str(error)
 
-    if reason := poll(problem, until=lambda reason: not reason, within=within):
+    # The wait counts from the end of the first reading, as does the time for which an adapter repeats its result.
+    reason = problem() and poll(problem, until=lambda reason: not reason, within=within)
+    if reason:
         raise PreconditionError(
             f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s", observed=reason
         )
@@ -123,10 +125,9 @@ def require_survival(
     with reading("the placement of the ranges"):
         placement = replace(database.read_placement(), pods=tuple((pod.region, pod.name) for pod in list_pods()))
     impact = predict_impact(plan, placement, mode, regions)
-    if options := missing_acceptance(impact, accepted):
+    if remedy := refusal_remedy(impact, accepted):
         raise QuorumLossError(
-            f"refused for {format_list(regions)}, and no fault was injected: {describe_impact(impact)}; "
-            f"to accept that, pass {options}"
+            f"refused for {format_list(regions)}, and no fault was injected: {describe_impact(impact)}; {remedy}"
         )
     # After the placement, because listing the ranges can take minutes.
     health = require_healthy(plan, database, list_pods, within, client_problem)

@@ -88,11 +88,11 @@ def unmet_findings(requirement: Requirement, verdict: Verdict) -> list[Unmet]:
 
 
 def _describe(finding: Unmet, requirement: Requirement) -> str:
-    if finding.status.is_gap:
-        text = f"{requirement.id} must be met first, and is not verified: {finding.observed}. Make it verifiable"
-    elif finding.status is Status.ADVISORY:
-        text = f"{requirement.id} has an advisory: {finding.observed}. {requirement.risk} Fix it"
+    see = f"(see `meshproof explain {requirement.id}`)"
+    if finding.status.is_gap:  # no waiver is offered: a timeout or a right may be all that is missing
+        return f"{requirement.id} must be met first, and is not verified: {finding.observed}. Make it verifiable {see}"
+    if finding.status is Status.ADVISORY:
+        text = f"{requirement.id} has an advisory: {finding.observed}. {requirement.risk} Fix it {see}"
     else:
-        text = f"{requirement.id} is violated: {finding.observed}. Fix it"
-    text += f" (see `meshproof explain {requirement.id}`)"
+        text = f"{requirement.id} is violated: {finding.observed}. Fix it {see}"
     return f"{text}, or add a waiver for the object '{finding.subject}'" if finding.subject else text

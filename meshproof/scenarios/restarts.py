@@ -1,7 +1,10 @@
-"""Refuse an outage soon after a surviving member has restarted: a rolling restart looks healthy in its pauses."""
+"""Keep a fault from following soon after the return of a node that must survive it.
+
+A restart by anyone else refuses the fault: a rolling restart looks healthy in its pauses. After its own, a run waits.
+"""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from math import ceil
@@ -13,15 +16,24 @@ from meshproof.analysis.survival.availability import HITLESS_MODES
 from meshproof.analysis.survival.impact import SINGLE_POD_MODES
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, DatabasePod
 from meshproof.model.fleet import Fleet, OutageMode
-from meshproof.model.formatting import grouped
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import Plan
 from meshproof.model.preconditions import Established, PreconditionError, reading
+from meshproof.polling import poll
 from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import Run
 from meshproof.storage.serialization import from_json, to_json
 
 MIN_UPTIME = {COCKROACHDB: timedelta(minutes=5), POSTGRESQL: timedelta(minutes=1)}
 """Longer than the pause between two pods of a rolling restart or node upgrade. The stand-in restarts in seconds."""
+
+CATCH_UP = {COCKROACHDB: MIN_UPTIME[COCKROACHDB], POSTGRESQL: timedelta(0)}
+"""The time that returned replicas get to catch up. `ranges_underreplicated` follows node liveness, and not their lag.
+
+Source: github.com/cockroachdb/cockroach/issues/102837. The stand-in is healthy only with a synchronous standby.
+"""
+
+_PROGRESS_INTERVAL = timedelta(seconds=5)
 
 
 @dataclass(frozen=True)
@@ -32,16 +44,18 @@ class _OwnRestarts:
         containers: (pod UID, start time) of the containers that it has caused to start.
         stopped: the pods, as they were before, whose successors have not been seen yet.
         all_pods: it has created the environment, and has not seen its pods yet.
+        lagging: the regions in which it has stopped or cut off a node since it last waited for `CATCH_UP`.
     """
 
     containers: tuple[tuple[str, str], ...] = ()
     stopped: tuple[DatabasePod, ...] = ()
     all_pods: bool = False
+    lagging: tuple[str, ...] = ()
 
     def with_successors(self, pods: Sequence[DatabasePod]) -> "_OwnRestarts":
         """Add the containers that have replaced the stopped ones, given the pods of a healthy database."""
         successors = [pod for pod in pods if self.all_pods or self._is_successor(pod, pods)]
-        return _OwnRestarts((*self.containers, *map(_container, successors)))
+        return _OwnRestarts((*self.containers, *map(_container, successors)), lagging=self.lagging)
 
     def _is_successor(self, pod: DatabasePod, pods: Sequence[DatabasePod]) -> bool:
         stopped = {each.name: each for each in self.stopped if each.region == pod.region}
@@ -88,6 +102,34 @@ class RestartHistory:
         """Record that a fault has hit these pods, which were listed before it."""
         own = self._load()
         self._store(replace(own, stopped=(*own.stopped, *(replace(pod, command=(), variables=()) for pod in stopped))))
+        self.record_lag(pod.region for pod in stopped)
+
+    def record_lag(self, regions: Iterable[str]) -> None:
+        """Record that nodes of these regions have missed writes."""
+        own = self._load()
+        self._store(replace(own, lagging=tuple(sorted({*own.lagging, *regions}))))
+
+    def wait_for_catch_up(self, plan: Plan, lost: Collection[str], report: Callable[[str], None]) -> None:
+        """Wait for `CATCH_UP` if the next fault relies on nodes that an earlier one has hit. They must have returned.
+
+        Args:
+            plan: names the engine.
+            lost: the regions that the next fault takes entirely, so that their lag does not matter.
+            report: called with the state of the wait.
+        """
+        needed = [region for region in self._load().lagging if region not in lost]
+        if not needed:
+            return
+        deadline = time.monotonic() + catch_up_time(plan).total_seconds()
+
+        def is_over() -> bool:
+            remaining = deadline - time.monotonic()
+            if remaining > 0:
+                report(f"letting the replicas in {format_list(needed)} catch up; {ceil(remaining)} s left")
+            return remaining <= 0
+
+        poll(is_over, wait=_PROGRESS_INTERVAL)
+        self._store(replace(self._load(), lagging=()))
 
     def _load(self) -> _OwnRestarts:
         if self._file and self._file.exists():
@@ -98,6 +140,11 @@ class RestartHistory:
         self._own = own
         if self._file:
             write_text(self._file, to_json(own))
+
+
+def catch_up_time(plan: Plan) -> timedelta:
+    """Return `CATCH_UP` for the plan's database; zero without one."""
+    return CATCH_UP[plan.database.engine] if plan.database else timedelta(0)
 
 
 def target_pods(pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str]) -> list[DatabasePod]:

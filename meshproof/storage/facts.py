@@ -59,6 +59,11 @@ def write_outage_state(folder: Path, name: str, state: str) -> None:
         (folder / f"{OUTAGE_PREFIX}{name}{GATHERING}").write_text(f"outage {name}: {state}", encoding="utf-8")
 
 
+def clear_outage_state(folder: Path, name: str) -> None:
+    """Remove what `write_outage_state` has written."""
+    (folder / f"{OUTAGE_PREFIX}{name}{GATHERING}").unlink(missing_ok=True)
+
+
 def read_outage_state(folder: Path) -> str:
     """Return the state of the running outage, or ""."""
     for marker in folder.glob(f"{OUTAGE_PREFIX}*{GATHERING}"):

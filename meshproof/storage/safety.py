@@ -12,6 +12,7 @@ from meshproof.storage.serialization import from_json, to_json
 
 _STOP = "stop-reason.txt"
 _UNMET = "unmet"
+_LAST_OUTAGE = ".last-outage.json"
 
 
 def stop_disruptions(run: Run, reason: str) -> None:
@@ -24,6 +25,30 @@ def stop_reason(run: Run) -> str:
     """Return the reason given to `stop_disruptions`; "" if the run may go on."""
     path = run.folder / _STOP
     return path.read_text(encoding="utf-8") if path.exists() else ""
+
+
+@dataclass(frozen=True)
+class LastOutage:
+    """The latest outage of a run. It is `active` from just before its injection until the end of its recovery."""
+
+    name: str = ""
+    active: bool = False
+
+
+def begin_outage(run: Run, name: str) -> None:
+    """Suspend the stop condition, which would take the intended effects of an outage for harm."""
+    write_text(run.folder / _LAST_OUTAGE, to_json(LastOutage(name, active=True)))
+
+
+def end_outage(run: Run) -> None:
+    """Resume the stop condition, if it was suspended."""
+    write_text(run.folder / _LAST_OUTAGE, to_json(LastOutage(last_outage(run).name)))
+
+
+def last_outage(run: Run) -> LastOutage:
+    """Return what `begin_outage` and `end_outage` have recorded."""
+    path = run.folder / _LAST_OUTAGE
+    return from_json(LastOutage, path.read_bytes()) if path.exists() else LastOutage()
 
 
 @dataclass(frozen=True)

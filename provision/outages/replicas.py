@@ -108,7 +108,13 @@ class RestoreReplicas:
             raise self._not_restored("the record is old, and the workload is not as the outage left it", change)
 
     def _describe(self, current: KubeObject, action: str) -> str:
-        if replicas := current["spec"]["replicas"]:
+        replicas = current["spec"]["replicas"]
+        if replicas not in (0, self.replicas):
+            return RollbackRemark(
+                f"{self.region}: {self} had {self.replicas} replicas, was scaled to {replicas} during the outage, "
+                f"and stays so; to restore it: {self._scale_command}"
+            )
+        if replicas:
             line, own_changes = f"{self.region}: {self} has {replicas} replicas", 2
         else:
             line, own_changes = f"{self.region}: {self} {action} to {self.replicas}", 1
@@ -131,9 +137,13 @@ class RestoreReplicas:
             f"{reason}, so it was not scaled back",
             where=f"{self.region}: {self}",
             observed=observed,
-            remedy=f"if it should run: kubectl --context {self.context} -n {self.namespace} "
-            f"scale {self.resource} {self.name} --replicas={self.replicas}",
+            remedy=f"if it should run: {self._scale_command}",
         )
+
+    @property
+    def _scale_command(self) -> str:
+        kubectl = f"kubectl --context {self.context} -n {self.namespace}"
+        return f"{kubectl} scale {self.resource} {self.name} --replicas={self.replicas}"
 
     def change_of(self, current: KubeObject, *, scaled_down: bool) -> str:
         """Describe what others have done to the workload before or, with `scaled_down`, after the outage's change."""
@@ -202,7 +212,7 @@ def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> No
     """
     arguments = (delay.total_seconds(), workload.replicas, workload.uid, workload.generation + 1)
     template = timer_template(fleet, workload.timer, workload.path, *arguments)
-    remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"
+    remedy = "apply the output of `meshproof rbac FILE --disruption`"
     with connected(fleet.cluster(workload.region), OutageError) as api:
         try:
             api.get(f"/api/v1/namespaces/{workload.timer_namespace}/serviceaccounts/{TIMER_ACCOUNT}")

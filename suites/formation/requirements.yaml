@@ -191,7 +191,9 @@ requirements:
         Reads the heartbeat latencies in `crdb_internal.kv_node_status`, or the WAL senders that Patroni reports for the
         primary. Replaced nodes are ignored.
       met: Every node reports a latency to every other node, or every standby is streaming from the primary.
-      violated: A node lists a peer without a latency, or a standby is not streaming.
+      violated: >-
+        A node lists a peer without a latency, `rpc_connection_unhealthy` stays above 0 for 20 s although all nodes are
+        live, or a standby is not streaming.
       inconclusive: >-
         The status could not be read, a connection is not reported, or Patroni does not have exactly one primary.
     remedy: Check routes, network policy and certificates between the two regions, in the direction of the finding.

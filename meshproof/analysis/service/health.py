@@ -187,9 +187,19 @@ def check_links(plan: Plan, database: Database) -> Verdict:
         measured=format_values(
             f"{source} -> {target}: {len(links)} healthy" for (source, target), links in pairs.items()
         ),
-        violations=violations,
+        violations=violations or list(failing_heartbeats(database)),
         gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
     )
+
+
+def failing_heartbeats(database: Database) -> Iterator[Finding]:
+    """Yield the nodes whose gauge counts broken connections. The latencies in `database.links` can be stale."""
+    if not database.nodes or not all(node.live for node in database.nodes):
+        return  # the gauge also counts the connections to a node that was replaced
+    for count in database.counts:
+        if count.broken_links:
+            observed = f"{BROKEN_LINKS.what}: {count.broken_links} ({BROKEN_LINKS.metric})"
+            yield Finding(node_subject(database, count.node), "healthy connections", observed, cause=BROKEN_LINKS.cause)
 
 
 def _expected_links(database: Database) -> list[tuple[str, str]]:

@@ -52,6 +52,8 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     required = [unit for unit in in_use if not is_declared(plan, unit)]
     exempt = tuple(sorted(set(lost).difference(*map(_databases, required))))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
+    if lost and mode in SINGLE_POD_MODES and not database.nodes:
+        unknown = unknown or "the nodes could not be read, so any voter may be in a target pod"
     if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
         units = [unit for unit in units if any(each.region not in ("", *regions) for each in unit.replicas)]
     return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), count_ranges(units), unknown, exempt)
@@ -69,10 +71,16 @@ def describe_impact(impact: Impact) -> str:
     return "; ".join(filter(None, parts)) or "no range loses quorum"
 
 
-def missing_acceptance(impact: Impact, accepted: Collection[str]) -> str:
-    """Return the options that must be added before the outage may be injected, or ""."""
-    names = [ALL] if impact.unknown else [name for name in impact.databases if name not in accepted]
-    return "" if ALL in accepted else " ".join(f"--accept-quorum-loss {shlex.quote(name)}" for name in names)
+def refusal_remedy(impact: Impact, accepted: Collection[str]) -> str:
+    """Return what must be done before the outage may be injected, or "". It offers to accept only a known loss."""
+    names = [name for name in impact.databases if name not in accepted]
+    if ALL in accepted or not (names or impact.unknown):
+        return ""
+    if impact.unknown:
+        return "correct that first; `meshproof doctor FILE` tries the statements and prints missing grants"
+    if UNKNOWN in names:
+        return "let the user of database.access see all tables; `meshproof doctor FILE` prints missing grants"
+    return "to accept that, pass " + " ".join(f"--accept-quorum-loss {shlex.quote(name)}" for name in names)
 
 
 def _databases(unit: Placement) -> set[str]:

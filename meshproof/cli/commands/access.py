@@ -276,7 +276,7 @@ def _needed_policies(fleet: Fleet, region: str, cluster: Cluster, traffic: Probe
             "the network policies could not be read, so those for the probes were not updated",
             where=region,
             observed=gap.error,
-            remedy="run the command again, or pass --no-network-policy",
+            remedy="run the command again, as a user who may list them",
         )
     if not (restricted := traffic.restricted(region)):
         return []

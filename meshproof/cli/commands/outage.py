@@ -16,7 +16,7 @@ import click
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.headroom import require_headroom
 from meshproof.analysis.service.measure import coverage_remarks
-from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact, missing_acceptance, predict_impact
+from meshproof.analysis.survival.impact import SINGLE_POD_MODES, describe_impact, predict_impact, refusal_remedy
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.cli.coverage import disruptive_checks
 from meshproof.cli.output import StatusLine
@@ -49,7 +49,7 @@ from meshproof.reporting.html.outages import TITLES
 from meshproof.reporting.loader import COMPLIANCE_JSON, load_run
 from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy
 from meshproof.scenarios.refusals import Prerequisites
-from meshproof.scenarios.restarts import RestartHistory
+from meshproof.scenarios.restarts import RestartHistory, catch_up_time
 from meshproof.scenarios.survival.experiments import (
     Experiment,
     FaultDurations,
@@ -124,10 +124,16 @@ def plan(
         *(f"WARNING: {remark}." for remark in (coverage_remarks(fleet.plan) if experiments else ())),
         "The primary region is that of your databases, or else the one that leads the temporary test database.",
         "They run one at a time. Just before each, all of this is established again.",
+        *_describe_catch_up(fleet),
         f"If the run is killed, `meshproof heal {file}` rolls back, on any machine.",
     ]
     click.echo(redact("\n".join(lines)))
     return int(writer.refused)
+
+
+def _describe_catch_up(fleet: Fleet) -> Iterator[str]:
+    if seconds := catch_up_time(fleet.plan).total_seconds():
+        yield f"Database nodes that have returned get {seconds:g} s to catch up before a fault that they must survive."
 
 
 def _needed_experiments(fleet: Fleet, selection: OutageSelection, checks: Iterable[Check]) -> list[Experiment]:
@@ -227,7 +233,7 @@ class PlanWriter:
         impacts = {
             regions: predict_impact(plan, self._state.placement, experiment.mode, regions) for regions in candidates
         }
-        self.refused |= any(missing_acceptance(impact, self._accepted) for impact in impacts.values())
+        self.refused |= any(refusal_remedy(impact, self._accepted) for impact in impacts.values())
         yield from describe(self._fleet, self._state.placement, experiment, impacts, self._accepted)
         if experiment.mode in _SIDE_EFFECTS:
             yield f"   Others:    {_SIDE_EFFECTS[experiment.mode]}"
@@ -255,9 +261,9 @@ class PlanWriter:
             yield from self._establish(lambda: stop().verify_targets())
         if declared is DELETE_DATABASE_POD and self._fleet.database:
             impact = predict_impact(plan, self._state.placement, OutageMode.SHUTDOWN, regions)
-            if options := missing_acceptance(impact, self._accepted):
+            if remedy := refusal_remedy(impact, self._accepted):
                 self.refused = True
-                yield f"   REFUSED:   without {options}: {describe_impact(impact)}"
+                yield f"   REFUSED:   {describe_impact(impact)}; {remedy}"
             yield from self._health(OutageMode.SHUTDOWN, [regions])
             yield from self._dry_run(OutageRequest(OutageMode.SHUTDOWN, regions))
 
@@ -320,7 +326,7 @@ def describe(
         limit = {OutageMode.PODS: None, **dict.fromkeys(SINGLE_POD_MODES, 1)}.get(mode, 0)
         if pods := [pod for at in regions for pod in sorted(x for x in database.pods if x[0] == at)[:limit]]:
             yield f"   Targets:   {', '.join(map('/'.join, pods))}"
-        refusal = f"; REFUSED without {options}" if (options := missing_acceptance(impact, accepted)) else ""
+        refusal = f"; REFUSED: {remedy}" if (remedy := refusal_remedy(impact, accepted)) else ""
         yield f"   Impact:    {'if in ' * (len(impacts) > 1)}{format_list(regions)}: {describe_impact(impact)}{refusal}"
     timers = {OutageMode.PODS: fleet.outage_timer, **dict.fromkeys(PARTITION_MODES, bool(fleet.partition_image))}
     if mode not in _ROLLBACKS:

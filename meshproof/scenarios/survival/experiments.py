@@ -1,6 +1,6 @@
 """Define the outage experiments of a run, map requirements to them, and derive how long they last.
 
-Requirements share outages to keep the disruption short. They run back to back, which also tests repeated failover.
+Requirements share outages to keep the disruption short. They run in one series, which also tests repeated failover.
 An outage's duration follows from the plan's budgets and the engine's timeouts.
 """
 
@@ -22,6 +22,7 @@ from meshproof.model.verdict import Outcome, Verdict, not_tested
 from meshproof.probes.database.interface import OPERATION_TIMEOUTS
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import PARTITION_MODES
+from meshproof.scenarios.restarts import catch_up_time
 
 DEFAULT_HOLDS = {COCKROACHDB: timedelta(seconds=60)}
 """Leases and liveness expire within 9 s, but a range's circuit breaker trips only after 60 s.
@@ -290,6 +291,8 @@ def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[
 
 def longest_series(plan: Plan, experiments: Iterable[Experiment]) -> timedelta:
     """Return an upper bound on the time for all experiments."""
-    return sum(
-        (PREPARATION + FaultDurations.of(plan, each).ttl + plan.budgets.rejoin for each in experiments), timedelta(0)
-    )
+    total = timedelta(0)
+    for each in experiments:
+        faults = 1 + len(trial_regions(plan, each.mode, each.regions(plan, primary="")))
+        total += PREPARATION + faults * catch_up_time(plan) + FaultDurations.of(plan, each).ttl + plan.budgets.rejoin
+    return total

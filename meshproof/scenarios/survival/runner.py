@@ -29,7 +29,7 @@ from meshproof.analysis.survival.availability import (
     longest_stall,
     select_operations,
 )
-from meshproof.analysis.survival.impact import SYSTEM, spared_canaries
+from meshproof.analysis.survival.impact import SINGLE_POD_MODES, SYSTEM, spared_canaries
 from meshproof.analysis.survival.interruptions import NEGLIGIBLE_S, STABLE_S
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.analysis.survival.survivors import SurvivorLoss, SurvivorState, lost_survivor
@@ -51,7 +51,7 @@ from meshproof.probes.database.interface import (
     SessionError,
 )
 from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
-from meshproof.scenarios.preconditions import LAST_CHECK, failing_canary, read_load, require_healthy, require_survival
+from meshproof.scenarios.preconditions import LAST_CHECK, read_load, require_healthy, require_survival
 from meshproof.scenarios.restarts import RestartHistory, target_pods
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority, trial_regions
 from meshproof.scenarios.survival.history import HistoryRecorder
@@ -109,6 +109,10 @@ class ExperimentTiming:
     min_recovered_acks: int = 2
 
 
+_TRIAL_TIMING = ExperimentTiming(steady=timedelta(0), min_acks=0)
+"""A trial restart begins as soon as every client has been served."""
+
+
 @dataclass(frozen=True)
 class ExperimentContext:
     """The dependencies and settings of an experiment.
@@ -119,6 +123,7 @@ class ExperimentContext:
         accepted: the databases whose loss of quorum the user has accepted.
         stop: called with the reason if an outage does harm. `outages` must refuse all faults from then on.
         progress: called with the name of the experiment and a description of its state, whenever that changes.
+        before_injection: called with its name when the fault is imminent. The runner watches the database from then on.
     """
 
     plan: Plan
@@ -132,11 +137,12 @@ class ExperimentContext:
     accepted: frozenset[str] = frozenset()
     stop: Callable[[str], None] = lambda _reason: None
     progress: Callable[[str, str], None] = lambda _name, _state: None
+    before_injection: Callable[[str], None] = lambda _name: None
     restarts: RestartHistory = field(default_factory=RestartHistory)
 
 
 class OutageRunner:
-    """Runs experiments back to back under one shared workload."""
+    """Runs experiments one after another under one shared workload."""
 
     def __init__(self, context: ExperimentContext) -> None:
         self._context = context
@@ -233,8 +239,9 @@ class _ExperimentRun:
     def run(self) -> Outage:
         context, experiment = self._context, self._experiment
         tried = self._try_restarts()
+        self._wait_for_catch_up(tried or experiment.regions(context.plan, context.database.primary_region()))
         started, wall = time.monotonic(), time.time()
-        with self._recording() as history:
+        with self._recording(experiment.name) as history:
             self._report("recording the baseline")
             samples = context.monitor.start()
             self._workload.local = self._multi_active
@@ -242,6 +249,7 @@ class _ExperimentRun:
             self._record_baseline(history)
             before, primary = context.monitor.pods(), context.database.primary_region()
             targets = tried or experiment.regions(context.plan, primary)
+            self._wait_for_catch_up(targets)  # the primary region may have changed
             self._survivors = [pod for pod in before if pod.region not in targets]
             polled = self._with_readiness(targets)
             history.wait(lambda: all(any_ready(samples, region) for region in polled), context.timing.min_fault)
@@ -298,17 +306,34 @@ class _ExperimentRun:
         if not trial_regions(context.plan, mode, self._regions):
             return ()
         targets = self._experiment.regions(context.plan, context.database.primary_region())
-        request = OutageRequest(mode, targets, ttl=self._durations.ttl)
-        precondition = partial(self._require_survival, targets, partial(failing_canary, context.plan, context.database))
         for region in trial_regions(context.plan, mode, targets):
+            self._wait_for_catch_up([region])
             self._report(f"restarting one pod of {region} as a trial")
-            nodes = _live_nodes(context.database)
-            pod = target_pods(context.monitor.pods(), OutageMode.PODS, [region])[-1]
-            context.outages.try_restart(request, region, pod.name, precondition)
-            context.restarts.record([pod])
-            _require_rejoin(context, pod, nodes)
-            log.info("precondition Restart: pod %s/%s was restarted, and has rejoined", region, pod.name)
+            name = f"{self._experiment.name}-trial-{region}"
+            with self._recording(name) as history:
+                self._workload.local = False
+                self._workload.start(WorkloadKeys.of(name), history)
+                self._try_restart(history, targets, region)
         return targets
+
+    def _try_restart(self, history: HistoryRecorder, targets: tuple[str, ...], region: str) -> None:
+        context = self._context
+        self._wait_until_steady(history, _TRIAL_TIMING)
+        _require_healthy(context, context.database.limits.settle)  # the gauges may still count the workload's ranges
+        nodes = _live_nodes(context.database)
+        pod = target_pods(context.monitor.pods(), OutageMode.PODS, [region])[-1]
+        request = OutageRequest(self._experiment.mode, targets, ttl=self._durations.ttl)
+        precondition = partial(self._require_survival, targets, partial(self._unserved_client, history))
+        since = time.monotonic()
+        context.outages.try_restart(request, region, pod.name, precondition)
+        context.restarts.record([pod])
+        _require_rejoin(context, pod, nodes)
+        _require_service(context, history, pod, since)
+        log.info("precondition Restart: pod %s/%s was restarted, and has rejoined", region, pod.name)
+
+    def _wait_for_catch_up(self, targets: Sequence[str]) -> None:
+        lost = () if self._experiment.mode in SINGLE_POD_MODES else targets
+        self._context.restarts.wait_for_catch_up(self._context.plan, lost, self._report)
 
     def _require_survival(self, targets: Sequence[str], client_problem: Callable[[], str]) -> None:
         context = self._context
@@ -330,6 +355,7 @@ class _ExperimentRun:
         self._require_survival(targets, partial(self._unserved_client, history))
         if self._events[-1].milestone is Milestone.INJECTING:
             self._events.pop()
+        self._context.before_injection(self._experiment.name)
         self._first_action = self._mark(Milestone.INJECTING)
 
     def _unserved_client(self, history: HistoryRecorder) -> str:
@@ -356,7 +382,7 @@ class _ExperimentRun:
         """
         database = self._context.database
         for _ in range(_BASELINE_ATTEMPTS):
-            since = self._wait_until_steady(history)
+            since = self._wait_until_steady(history, self._context.timing)
             _require_healthy(self._context, database.limits.settle)
             if self._experiment.mode not in DATA_PLANE_INTACT or not self._has_stalled(history, since):
                 break
@@ -371,9 +397,8 @@ class _ExperimentRun:
             for work in AccessType
         )
 
-    def _wait_until_steady(self, history: HistoryRecorder) -> float:
+    def _wait_until_steady(self, history: HistoryRecorder, timing: ExperimentTiming) -> float:
         """Wait for steady service in every region and return its start time (s, monotonic)."""
-        timing = self._context.timing
         duration = timing.steady_hitless if self._experiment.mode in DATA_PLANE_INTACT else timing.steady
         within = self._context.database.limits.failover + duration
         since = started = time.monotonic()
@@ -510,10 +535,8 @@ class _ExperimentRun:
         since = self._first_action
         if since is None:
             return ""
-        for each in self._measure([*history.pending(), *history.operations()], samples, since, targets):
-            if each.crashes or each.seconds + each.doubtful > limit.total_seconds():
-                return f"{each.subject}: {each.describe()}"
-        return ""
+        operations = [*history.pending(), *history.operations()]
+        return _describe_excess(self._measure(operations, samples, since, targets), limit)
 
     def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
         """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
@@ -718,10 +741,10 @@ class _ExperimentRun:
         return result
 
     @contextmanager
-    def _recording(self) -> Iterator[HistoryRecorder]:
+    def _recording(self, name: str) -> Iterator[HistoryRecorder]:
         """Open the history. On exit, pause the workload and stop the monitor."""
         context = self._context
-        history = HistoryRecorder(context.folder / f"{self._experiment.name}.jsonl")
+        history = HistoryRecorder(context.folder / f"{name}.jsonl")
         try:
             yield history
         finally:
@@ -779,6 +802,31 @@ def _require_rejoin(context: ExperimentContext, pod: DatabasePod, nodes: set[str
         what = f"the trial restart of pod {pod.region}/{pod.name} left the database changed or unhealthy"
         context.stop(what)
         raise PreconditionError(what, observed=problem, remedy=remedy)
+
+
+def _require_service(context: ExperimentContext, history: HistoryRecorder, pod: DatabasePod, since: float) -> None:
+    """Wait until all clients are served after a trial restart. Raises PreconditionError if one has exceeded the RTO."""
+    plan, rejoined = context.plan, time.monotonic()
+    regions = [region.name for region in plan.regions]
+
+    def are_all_served() -> bool:
+        return all(operation.invoked >= rejoined for operation in history.last_acks(regions))
+
+    history.wait(are_all_served, plan.budgets.rto + OVERRUN)
+    samples = Samples([*history.pending(), *history.operations()])
+    service = measure_service(plan, samples.between(0, since), samples, Window(since, time.monotonic()))
+    if excess := _describe_excess(service, plan.budgets.rto):
+        what = f"the trial restart of pod {pod.region}/{pod.name} degraded the service for longer than the RTO"
+        context.stop(what)
+        remedy = "no other pod was stopped; find out why one node's restart affects clients before you take a region"
+        raise PreconditionError(what, observed=excess, remedy=remedy)
+
+
+def _describe_excess(indicators: Iterable[Indicator], limit: timedelta) -> str:
+    for each in indicators:
+        if each.crashes or each.seconds + each.doubtful > limit.total_seconds():
+            return f"{each.subject}: {each.describe()}"
+    return ""
 
 
 def any_ready(samples: MonitorSamples, region: str) -> bool:

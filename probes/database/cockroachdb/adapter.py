@@ -98,6 +98,9 @@ STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "max
 WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region_goal")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
 
+QUERY_CANCELED = "57014"
+"""The SQLSTATE of a statement timeout."""
+
 LIMITS = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(minutes=15))
 """Reported failover times are 3 to 20 s, depending on release and failure mode."""
 
@@ -599,8 +602,11 @@ class CockroachDB:
 
     def _status_query(self, session: SqlSession, timeout: timedelta | None = None) -> QueryFunction:
         """Return a query function with access to crdb_internal, if release and privileges permit."""
-        timeout = timeout or self._plan.query_timeout
-        query = partial(session.records, within=timeout + CANCEL_MARGIN)
+        if timeout:
+            query = partial(session.records, within=timeout + CANCEL_MARGIN)
+        else:
+            timeout = self._plan.query_timeout
+            query = partial(_run_within_query_timeout, session, timeout)
         with ignore_errors("setting the statement timeout", DatabaseError):  # the client's own still applies
             query(statements.set_timeout(timeout))
         with ignore_errors("allowing internal tables", DatabaseError):  # the setting exists from v25.4
@@ -619,6 +625,18 @@ class CockroachDB:
                 if any(gap.reason is GapReason.UNSUPPORTED for gap in gaps):  # SQL is then the only source
                     return counts, [Gap.of("", "the range counts", error, ("counts",))]
         return counts, gaps
+
+
+def _run_within_query_timeout(session: SqlSession, timeout: timedelta, text: str) -> list[dict[str, Any]]:
+    """Return a statement's rows. Raises DatabaseError, which names the setting if the server or client timed out."""
+    deadline = time.monotonic() + timeout.total_seconds()
+    try:
+        return session.records(text, within=timeout + CANCEL_MARGIN)
+    except DatabaseError as error:
+        if error.code != QUERY_CANCELED and time.monotonic() < deadline:
+            raise
+        remedy = f"on a large cluster, raise database.query_timeout from {timeout.total_seconds():g} s"
+        raise DatabaseError(f"{error}; {remedy}", error.code) from error
 
 
 def _set_up(session: SqlSession, deadline: float) -> None:

@@ -20,7 +20,9 @@ def test_plan_predicts_and_run_refuses(lab, meshproof, tmp_path):
 
     before = database()
     plan = meshproof("outage", "plan", file, option)
-    assert (plan.returncode, "REFUSED without --accept-quorum-loss system" in plan.stdout) == (1, True), plan
+    assert (plan.returncode, "REFUSED: to accept that, pass --accept-quorum-loss system" in plan.stdout) == (1, True), (
+        plan
+    )
     run = meshproof("run", file, option, "--requirement=DB-SURV-006", "-n0", f"--reports={tmp_path}")
     report = json.loads((tmp_path / "latest/compliance.json").read_text())
     (row,) = (row for row in report["requirements"] if row["id"] == "DB-SURV-006")

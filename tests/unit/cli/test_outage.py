@@ -50,7 +50,7 @@ def test_lists_order_duration_impact_and_rollback(plan):
     assert "60 s, at most 92 s once in effect" in text
     assert "at most 34 s without service" in text
     assert "your tables are not measured without database.canaries" in text
-    assert f"{EAST}: quorum is lost by shop (range 2); REFUSED without --accept-quorum-loss shop" in text
+    assert f"{EAST}: quorum is lost by shop (range 2); REFUSED: to accept that, pass --accept-quorum-loss shop" in text
     assert f"{WEST}: no range loses quorum" in text
     assert f"Targets:   {EAST}/db-0, {EAST}/db-1\n" in text
     assert "a timer does that after 244 s" in text

@@ -21,8 +21,8 @@ from meshproof.probes.database.interface import SessionError
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.provision.outages.guard import interrupt_on_termination
 from meshproof.scenarios.survival import runner
-from meshproof.storage.facts import GATHERING, OUTAGE_PREFIX
-from meshproof.storage.safety import stop_reason
+from meshproof.storage.facts import write_outage_state
+from meshproof.storage.safety import begin_outage, end_outage, stop_reason
 from tests.unit.scenarios.survival.model import CENTRE, PLAN, REGIONS, WEST, modelled
 
 WITH_CANARY = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
@@ -85,7 +85,7 @@ def starve_the_runner(context, _poll):
 
 
 def inject_outage(context, poll):
-    (context.folder / f"{OUTAGE_PREFIX}two-regions{GATHERING}").touch()
+    begin_outage(context, "two-regions")
     lose_quorum(context, poll)
 
 
@@ -255,3 +255,19 @@ def test_a_poll_without_an_answer_neither_trips_nor_resets():
     polls = {at: [] if at in (20, 40) else [pods(at, ready=False)] for at in range(10, 60, 10)}
     reasons = [condition.evaluate(Poll(Samples(pods=each)), now=at) for at, each in polls.items()]
     assert [reason.partition(" for ")[2] for reason in reasons] == ["", "", "", "", "40.0 s in total"]
+
+
+def test_the_preparation_of_an_outage_is_watched(watch, run):
+    begin_outage(run, "first")
+    end_outage(run)
+    write_outage_state(run.facts, "second", "restarting one pod as a trial")
+    assert "unavailable" in watch(stall, start=2)
+
+
+def test_the_kills_of_an_outage_between_two_evaluations_are_no_crashes(watch, run):
+    def event(context, _poll):
+        begin_outage(run, "pods")
+        context.database.crashes |= {7: 1, 8: 1, 9: 1}
+        end_outage(run)
+
+    assert watch(event, start=2) == ""

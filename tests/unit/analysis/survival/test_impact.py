@@ -6,7 +6,7 @@ from itertools import combinations, product
 import pytest
 
 from meshproof.analysis.formation.placement import check_zone_goals, survival_table
-from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
+from meshproof.analysis.survival.impact import predict_impact, refusal_remedy
 from meshproof.model.facts import COCKROACHDB, Gap, Impact, Placement, Replica, SurvivalGoal, ZoneConfiguration
 from meshproof.model.fleet import OutageMode
 from meshproof.model.verdict import Outcome
@@ -77,8 +77,10 @@ def test_a_pod_fails_with_its_cluster_whatever_its_locality_says():
 def test_shared_range_names_every_database():
     shared = replace(unit(9, "system.jobs", IN_A), system=True, shared_with=("shop.orders", "blog.posts"))
     impact = predict_impact(PLAN, replace(HEALTHY, placement=(shared,)), OutageMode.PODS, [A])
-    assert missing_acceptance(impact, {"shop"}) == "--accept-quorum-loss blog --accept-quorum-loss system"
-    assert missing_acceptance(impact, {"all"}) == missing_acceptance(impact, {"shop", "blog", "system"}) == ""
+    assert (
+        refusal_remedy(impact, {"shop"}) == "to accept that, pass --accept-quorum-loss blog --accept-quorum-loss system"
+    )
+    assert refusal_remedy(impact, {"all"}) == refusal_remedy(impact, {"shop", "blog", "system"}) == ""
 
 
 @pytest.mark.parametrize(
@@ -91,7 +93,9 @@ def test_shared_range_names_every_database():
 )
 def test_unknown_placement_is_not_safe(changes):
     database = replace(facts(), **changes)
-    assert missing_acceptance(predict_impact(PLAN, database, OutageMode.PODS, [A]), {"shop"}).endswith(" all")
+    remedy = refusal_remedy(predict_impact(PLAN, database, OutageMode.PODS, [A]), {"shop"})
+    assert "meshproof doctor" in remedy
+    assert "accept" not in remedy
     assert {cell.survives for cell in survival_table(PLAN, database)} == {None}
 
 
@@ -191,3 +195,15 @@ def test_table_and_prediction_agree_on_ranges_without_a_database(owner, name, su
     database = replace(facts(), placement=(*facts().placement, unit(5, owner, IN_A)))
     assert predict_impact(PLAN, database, OutageMode.POWER, [A]).databases == (name,)
     assert survival_table(PLAN, database)[0].survives is survives
+
+
+@pytest.mark.parametrize(
+    ("mode", "dropped", "nodes"),
+    [(OutageMode.PODS, None, HEALTHY.nodes), (OutageMode.POD_EACH, False, ())],
+    ids=["hidden table", "unreadable nodes"],
+)
+def test_a_missing_privilege_is_not_offered_for_acceptance(mode, dropped, nodes):
+    database = replace(HEALTHY, nodes=nodes, placement=(replace(unit(9, "shop.orders", IN_A), dropped=dropped),))
+    remedy = refusal_remedy(predict_impact(PLAN, database, mode, REGIONS), ())
+    assert "grants" in remedy
+    assert "accept" not in remedy

@@ -9,7 +9,7 @@ import pytest
 from meshproof.kube.errors import ApiError
 from meshproof.kube.exec import ExecResult
 from meshproof.model.fleet import OutageMode
-from meshproof.provision.outages import OutageError, kubernetes, pods
+from meshproof.provision.outages import OutageError, RollbackRemark, kubernetes, pods
 from meshproof.provision.outages.journal import journal_of
 from tests.unit.provision.outages.api_double import NAME, PODS, Client, database_pod, managed_by, owned_by
 from tests.unit.scenarios.survival.model import EAST
@@ -31,6 +31,17 @@ def test_an_edit_does_not_keep_the_region_down(east, outages, clock, edit):
     clock.sleep(86400)  # a run's own record never gets old
     assert "scaled back to 3; it was edited during the outage" in outages.guard.heal()[-1]
     assert east.pods_of(NAME) == PODS
+
+
+@pytest.mark.parametrize("replicas", [1, 4])
+def test_another_count_stays_and_is_reported(east, outages, replicas):
+    outages.begin()
+    east.edit(replicas=replicas)
+    remark = outages.guard.heal()[-1]
+    assert isinstance(remark, RollbackRemark)
+    assert f"had 3 replicas, was scaled to {replicas}" in remark
+    assert remark.endswith("--replicas=3")
+    assert east.replicas() == replicas
 
 
 def test_kills_then_deletes_one_pod(east, outages):

@@ -186,7 +186,7 @@ def test_any_metric(model, value):
         model.page = partial(page, metric)
         if not model.refusal():
             injected.add(metric)
-    assert injected == UNUSED_METRICS
+    assert injected == UNUSED_METRICS | {"rpc_connection_unhealthy"}  # the links are also read over SQL
 
 
 @pytest.mark.parametrize(("voters", "tolerated"), [((1, 4, 7), DESCRIPTIVE_COLUMNS), ((1, 2, 7), set())])

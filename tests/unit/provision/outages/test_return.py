@@ -17,6 +17,7 @@ from tests.unit.scenarios.survival.model import EAST, WEST
 
 SECRET = "cockroachdb.node"
 KEYS = {name: new_key() for name in ("ca", "intermediate", "other", "node")}
+UNDER_PRESSURE = [{"type": "Ready", "status": "True"}, {"type": "MemoryPressure", "status": "True"}]
 
 
 @pytest.fixture
@@ -83,6 +84,7 @@ def test_what_refuses_the_outage_refuses_the_trial(servers, east, try_restart, o
     ("name", "part", "change", "reason"),
     [
         ("node-1", "spec", {"unschedulable": True}, "node node-1 of pod cockroachdb-1 is cordoned"),
+        ("node-1", "status", {"conditions": UNDER_PRESSURE}, "has MemoryPressure=True"),
         (NAME, "status", {"updateRevision": "c"}, "an update that is not rolled out"),
         (NAME, "metadata", {"generation": 2}, "has not observed"),
         (NAME, "spec", {"replicas": 2}, "is scaling down"),

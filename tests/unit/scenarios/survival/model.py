@@ -116,7 +116,9 @@ class Model(CockroachDB):
             self.dead |= nodes
             self.restart(*nodes)
             self.unpowered |= set(regions) if mode is OutageMode.POWER else set()
-        ledgers = [table for key, table in self.tables.items() if key.startswith("ledger") and table]
+        ledgers = [
+            table for key, table in self.tables.items() if key.startswith("ledger") and "trial" not in key and table
+        ]
         if "lost write" in self.defects:
             del ledgers[-1][-1]
         if "lost old write" in self.defects and len(ledgers) > 1:

@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from itertools import pairwise
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -10,19 +11,22 @@ import pytest
 
 from meshproof.analysis.survival.survivors import lost_survivor
 from meshproof.fixtures.checks import all_checks, call_check
+from meshproof.model import disruption
 from meshproof.model.errors import RequirementInconclusive
-from meshproof.model.facts import Milestone, PodSample
+from meshproof.model.facts import POSTGRESQL, Milestone, PodSample
 from meshproof.model.fleet import Fleet, OutageMode
 from meshproof.model.plan import OutageSettings
 from meshproof.model.preconditions import PreconditionError
 from meshproof.model.verdict import Outcome
+from meshproof.probes.database.cockroachdb.adapter import CockroachDB
 from meshproof.provision.outages import OutageError, RollbackRemark
-from meshproof.scenarios.preconditions import QuorumLossError
+from meshproof.scenarios.disruptor import Disruptor
+from meshproof.scenarios.preconditions import LAST_CHECK, QuorumLossError, require_healthy
 from meshproof.scenarios.restarts import RestartHistory
 from meshproof.scenarios.survival.cache import OutageCache
 from meshproof.scenarios.survival.experiments import Experiment, TargetRegions, trial_regions
 from meshproof.suites.survival.test_failover import test_regions_rejoin_automatically as check_rejoin
-from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, modelled, run_series
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, run_series
 from tests.unit.scenarios.survival.virtual_time import Thread
 
 KILL = Experiment("pods-west", OutageMode.PODS, region=WEST)
@@ -46,6 +50,84 @@ def test_each_kill_follows_a_trial_and_own_restarts_refuse_none(context):
     run_series(context, KILL, *(Experiment(x, OutageMode.PODS, region=x) for x in (EAST, CENTRE)))
     assert context.outages.trials == [WEST, EAST, CENTRE]
     context.stop.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "waits"),
+    [
+        (KILL, Experiment("split", OutageMode.ISOLATION, TargetRegions.PRIMARY), [False, True]),
+        (Experiment("split", OutageMode.ISOLATION, region=EAST), KILL, [True, False]),
+        (Experiment("split", OutageMode.ISOLATION, region=WEST), KILL, [False, False]),
+        (KILL, Experiment("each", OutageMode.POD_EACH, TargetRegions.ALL), [False, True, True, True, True]),
+    ],
+)
+def test_returned_nodes_catch_up_before_a_fault_that_they_must_survive(context, first, second, waits):
+    states = []
+    clock = context.database.clock
+    run_series(replace(context, progress=lambda _, state: states.append((clock.now, state))), first, second)
+    faults = [at for at, state in states if state.startswith(("restarting", "injecting"))]
+    assert [later - earlier > 300 for earlier, later in pairwise(faults)] == waits  # virtual seconds
+    assert sum("catch up" in state for _, state in states) >= 60 * sum(waits)
+
+
+def test_the_stand_in_does_not_wait(context):
+    history, report = RestartHistory(), Mock()
+    history.record_lag([WEST])
+    history.wait_for_catch_up(replace(PLAN, database=replace(PLAN.database, engine=POSTGRESQL)), [EAST], report)
+    report.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    ("declared", "refusal", "waits"),
+    [
+        (disruption.DELETE_DATABASE_POD, None, True),
+        (disruption.REMOVE_PEERING, None, True),
+        (disruption.DELETE_CNI_AGENT, None, True),
+        (disruption.CHURN_ROUTES, None, False),
+        (disruption.DELETE_DATABASE_POD, OutageError("the run is stopped"), False),
+    ],
+)
+def test_the_disruptions_of_other_workers_wait_too(context, tmp_path, declared, refusal, waits):
+    RestartHistory(tmp_path / "history").record(context.monitor.pods()[:1])
+    guard, report = Mock(fleet=Mock(plan=PLAN), require_permission=Mock(side_effect=refusal)), Mock()
+    Disruptor(guard, Mock(), declared, Mock(), restarts=RestartHistory(tmp_path / "history")).wait_for_catch_up(report)
+    assert report.called is waits
+
+
+@pytest.mark.parametrize(
+    ("stall", "restart", "ends"), [(120, 121, True), (20, 21, True), (120, 0, True), (8, 9, False)]
+)
+def test_a_trial_that_exceeds_the_rto_ends_the_run(context, monkeypatch, stall, restart, ends):
+    model, try_restart, before_injection = context.database, context.outages.try_restart, Mock()
+
+    def restart_with_stall(*arguments):
+        try_restart(*arguments)
+        model.stalled_until = model.clock.now + stall
+        model.clock.sleep(restart)
+
+    monkeypatch.setattr(context.outages, "try_restart", restart_with_stall)
+    with pytest.raises(PreconditionError, match=r"trial restart.*longer than the RTO") if ends else nullcontext():
+        run_series(replace(context, before_injection=before_injection), KILL)
+    assert context.stop.called is ends
+    assert bool(context.outages.log) == before_injection.called == (not ends)
+
+
+def test_the_trial_waits_for_the_gauges_to_count_the_workloads_replicas(context, monkeypatch):
+    model = context.database
+    settled = model.clock.now + 30
+    monkeypatch.setattr(model, "unhealthy_reason", lambda: "lagging" * bool(model.tables and model.clock.now < settled))
+    run_series(context, KILL)
+    assert context.outages.trials == [WEST]
+
+
+@pytest.mark.parametrize("seconds", [1, 15])
+def test_the_last_check_outlasts_the_adapters_cached_reason(context, monkeypatch, seconds):
+    model, readings = context.database, ["", "under-replicated"]
+    monkeypatch.setattr(Model, "unhealthy_reason", CockroachDB.unhealthy_reason)
+    monkeypatch.setattr(model, "_health_session", Mock())
+    monkeypatch.setattr(model, "_check_health", lambda _: model.clock.sleep(seconds) or readings.pop())
+    require_healthy(PLAN, model, context.monitor.pods, LAST_CHECK)
+    assert readings == []
 
 
 def test_an_outage_that_would_be_refused_restarts_no_pod(context):

@@ -13,6 +13,7 @@ from meshproof.model.fleet import OutageMode
 from meshproof.provision.outages import OutageError
 from meshproof.provision.outages.recovery import Recovery, exclusive_disruption
 from meshproof.scenarios.preconditions import PreconditionError, QuorumLossError
+from meshproof.scenarios.restarts import RestartHistory
 from meshproof.scenarios.survival.experiments import Experiment
 from tests.unit.provision.outages.api_double import ApiServers
 from tests.unit.scenarios.survival.model import (
@@ -99,7 +100,11 @@ class Simulation:
     def run(self, name, runner):
         outages = self.servers.outages(name, lambda: self.clock.sleep(runner.timer_takes))
         context = replace(
-            self.context, outages=outages, monitor=ModelMonitor(self.model), folder=self.context.folder / name
+            self.context,
+            outages=outages,
+            monitor=ModelMonitor(self.model),
+            folder=self.context.folder / name,
+            restarts=RestartHistory(),
         )
         with (
             suppress(OutageError, PreconditionError, QuorumLossError),
@@ -144,7 +149,7 @@ def simulate(folder, runners, incidents):
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(RUNNERS, min_size=1, max_size=2), st.lists(INCIDENTS, max_size=2))
-@example([Runner(EAST, dies=25)], [])
+@example([Runner(EAST, dies=30)], [])
 def test_no_unsafe_injection_and_nothing_left(tmp_path_factory, runners, incidents):
     for region, dangers in simulate(tmp_path_factory.mktemp("simulation"), runners, incidents):
         assert not dangers, region
@@ -154,12 +159,12 @@ def test_no_unsafe_injection_and_nothing_left(tmp_path_factory, runners, inciden
     ("runners", "incidents", "lost"),
     [
         pytest.param([Runner(EAST), Runner(WEST, starts=8)], [], [EAST], id="two runs 8 s apart"),
-        pytest.param([Runner(EAST, dies=25), Runner(EAST, starts=30)], [], [EAST, EAST], id="the next run heals first"),
-        pytest.param([Runner(EAST, dies=25), Runner(WEST, starts=30)], [], [EAST], id="a survivor was just healed"),
+        pytest.param([Runner(EAST, dies=30), Runner(EAST, starts=35)], [], [EAST, EAST], id="the next run heals first"),
+        pytest.param([Runner(EAST, dies=30), Runner(WEST, starts=35)], [], [EAST], id="a survivor was just healed"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "dead")], [], id="a survivor dies"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "unready")], [], id="a survivor is unready"),
         pytest.param([Runner(EAST, timer_takes=60)], [Incident(40, "moved", voters=(1, 2, 3, 4, 7))], [], id="3+1+1"),
-        pytest.param([Runner(EAST, timer_takes=30)], [Incident(30, "stalled")], [], id="SQL stalls"),
+        pytest.param([Runner(EAST, timer_takes=30)], [Incident(35, "stalled")], [], id="SQL stalls"),
     ],
 )
 def test_events_while_the_timer_starts(tmp_path, runners, incidents, lost):

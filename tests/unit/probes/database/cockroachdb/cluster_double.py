@@ -49,6 +49,7 @@ class Node:
     leaders: int = 1000
     tripped: int = 0
     slow_raft: int = 0
+    broken_links: int = 0
     quiescent: int | None = None
     replicas: int | None = None
     ready: int = 200
@@ -454,6 +455,7 @@ class ClusterDouble:
                 "# TYPE ranges_unavailable gauge\n"
                 f"{stores}"
                 f"liveness_livenodes {sum(each.live for each in self.nodes) if node.live else 0}\n"
+                f"rpc_connection_unhealthy {node.broken_links}\n"
                 f"node_id {node.number}\n"
                 f"clock_offset_meannanos {node.offset_ns:.6g}\n"
                 f'seconds_until_enterprise_license_expiry{{tenant="system"}} {self.licence_s:g}\n'

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.formation import placement
-from meshproof.analysis.survival.impact import missing_acceptance, predict_impact
+from meshproof.analysis.survival.impact import predict_impact, refusal_remedy
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.facts.operation import OperationResult, OperationType
 from meshproof.model.fleet import OutageMode
@@ -486,8 +486,8 @@ class TestRangeListings:
         cluster.databases[name] = (None, (), None)
         cluster.ranges.insert(0, Range(90, "/Table/131", name, "orders.old", (1, 2, 3), (4, 7)))
         impact, facts = lost_with(plan, database, "us-east-1"), database.observe()
-        assert missing_acceptance(impact, {"shop"}) == f"--accept-quorum-loss {option}"
-        assert missing_acceptance(impact, shlex.split(option)) == ""
+        assert refusal_remedy(impact, {"shop"}) == f"to accept that, pass --accept-quorum-loss {option}"
+        assert refusal_remedy(impact, shlex.split(option)) == ""
         assert [x.database for x in placement.survival_table(plan, facts) if x.survives is False] == [name]
         for declared in (name, f"{name}.orders.old"):
             single = replace(plan, database=replace(plan.database, single_region=(declared,)))

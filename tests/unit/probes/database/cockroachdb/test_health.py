@@ -8,6 +8,8 @@ import pytest
 from meshproof.analysis.service.health import check_ranges
 from meshproof.model.plan import Canary
 from meshproof.model.verdict import Outcome
+from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.session import SqlSession
 from meshproof.scenarios.preconditions import failing_canary
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, ClusterDouble, Node
 from tests.unit.probes.database.cockroachdb.conftest import adapter
@@ -36,6 +38,7 @@ def unmet(plan, facts):
         ({"slow_raft": 1}, {"DB-FORM-013": "violated"}),
         ({"ranges": 91, "replicas": 455, "quiescent": 91, "leaders": 0}, {"DB-FORM-013": "violated"}),
         ({"leaders": None}, {"DB-FORM-013": "inconclusive"}),
+        ({"broken_links": 6}, {"DB-FORM-010": "violated"}),
         ({"unreachable": {7}}, {"DB-FORM-010": "violated"}),
         ({"ranges": 91, "replicas": 455, "quiescent": 455, "leaders": 0}, {"DB-FORM-013": "violated"}),
         ({"replicas": 5000, "quiescent": 1000, "leaders": 800}, {}),
@@ -50,9 +53,10 @@ def test_state_from_before_the_run(cluster, database, plan, change, expected):
         assert bool(database.unhealthy_reason()) == bool(expected)
 
 
-def test_a_symptom_that_passes_is_not_reported(cluster, database, plan):
-    cluster.nodes[0].slow_raft = 1
-    cluster.after["SHOW DATABASES"] = lambda: setattr(cluster.nodes[0], "slow_raft", 0)
+@pytest.mark.parametrize("gauge", ["slow_raft", "broken_links"])
+def test_a_symptom_that_passes_is_not_reported(cluster, database, plan, gauge):
+    setattr(cluster.nodes[0], gauge, 1)
+    cluster.after["SHOW DATABASES"] = lambda: setattr(cluster.nodes[0], gauge, 0)
     assert unmet(plan, database.observe()) == {}
 
 
@@ -60,6 +64,26 @@ def test_the_last_gauges_of_a_replaced_node_do_not_count(cluster, database):
     cluster.metrics_down = True
     cluster.nodes.append(Node(10, "us-east-1", cluster.tag, live=False, leaders=0, unavailable=5, unreachable={1}))
     assert database.unhealthy_reason() == ""
+
+
+def test_the_connections_to_a_replaced_node_do_not_count(cluster, database):
+    cluster.nodes[0].broken_links = 2
+    cluster.nodes.append(Node(10, "us-east-1", cluster.tag, live=False))
+    assert database.unhealthy_reason() == ""
+
+
+@pytest.mark.parametrize("error", [TIMED_OUT, ("42501", "no privilege")])
+def test_a_slow_listing_names_the_timeout(cluster, database, monkeypatch, error):
+    records = SqlSession.records
+
+    def fail_listing(session, text, *, within):
+        if "RANGES" in text:
+            raise DatabaseError(error[1], error[0])
+        return records(session, text, within=within)
+
+    monkeypatch.setattr(SqlSession, "records", fail_listing)
+    (gap,) = database.read_placement().gaps
+    assert ("raise database.query_timeout" in gap.error) == (error is TIMED_OUT)
 
 
 def test_the_leaders_on_an_unplanned_node_count(cluster, database):
