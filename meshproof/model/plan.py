@@ -249,10 +249,10 @@ class RegionPlan(Section, kw_only=True):
         example="us-east-1",
     )
     node_count: Annotated[int, between(1, 5000)] = setting(
-        "the expected number of nodes, control plane included", example=4
+        "the number of nodes, control plane included; with max_node_count, the minimum", example=4
     )
     max_node_count: Annotated[int, between(1, 5000)] | None = setting(
-        "the autoscaler's upper limit; node_count is then the minimum", default=None, example=12
+        "the most nodes; without it, attached clusters may have any number", default=None, example=12
     )
     exclude_nodes: tuple[Selector, ...] = setting(
         "labels of nodes to leave out, in addition to Windows, Fargate and virtual-kubelet nodes",
@@ -342,8 +342,18 @@ class RegionPlan(Section, kw_only=True):
         return self.networks or self.node_cidrs
 
     @property
+    def min_node_count(self) -> int:
+        """The fewest nodes that the design allows. Without `max_node_count`, `node_count` is no limit."""
+        return self.node_count if self.max_node_count else 1
+
+    @property
+    def has_fixed_size(self) -> bool:
+        """Whether the limits rule out an autoscaler."""
+        return self.max_node_count == self.node_count
+
+    @property
     def node_counts(self) -> range:
-        """The valid numbers of nodes."""
+        """The numbers of nodes that the file names."""
         return range(self.node_count, (self.max_node_count or self.node_count) + 1)
 
     @property

@@ -118,7 +118,7 @@ def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) 
         return label
     if any(pod.node_key == key for pod in probe_set.pods):
         return None
-    if region.max_node_count:
+    if not region.has_fixed_size:
         deployed = datetime.fromisoformat(probe_set.expires) - probe_set.ttl if probe_set.expires else datetime.now(UTC)
         if is_leaving(node) or is_new(node, deployed):
             return AUTOSCALING

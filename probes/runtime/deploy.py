@@ -376,7 +376,8 @@ def prepare_cluster(fleet: Fleet, cluster: Cluster, needed: Callable[[], Collect
     unready: list[str] = []
     region = fleet.plan.region(cluster.region)
     for node in list_nodes(cluster, region.exclude_nodes):
-        if region.max_node_count and (is_leaving(node) or (is_new(node, datetime.now(UTC)) and not is_ready(node))):
+        is_joining = is_new(node, datetime.now(UTC)) and not is_ready(node)
+        if not region.has_fixed_size and (is_joining or is_leaving(node)):
             continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
         if is_cordoned(node):

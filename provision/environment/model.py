@@ -73,11 +73,16 @@ class Environment(Plan, kw_only=True):
         """Return the design alone, without the local paths, contexts and accounts that a recording must not hold."""
         return replace(
             Plan(**{each.name: getattr(self, each.name) for each in fields(Plan)}),
-            regions=tuple(replace(region, context=None, kubeconfig=None) for region in self.regions),
+            regions=tuple(map(self._region_plan, self.regions)),
             underlay=replace(self.underlay, cloud_facts=None),
             database=self.database and replace(self.database, access=None),
             outages=OutageSettings(hold=self.outages.hold),
         )
+
+    def _region_plan(self, region: RegionPlan) -> RegionPlan:
+        if not isinstance(self.provider, AttachSettings):  # it creates exactly that many nodes
+            region = replace(region, max_node_count=region.max_node_count or region.node_count)
+        return replace(region, context=None, kubeconfig=None)
 
     def _cloud(self, default: Cloud = "other") -> Cloud:
         return super()._cloud(self.provider.kind if isinstance(self.provider, AwsSettings | AzureSettings) else default)

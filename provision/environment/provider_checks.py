@@ -28,7 +28,7 @@ def check_provider(environment: Environment) -> Iterator[Problem]:
         yield Problem(("outages", "cloud"), f"has no effect with provider {provider.kind}", "no outages.cloud")
     elif outages and bool(outages.account) == bool(outages.subscription):
         yield Problem(("outages", "cloud"), "does not name one cloud", "either account (AWS) or subscription (Azure)")
-    elif outages and any(region.max_node_count for region in environment.regions):
+    elif outages and any(len(region.node_counts) > 1 for region in environment.regions):
         advice = "a fixed node_count, which proves that every node is opted in; or outages.partition_image"
         yield Problem(("outages", "cloud"), "is not supported with max_node_count", advice)
     if isinstance(provider, ProvisionedSettings):
@@ -61,7 +61,7 @@ def _check_provisionable(environment: Environment) -> Iterator[Problem]:
             ("node_cidr", "several node subnets", len(region.node_cidrs) > 1),
             ("pod_cidr", "several pod CIDRs", len(region.pod_cidrs) > 1),
             ("pod_cidr", "pod addresses from the VPC", per_pod or overlaps(region.networks, *region.pod_cidrs)),
-            ("max_node_count", "autoscaling", region.max_node_count),
+            ("max_node_count", "autoscaling", len(region.node_counts) > 1),
             ("exclude_nodes", "excluded nodes", region.exclude_nodes),
         ):
             if used:

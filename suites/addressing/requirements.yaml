@@ -166,9 +166,11 @@ requirements:
         Lists the nodes of every cluster, control plane included, and reads their Ready condition. Windows, Fargate and
         virtual-kubelet nodes, `regions[].exclude_nodes`, and nodes that an autoscaler is adding or removing are not
         counted; a remark lists them.
-      met: Every cluster has `regions[].node_count` nodes, or up to `max_node_count`, and all are Ready.
+      met: >-
+        All nodes are Ready, and every cluster has from `regions[].node_count` to `max_node_count` of them. Without
+        `max_node_count`, an attached cluster has no limits, and a changed count is a remark.
       violated: >-
-        A cluster has more or fewer nodes, or a node is not Ready. That node is an advisory if `node_count` others
+        A cluster is outside its limits, or a node is not Ready. That node is an advisory if enough others
         remain, neither the database nor the mesh needs it, and at most one node or 20% of the cluster is absent.
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a

@@ -390,10 +390,19 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
                 for each in inventory.excluded_nodes
                 if not each.unexpected
             )
-        ],
+        ]
+        + list(_changed_counts(plan, inventory)),
         violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
     )
+
+
+def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:
+    """Yield a remark for each region without limits whose size differs from the file."""
+    for region in plan.regions:
+        count = sum(node.region == region.name for node in inventory.counted_nodes)
+        if not region.max_node_count and count not in (0, region.node_count):
+            yield f"{region.name} has {pluralize(count, 'node')}, and node_count is {region.node_count}"
 
 
 def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding]:
@@ -404,14 +413,16 @@ def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding
     registered = len(nodes) + len(absent)
     staying = sum(node.ready and not node.leaving for node in nodes)
     has_wrong_count = registered < region.node_count or staying > region.node_counts[-1]
-    if nodes and has_wrong_count:
+    if nodes and region.max_node_count and has_wrong_count:
         yield Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(registered, 'node')} registered")
     for node in nodes:
         if not node.ready:
             observed = f"not Ready, and {node.needed_because}" if node.needed_because else "not Ready"
             yield Finding("node " + NodeRef(node.region, node.name), "Ready", observed)
-    is_surplus = len(nodes) >= region.node_count
-    remaining = f"{region.name} has {pluralize(len(nodes), 'other node')}, and node_count is {region.node_count}"
+    is_surplus = len(nodes) >= region.min_node_count
+    remaining = f"{region.name} has {pluralize(len(nodes), 'other node')}"
+    if region.max_node_count:
+        remaining += f", and node_count is {region.node_count}"
     if len(absent) > max(1, MAX_ABSENT_SHARE * registered):
         is_surplus = False
         remaining = f"{len(absent)} of the {registered} nodes of {region.name} are absent, over {MAX_ABSENT_SHARE:.0%}"
@@ -440,6 +451,8 @@ def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
 
 
 def _planned_nodes(region: RegionPlan) -> str:
+    if not region.max_node_count:
+        return "any number of nodes"
     minimum = f"{region.node_count} to " if len(region.node_counts) > 1 else ""
     return minimum + pluralize(region.node_counts[-1], "node")
 

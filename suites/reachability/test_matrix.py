@@ -23,6 +23,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.formatting import grouped, missing_pair_gaps, qualify_name
 from meshproof.model.measurements import format_durations
+from meshproof.model.plan import RegionPlan
 from meshproof.model.subjects import Location, Place, Traffic
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.probe_pods import ProbePod
@@ -123,6 +124,13 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
     )
 
 
+def _has_node_pairs(region: RegionPlan, matrix: ReachabilityMatrix) -> bool:
+    """Return whether a region should have probes between nodes. One without limits may have shrunk to one node."""
+    nodes = {endpoint.node for endpoint in matrix.endpoints if endpoint.region == region.name}
+    has_shrunk = len(nodes) == region.min_node_count == 1
+    return region.node_count > 1 and not has_shrunk
+
+
 def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
     expected = "pods on different nodes of one cluster reach each other over TCP and UDP"
@@ -143,7 +151,7 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
             *(
                 Finding(ClusterRef(region.name), "probes between its nodes", "not probed")
                 for region in plan.regions
-                if region.node_count > 1 and region.name not in probed
+                if region.name not in probed and _has_node_pairs(region, matrix)
             ),
         ],
         warnings=view.ping_warnings(tallies),

@@ -337,7 +337,7 @@ requirements:
         IP set. A FelixConfiguration `node.NAME` replaces the list on that node.
       met: >-
         Every entry lies in a `regions[].node_cidr`. Each remote node subnet is fully allowed (Calico) or contains a
-        listed node (Cilium). Calico may instead list a /32 for every node of a region without `max_node_count`.
+        listed node (Cilium). Calico may instead list a /32 for every node of a region without autoscaling limits.
       violated: A remote node subnet is not covered, or an entry extends beyond the planned node subnets.
       inconclusive: The inventory, the configuration, a node list or an IP set could not be read.
     remedy: >-

@@ -413,7 +413,7 @@ def _source_deviations(
 def _lists_every_node(accepted: tuple[IPv4Network, ...], region: RegionPlan, inventory: Inventory) -> bool:
     """Return whether a /32 per node replaces the region's subnets. That cannot work with autoscaling."""
     listed = {source.network_address for source in accepted if source.num_addresses == 1}
-    if region.max_node_count or not any(covers(region.node_cidrs, address) for address in listed):
+    if len(region.node_counts) > 1 or not any(covers(region.node_cidrs, address) for address in listed):
         return False
     return all(node.internal_ip in listed for node in inventory.nodes if node.region == region.name)
 

@@ -28,7 +28,7 @@ from tests.unit.analysis.judges import JUDGES, verdicts
 from tests.unit.analysis.underlay import cloud_world
 from tests.unit.analysis.world import healthy_world, remove_item, where
 
-GKE = managed.plan_for("gke")
+GKE = managed.plan_for("gke", "max_node_count: 3")
 PLAN = replace(
     GKE,
     database=DatabasePlan(namespaces=(("r1", "sql"), ("r2", "sql"))),
@@ -110,7 +110,7 @@ def test_only_a_small_share_may_be_absent(connect, ready, down, advisory):
     assert [each.advisory for each in verdict.findings] == [advisory] * down
 
 
-@pytest.mark.parametrize("maximum", [None, 5])
+@pytest.mark.parametrize("maximum", [3, 5])
 @pytest.mark.parametrize(
     ("node", "pods", "ready", "reason"),
     [

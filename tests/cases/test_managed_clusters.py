@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from meshproof.analysis.underlay.security_groups.evaluation import expected_instances
 from meshproof.kube.errors import ProbeError
 from meshproof.model import facts
 from meshproof.model.catalogue import load_catalogue
@@ -118,12 +119,24 @@ def test_addressing(setup):
 )
 def test_autoscaling(extra, met):
     assert unmet(plan_for("eks", "max_node_count: 4"), *extra) == ({} if met else {13: "violated"})
-    assert unmet(plan_for("eks"), *extra) == {13: "violated"}
+    assert unmet(plan_for("eks", "max_node_count: 3"), *extra) == {13: "violated"}
+    assert unmet(plan_for("eks"), *extra) == ({} if met or not any(extra) else {13: "violated"})
+
+
+@pytest.mark.parametrize("drafted", [2, 5])
+def test_a_count_without_limits_is_no_design(drafted):
+    plan = plan_for("eks")
+    plan = replace(plan, regions=tuple(replace(each, node_count=drafted) for each in plan.regions))
+    inventory = observe(plan, {"ready": False}).inventory
+    verdict = test_planned_nodes_are_ready(plan, inventory)
+    assert [each.advisory for each in verdict.findings] == [True]
+    assert f"r2 has 3 nodes, and node_count is {drafted}" in verdict.warnings
+    assert expected_instances(plan.regions[1], inventory) <= 3
 
 
 @pytest.mark.parametrize("label", ["kubernetes.io/os=windows", "eks.amazonaws.com/compute-type=fargate", "pool=gpu"])
 def test_excluded_nodes_are_reported_but_not_judged(label):
-    plan, node = plan_for("gke", "exclude_nodes: [pool=gpu]"), {"label": label, "ip": "10.1.200.1"}
+    plan, node = plan_for("gke", "max_node_count: 3, exclude_nodes: [pool=gpu]"), {"label": label, "ip": "10.1.200.1"}
     assert unmet(plan, node) == {}
     assert test_planned_nodes_are_ready(plan, observe(plan, node).inventory).warnings == (
         f"not verified ({label}): r1-3",

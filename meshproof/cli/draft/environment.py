@@ -181,7 +181,9 @@ def _survey(cluster: Cluster, databases: Sequence[str]) -> Survey:
     survey = Survey(cluster, region={"context": Entry(cluster.region)})
     survey.read_inventory()
     if survey.nodes:
-        survey.region["node_count"] = observed(len(survey.nodes), "Nodes; with an autoscaler, add max_node_count")
+        survey.region["node_count"] = observed(
+            len(survey.nodes), "Nodes; for limits, enter the minimum and add max_node_count"
+        )
     with survey.reading("the service CIDR"):
         read_addresses(survey)
     if survey.pods:

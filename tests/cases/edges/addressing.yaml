@@ -35,6 +35,8 @@ NET-ADDR-008 on calico:
 NET-ADDR-013 on calico:
 - violated: inventory.nodes[0] copied {name=extra}
 - met: inventory.nodes[0] copied {name=extra, leaving=true}
+- remark: plan.regions[0] {max_node_count=null}; inventory.nodes[0] copied {name=extra}
+- remark: plan.regions[0] {max_node_count=null}; inventory.nodes[0] removed
 - met: plan.regions[0] {max_node_count=4}; inventory.nodes[0] copied {name=extra}
 - violated: plan.regions[0] {max_node_count=5}; inventory.nodes[0] removed
 - violated: inventory.nodes[0] {ready=false, needed_because=is a route reflector}

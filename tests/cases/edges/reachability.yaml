@@ -21,7 +21,7 @@ NET-POD-004 on calico:
 NET-POD-006 on calico:
 - met: plan.regions[0] {node_count=1}; reachability.probes[:72] removed
 - inconclusive: plan.regions {node_count=2}; reachability.probes[:72] removed
-- not-applicable: plan.regions {node_count=1}
+- not-applicable: plan.regions {node_count=1, max_node_count=1}
 NET-POD-008 on calico:
 - inconclusive: paths.services[0] {outcome=inconclusive, detail=no socket}
 - violated: paths.services[0] {answered_by=us-west-1}

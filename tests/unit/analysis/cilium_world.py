@@ -82,6 +82,7 @@ def plan(nodes: int = 3, regions: int = 3) -> Plan:
                 service_cidr=SERVICES,
                 dns_address=CLUSTER_DNS,
                 node_count=nodes,
+                max_node_count=nodes,
                 block_size=24,
                 cluster_id=str(index),
                 cluster_name=cluster(name),

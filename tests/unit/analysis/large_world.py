@@ -54,6 +54,7 @@ def widen(region: LabRegion, count: int) -> LabRegion:
     plan = replace(
         region.plan,
         node_count=count,
+        max_node_count=count,
         node_cidrs=(region.plan.node_cidr.supernet(new_prefix=22),),
         block_size=region.plan.block_size + 1,
     )

@@ -51,7 +51,7 @@ def test_aws_sample_matches_reference_design() -> None:
     assert plan.cni is Cni.CALICO_BGP
     assert plan.encapsulation is Encapsulation.IPIP
     assert plan.services_routed
-    assert plan.regions == published.regions
+    assert plan.regions == tuple(replace(each, max_node_count=None) for each in published.regions)
     # The lab has its own budgets: its DNS TTLs and BGP timers are short and its database is small.
     overrides = {
         name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "rtt", "rtt_spread", "stall")
