@@ -35,7 +35,7 @@ ENCRYPTED = not_applicable_if(
 SINGLE_NODES = not_applicable_if(
     lambda plan: all(region.node_counts[-1] < 2 for region in plan.regions), "every cluster has a single node"
 )
-NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.probe_traffic, "needs underlay.probe_traffic")
+NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.admits_probes, "needs underlay.probe_traffic")
 
 
 def _closed_to_clients(port_of: Callable[[DatabasePlan], int]) -> SkipRule:

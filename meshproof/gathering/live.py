@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from meshproof.analysis.diagnosis.partition import NodePaths, Partitions, find_dead_paths
 from meshproof.gathering import database_readiness
+from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
@@ -132,6 +133,8 @@ class LiveSource:
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
+            clusters = self.clusters(run, fleet)
+            clusters.fleet = fleet = resolve_probe_traffic(clusters, self.probe_set(run))
             self._open_idle_connections(run, fleet, self.probe_set(run))
             return replace(fleet, identities=identities.result())
         finally:

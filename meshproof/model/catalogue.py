@@ -163,6 +163,9 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
             return not_applicable("", reason)
     if not missing:
         return None
+    if fleet.firewalled and Capability.PROBE_TRAFFIC in missing:
+        verdict = not_tested("", "needs a firewall that admits more than the database between regions", opt_in=True)
+        return replace(verdict, remedy="allow all traffic between the clusters' node and pod CIDRs")
     no_database = Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities
     if no_database and missing & {Capability.DATABASE, Capability.DATABASE_WORKLOAD}:
         step = "a lab started with --database" if fleet.plan.database else ENABLED_BY[Capability.DATABASE_WORKLOAD]

@@ -345,6 +345,7 @@ class Fleet:
         identities: one per region, for reports only.
         tier: limits `effective_capabilities`.
         chosen_outages: if any, the run needs the permissions for no other disruption.
+        firewalled: `underlay.probe_traffic` is false by measurement, and not by the file.
     """
 
     plan: Plan
@@ -369,6 +370,7 @@ class Fleet:
     identities: tuple[ClusterIdentity, ...] = ()
     tier: Tier = Tier.DISRUPTION
     chosen_outages: tuple[ChosenOutage, ...] = ()
+    firewalled: bool = False
 
     @property
     def outage_namespace(self) -> str:
@@ -398,7 +400,7 @@ class Fleet:
             Capability.FLOWS: self.plan.flows,
             Capability.SHARED_DNS: self.plan.database
             or any(region.cluster_domain != CLUSTER_DOMAIN or region.clusterset_id for region in self.plan.regions),
-            Capability.PROBE_TRAFFIC: self.plan.underlay.probe_traffic,
+            Capability.PROBE_TRAFFIC: self.plan.underlay.admits_probes,
             Capability.CONTROL_PLANE: Capability.CILIUM in given or (Capability.BGP in given and self.plan.has_typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
             Capability.DATABASE_CA: Capability.DATABASE in given or self.tier >= Tier.SECRETS,

@@ -427,12 +427,17 @@ class UnderlayPlan(Section):
     global_vpc: Annotated[Flag, Filled] = setting(
         "whether all regions share one VPC, without peerings; by default on gcp only", default=None
     )
-    probe_traffic: Flag = setting(
-        "false if firewalls allow only the database and DNS between regions (native)", default=True
+    probe_traffic: Flag | None = setting(
+        "false if firewalls allow only the database and DNS between regions (native); by default measured", default=None
     )
     cloud_facts: Literal["aws", "azure"] | FilePath | None = setting(
         "the source of VPC, route, peering and security group facts: aws, azure, or a file", default=None, example="aws"
     )
+
+    @property
+    def admits_probes(self) -> bool:
+        """Whether the probes' own traffic must pass between regions."""
+        return self.probe_traffic is not False
 
     @property
     def is_path_mtu_assumed(self) -> bool:

@@ -379,7 +379,7 @@ class FlowProber:
             for witness in {*near, *far} - {source}:
                 self._send(witness, target, kind, each.port)
             peer, path = next((index for index, pod in far.items() if not pod.on_host), neighbour), None
-            if neighbour is not None and peer is not None and peer != neighbour and self._plan.underlay.probe_traffic:
+            if neighbour is not None and peer is not None and peer != neighbour and self._plan.underlay.admits_probes:
                 path = self._send(neighbour, peer, "tcp", far[peer].tcp_port, must_pass=True)
             trial = self._send(source, target, kind, each.port, must_pass=not flow.closed)
             yield replace(sender, trial=trial, path=path, frontend=each.frontend)

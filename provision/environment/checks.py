@@ -207,7 +207,7 @@ def _check_cloud(environment: Environment) -> Iterator[Problem]:
             Encapsulation.VXLAN.value,
             environment.encapsulation.value,
         )
-    if not environment.underlay.probe_traffic and environment.cni is not Cni.NATIVE:
+    if not environment.underlay.admits_probes and environment.cni is not Cni.NATIVE:
         yield Problem(("underlay", "probe_traffic"), "can be false with cni.kind native only", "true", "false")
     source = environment.underlay.cloud_facts
     in_cloud_regions = isinstance(source, str) or environment.provider.kind == cloud

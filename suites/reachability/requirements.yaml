@@ -27,7 +27,9 @@ requirements:
       Check the routes to the reported pods (`ip route get`), the tunnel device and the packet filters on the nodes at
       both ends, and then the firewalls between them.
     cni_remedy:
-      native: If firewalls allow only the database between the regions, set `underlay.probe_traffic` to false.
+      native: >-
+        Check the VPCs' peerings and route tables. A firewall that admits only the database is accepted once the
+        database is connected between all regions.
     layer: policy
     end_to_end: true
     per_path: true

@@ -15,6 +15,8 @@ def may_connect(plan: Plan, source: str, target: str, port: int, role: str = CLI
 
     A file that does not describe the database's policy closes nothing.
     """
+    if source != target and port == database_of(plan).console_port and not plan.underlay.admits_probes:
+        return False  # a firewall between regions has to admit only SQL and RPC
     if plan.policy is None or not plan.protects_database:
         return True
     return port in plan.policy.ports((role, source), (DATABASE, target))

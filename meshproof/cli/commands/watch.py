@@ -13,6 +13,7 @@ import click
 
 from meshproof.cli.commands.doctor import connect_existing
 from meshproof.cli.watched_command import WatchedCommand
+from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
 from meshproof.gathering.live import journal_probes
 from meshproof.kube.errors import ProbeError
@@ -165,10 +166,11 @@ class _Session:
         stack.callback(self._find_leftovers, clusters)
         _say("starting the probe pods")
         preflight.check(clusters)
-        self.fleet = replace(self.fleet, identities=preflight.identify_clusters(clusters))
+        identities = preflight.identify_clusters(clusters)
         ttl = (self.duration or MAX_DURATION) + self.fleet.plan.budgets.rejoin + POD_TTL
         first_pods = sample_pods(clusters, clusters.regions) if self.fleet.plan.database else []
         probe_set = _deploy(clusters, ttl, stack)
+        clusters.fleet = self.fleet = replace(resolve_probe_traffic(clusters, probe_set), identities=identities)
         tunnels = stack.enter_context(closing(Tunnels(clusters, probe_set)))
         database = workload = None
         if Capability.DATABASE in self.fleet.effective_capabilities:

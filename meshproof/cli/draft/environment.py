@@ -52,7 +52,7 @@ _HEADER = """\
 #   assumed    a default that does not come from the clusters"""
 _UNDERLAY = """\
   # cloud_facts: aws                      # or azure, or a file: verifies VPC routes and security groups
-  # probe_traffic: false                  # with native routing, if firewalls allow only the database and DNS"""
+  # probe_traffic: true                   # with native routing: fail if firewalls allow only the database and DNS"""
 _ACCESS = """\
   # To enable the SQL checks, run `cockroach cert create-client root` and uncomment these lines.
   # access:

@@ -65,7 +65,7 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
     policies = _policies(clusters)
     found = discover_endpoints(clusters, probe_set)
-    matrix = FlowMatrix(policy, plan.services_routed, found.endpoints)
+    matrix = FlowMatrix(policy, plan.services_routed, found.endpoints, admits_probes=plan.underlay.admits_probes)
     budget = read_scan_budget(clusters, probe_set, policies)
     existing = use_existing_pods(clusters, probe_set, matrix, policies, budget)
     differences = ProbeTraffic(clusters.fleet, policies).test_pod_differences()
@@ -210,7 +210,7 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget:
     ]
     ready = [result for _, result in results if isinstance(result, FlowEndpoint)]
     with listening_in_database_pods(clusters, ready) as (endpoints, unopened):
-        matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
+        matrix = replace(ipv4, endpoints=endpoints)
         direct = _measure_flows(clusters, endpoints, matrix.flows())
         scans = sweep_ports(clusters, matrix, budget)
         predictor = PolicyPredictor(clusters.fleet.plan, policies, matrix.participants())

@@ -68,11 +68,13 @@ class FlowMatrix:
     Attributes:
         services_routed: cluster IPs are reachable from other clusters.
         endpoints: test pods, nodes, workload pods, API servers, DNS servers and the egress host.
+        admits_probes: no firewall keeps the probe pods of different regions apart.
     """
 
     policy: PolicyPlan
     services_routed: bool
     endpoints: tuple[FlowEndpoint, ...]
+    admits_probes: bool = True
 
     @cached_property
     def peers(self) -> tuple[Peer, ...]:
@@ -284,13 +286,15 @@ class FlowMatrix:
         may_be_restricted = pod and (pod.workload or pod.client_only)
         if may_be_restricted and (declared := self._first_allowed([source], self.select(PeerKind.MEMBER, DATABASE))):
             return declared
-        neighbour = next((probe for probe in self.probes_near(target) if probe != source), None)
+        near = target if self.admits_probes else source
+        neighbour = next((probe for probe in self.probes_near(near) if probe != source), None)
         return source.flow_to(neighbour, "tcp", neighbour.any_tcp_port) if neighbour else None
 
     def _egress_controls(self, source: Peer, target: Peer, kind: str, port: int) -> tuple[FlowSpec, ...]:
         """Return an allowed flow from the source, and a flow to the target from a probe pod near the source."""
         outbound = self._first_allowed([source], [*self.senders(DATABASE, target.region), *self.senders(DATABASE)])
-        neighbour = next((probe for probe in self.probes_near(source) if probe != target), None)
+        near = source if self.admits_probes or not target.region else target
+        neighbour = next((probe for probe in self.probes_near(near) if probe != target), None)
         reached = neighbour.flow_to(target, kind, port) if neighbour else None
         return tuple(filter(None, (outbound, reached)))
 

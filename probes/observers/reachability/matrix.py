@@ -69,7 +69,7 @@ def _probe_matrix(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix
     pods = [pod for pod in probe_set.pods if not pod.client_only]  # their namespace may have any policy
     sample = choose_sample(((pod.region, pod.node) for pod in pods), clusters.fleet.full_mesh_limit, clusters.run_id)
     targets, sampling = choose_targets(pods, clusters.fleet.full_mesh_limit, clusters.run_id, sample)
-    if not clusters.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition
+    if not clusters.fleet.plan.underlay.admits_probes:  # the drops would be diagnosed as a partition
         targets = {a: tuple(b for b in chosen if pods[a].region == pods[b].region) for a, chosen in targets.items()}
     pairs: Batch[tuple[int, int], list[Probe]] = clusters.measurements.begin(
         ((source, target) for source, chosen in targets.items() for target in chosen),

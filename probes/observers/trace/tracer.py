@@ -118,7 +118,7 @@ class _Tracer:
 
     def _control_senders(self) -> Iterator[_Sender]:
         """A fault may spare one protocol, one direction, or the path to a third node."""
-        pods = first_on_each_node(self._probe_set) if self._plan.underlay.probe_traffic else []
+        pods = first_on_each_node(self._probe_set) if self._plan.underlay.admits_probes else []
         ends = [pod for pod in pods if pod.node_key in self._nodes]
         regions = {region for region, _ in self._nodes}
         third = sorted((pod for pod in pods if pod not in ends), key=lambda pod: pod.region in regions)[:1]

@@ -113,7 +113,7 @@ class _TtlTracer:
         self._ports = count(secrets.choice(SOURCE_PORTS))
         self._target = next((pod for pod in probe_set.on_pods() if self._is_target(pod)), None)
         ends = {(end.region, end.node) for end in (flow.source, flow.target)}
-        has_peers = flow.target.node and len(ends) > 1 and self._plan.underlay.probe_traffic
+        has_peers = flow.target.node and len(ends) > 1 and self._plan.underlay.admits_probes
         self._peers = [pod for pod in first_on_each_node(probe_set) if has_peers and pod.node_key not in ends]
 
     def run(self, node_addresses: NodeAddresses) -> Trace:

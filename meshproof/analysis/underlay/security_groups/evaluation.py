@@ -231,7 +231,7 @@ def pod_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require TCP and UDP from all pod CIDRs, or only SQL and RPC if `underlay.probe_traffic` is off."""
     pods = plan.pod_cidrs
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
-    if not plan.underlay.probe_traffic:
+    if not plan.underlay.admits_probes:
         database = plan.database or DatabasePlan()
         needed = union(flows(pods, TCP, (port, port)) for port in database.ports if port != database.console_port)
     return [RequiredIngress(region.name, "pod traffic", needed) for region in plan.regions]

@@ -78,6 +78,13 @@ def test_flows_are_unique_and_denials_have_controls(matrix):
     assert all(flow.must_pass != bool(flow.controls) for flow in flows)
 
 
+def test_behind_a_firewall_only_declared_flows_are_controls_between_regions(matrix):
+    flows = replace(matrix, admits_probes=False).flows()
+    assert all(flow.must_pass != bool(flow.controls) for flow in flows)
+    for control in {control for flow in flows for control in flow.controls}:
+        assert control.must_pass or matrix.region(control.target) in ("", matrix.region(control.source))
+
+
 def test_controls_are_allowed_or_unrestricted(matrix):
     for flow in matrix.flows():
         for control in flow.controls:
