@@ -19,7 +19,7 @@ def assert_recovers_design(lab, path, *unknown):
     assert bool(drafted.cni_settings.federation) == bool(design.cni_settings.federation)
     assert drafted.dns == replace(design.dns, external_name=None)
     for region in drafted.regions:
-        planned = design.region(region.name)
+        planned = replace(design.region(region.name), max_node_count=None)  # `init` sets no limits
         assert planned.node_cidr.subnet_of(region.node_cidr)
         assert replace(region, **{key: getattr(planned, key) for key in unknown}) == planned
     assert drafted.waivers == ()

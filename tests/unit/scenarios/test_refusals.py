@@ -7,7 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.disruption import CHURN_ROUTES, DATABASE_CAN_REJOIN
+from meshproof.model.disruption import (
+    CHURN_ROUTES,
+    DATABASE_CAN_REJOIN,
+    POLICY_ALLOWS_CONNECTIONS,
+    SURVIVORS_ARE_CONNECTED,
+)
 from meshproof.model.plan import Waiver
 from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Finding, GapReason, Outcome, Status, conclude, not_tested
@@ -89,7 +94,8 @@ def test_the_advisories_of_cloud_routed_pods_are_accepted(requirement):
 
 def test_an_outage_requires_the_rejoin_and_is_related_to_survival():
     assert OUTAGE.required == set(DATABASE_CAN_REJOIN)
-    assert OUTAGE.related == {*DATABASE_CAN_REJOIN, *survival_requirements(CATALOGUE)}
+    assert OUTAGE.evaluated == {*POLICY_ALLOWS_CONNECTIONS, *SURVIVORS_ARE_CONNECTED}
+    assert OUTAGE.related == {*OUTAGE.evaluated, *DATABASE_CAN_REJOIN, *survival_requirements(CATALOGUE)}
 
 
 @pytest.mark.parametrize("affects_database", [False, True])
@@ -98,7 +104,8 @@ def test_a_disruption_is_related_to_survival_only_if_it_affects_the_database(aff
     requires = ("NET-POL-011", min(survival))
     found = Prerequisites.of(CATALOGUE, replace(CHURN_ROUTES, requires=requires, affects_database=affects_database))
     assert found.required == set(requires)
-    assert found.related == {*requires, *(survival if affects_database else ())}
+    assert found.evaluated == set(POLICY_ALLOWS_CONNECTIONS if affects_database else ())
+    assert found.related == {*requires, *found.evaluated, *(survival if affects_database else ())}
 
 
 def test_a_check_without_a_disruption_has_no_prerequisites():
@@ -107,10 +114,11 @@ def test_a_check_without_a_disruption_has_no_prerequisites():
 
 
 @pytest.mark.parametrize("idle", [False, True])
-def test_idle_pods_and_exemptions_reduce_only_what_is_required(idle):
+def test_idle_pods_and_exemptions_leave_what_is_related(idle):
     ids = frozenset({*DATABASE_CAN_REJOIN, "exempt", "other"})
-    found = Prerequisites(CATALOGUE, ids, ids).in_fleet(SimpleNamespace(has_idle_database_pods=idle), ["exempt"])
+    found = Prerequisites(CATALOGUE, ids, ids, ids).in_fleet(SimpleNamespace(has_idle_database_pods=idle), ["exempt"])
     assert found.required == ({"other"} if idle else ids - {"exempt"})
+    assert found.evaluated == ids - {"exempt"}
     assert found.related == ids
 
 
