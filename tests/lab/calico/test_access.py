@@ -8,7 +8,7 @@ import subprocess
 import sys
 import sysconfig
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -16,6 +16,7 @@ import pytest
 
 from meshproof.cli.main import main
 from meshproof.kube.cluster import Cluster
+from meshproof.lab.calico.policy import seed
 from meshproof.lab.cluster.verifier import verifier_roles
 from meshproof.model.fleet import ClusterHandle
 from meshproof.polling import poll
@@ -27,6 +28,7 @@ from tests.lab.polling import eventually
 from tests.paths import ROOT
 
 EAST = "us-east-1"
+POLICY = f"/apis/crd.projectcalico.org/v1/globalnetworkpolicies/{seed.NAME}"
 STATEFUL_SET = "/apis/apps/v1/namespaces/us-west-1/statefulsets/cockroachdb"
 ROLLOUT_RESTART = {"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}}}}}
 
@@ -49,7 +51,21 @@ def rights_of(kubeconfig, admins):
     return rights
 
 
+@pytest.fixture
+def local_sql_only(fleet, admins):
+    """Let clients use only the SQL port, and only in their own region."""
+    with ExitStack() as stack:
+        for region, admin in admins.items():
+            peers, clients = admin.get(POLICY)["spec"]["ingress"]
+            stack.callback(admin.patch, POLICY, {"spec": {"ingress": [peers, clients]}})
+            source = clients["source"] | {"nets": [str(fleet.plan.region(region).pod_cidr)]}
+            strict = clients | {"source": source, "destination": {"ports": [fleet.plan.database.sql_port]}}
+            admin.patch(POLICY, {"spec": {"ingress": [peers, strict]}})
+        yield
+
+
 @pytest.mark.changes_lab
+@pytest.mark.usefixtures("local_sql_only")
 def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
     """They run in a copy of the repository, with a new virtual environment and the administrator's kubeconfig."""
     section = (ROOT / "README.md").read_text().split("\n## Verify your own clusters\n")[1].split("\n## ")[0]
@@ -127,5 +143,6 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
         log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
         assert "demoting self" not in log, "the probes caused a failover"
     assert {verdicts[each] for each in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
+    assert {verdicts[each] for each in ("SEC-TLS-002", "DB-SURV-014")} == {"not-tested"}
     assert "it was edited during the outage" in (report / "compliance.json").read_text()
     assert verdicts["NET-ROUTE-018"] == "not-tested", "an outage does not raise the tier"
