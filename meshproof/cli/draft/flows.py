@@ -86,6 +86,8 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
 def _is_closed(required: RequiredConnections, role: str, sources: list[str], target: str, port: int) -> bool:
     """The port for connections between members stays in the design, so that a run reports its denial."""
     if role == CLIENT:
+        if any(required.lists_each_pod(source, target) for source in sources):
+            return False
         return required.is_closed([*map(required.new_clients, sources)], required.database(target), port)
     if port == database_of(required.plan).rpc_port:
         return False

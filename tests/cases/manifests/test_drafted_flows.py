@@ -102,3 +102,10 @@ def test_init_says_what_it_changed(first_run):
         {"from": "client", "to": "database", "ports": [26257]},
         {"from": "pods-outside-east", "to": "database", "ports": [26257], "regions": ["east"]},
     ]
+
+
+def test_remote_clients_stay_if_a_controller_lists_single_pods(first_run):
+    pods = [f"10.10<{region}#>.{n}.{n + 2}/32" for region in ("next", "last") for n in range(3)]
+    draft, violated = first_run(policy(ingress=[rule([PEERS, CLIENTS, *({"ipBlock": {"cidr": x}} for x in pods)])]))
+    baseline = [{"from": role, "to": "database", "ports": [26257, 8080]} for role in ("database", "client")]
+    assert (yaml.safe_load(draft.text)["policy"]["allow"], violated) == (baseline, set())

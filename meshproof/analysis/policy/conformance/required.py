@@ -96,8 +96,7 @@ class RequiredConnections:
         """Yield those from the other roles."""
         for role, a, b in product(self._other_roles(), self._regions, self._regions):
             sources = self._workloads(role, a)
-            # Without a mesh, a controller may list the addresses of remote clients once there are any.
-            if role.name == CLIENT and not sources and (a == b or self.snapshot.options.meshed):
+            if role.name == CLIENT and not sources and not self.lists_each_pod(a, b):
                 sources = [self.new_clients(a)]
             yield from self._denied(sources, self.database(b), self._intent.ports((role.name, a), (DATABASE, b)))
         yield from self._denied_external(Direction.INGRESS)
@@ -137,6 +136,17 @@ class RequiredConnections:
         """Return whether there are sources and targets, and a TCP port is denied between all of them."""
         pairs = [(_replica_of(a) if a == b else a, b) for a, b in product(sources, targets)]
         return bool(pairs) and all(self.denial(source, target, port) for source, target in pairs)
+
+    def lists_each_pod(self, source: str, target: str) -> bool:
+        """Return whether the policy of one region admits the database pods of another by their single addresses.
+
+        The controller that maintains such a policy may add clients too, once there are any.
+        """
+        if source == target or self.snapshot.options.meshed:
+            return False
+        pods, port = self.database(target), database_of(self.plan).rpc_port
+        admits_members = not self.is_closed(self.database(source), pods, port)
+        return admits_members and self.is_closed([self.new_pod(source)], pods, port)
 
     def database(self, region: str) -> list[Peers]:
         """Return each database pod of a region that has an address in the pod network."""
