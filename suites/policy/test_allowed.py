@@ -31,7 +31,9 @@ from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.suites import skips
 
 
-@requirement("NET-POL-005", needs=["policy"], refutes_without=["enforcement"], predicted_skip=skips.no_database_sender)
+@requirement(
+    "NET-POL-005", needs=["policy"], refutes_without=["enforcement", "policy"], predicted_skip=skips.no_database_sender
+)
 def test_database_pods_reach_peers_and_dependencies(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> Verdict:
@@ -81,7 +83,9 @@ def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
             yield f"the database of {each.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
 
 
-@requirement("NET-POL-009", needs=["policy"], refutes_without=["enforcement"], predicted_skip=skips.no_database_sender)
+@requirement(
+    "NET-POL-009", needs=["policy"], refutes_without=["enforcement", "policy"], predicted_skip=skips.no_database_sender
+)
 def test_database_pods_reach_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
     return check_allowed(
