@@ -21,12 +21,26 @@ from meshproof.analysis.policy.remainder.allowed import build_chains, describe_r
 from meshproof.analysis.policy.remainder.witness import PACKETS, PeerClasses
 from meshproof.analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
 from meshproof.analysis.policy.selectors.syntax import Selector
-from meshproof.model.facts import Policies
+from meshproof.model.cache import cached_on_facts
+from meshproof.model.facts import Gap, Policies
 from meshproof.model.plan import Plan
 
 _LABEL_PARTS = ("endpoints", "namespaces", "accounts")
 _RULE_PARTS = ("objects", "services", "settings")
 _RUN_TIME_KEYS = frozenset({flows.UNRESOLVED.key, flows.NAME})
+_ACCOUNT_LABEL_KEYS = ('"serviceAccounts"', '"serviceAccountSelector"', "pcsa.")
+"""How a Calico policy refers to the labels of a ServiceAccount. No other engine can."""
+
+
+def relevant_gaps(policies: Policies, parts: Sequence[str] = (*_LABEL_PARTS, *_RULE_PARTS)) -> list[Gap]:
+    """Return the gaps in some parts that can hide a denial."""
+    gaps = policies.gaps_in(*parts)
+    return [gap for gap in gaps if gap.parts != ("accounts",) or _uses_account_labels(policies)]
+
+
+@cached_on_facts
+def _uses_account_labels(policies: Policies) -> bool:
+    return any(key in each.document for each in policies.objects for key in _ACCOUNT_LABEL_KEYS)
 
 
 @dataclass(frozen=True)
@@ -105,7 +119,7 @@ class DenialFinder:
         return None if any(describe_unmodelled(self._evaluator, pod, direction, chains)) else chains
 
     def _is_unread(self, cluster: str, *parts: str) -> bool:
-        return any(gap.region in (cluster, "") for gap in self._policies.gaps_in(*parts))
+        return any(gap.region in (cluster, "") for gap in relevant_gaps(self._policies, parts))
 
     def _knows_identity(self, pod: Endpoint, peer: Endpoint) -> bool:
         """Otherwise the engine has only the peer's address, which a DNS name or a Service may also stand for."""

@@ -190,6 +190,36 @@ def test_what_cannot_be_evaluated_is_no_denial(doubt):
     assert ("timed out" in mesh.refusal()) == (doubt is unread_objects)
 
 
+@pytest.mark.parametrize("part", ["endpoints", "namespaces", "accounts", "services", "settings"])
+def test_a_gap_that_hides_a_denial_refuses_an_outage(part):
+    mesh = Mesh(CALICO).without_rule("egress", 2).edit(lambda spec: spec.update(serviceAccountSelector="all()"))
+    mesh.change(gaps=(Gap(mesh.region, part, "timed out", (part,)),))
+    assert mesh.failed() == set()
+    assert "timed out" in mesh.refusal()
+
+
+def test_unread_service_accounts_do_not_matter_if_no_policy_uses_their_labels():
+    mesh = Mesh(CILIUM)
+    mesh.change(gaps=(Gap(mesh.region, "accounts", "forbidden", ("accounts",)),))
+    assert mesh.refusal() == ""
+    assert mesh.without_rule("egress", 0).failed() == {DNS}
+
+
+@pytest.mark.parametrize("recording", [CALICO, CILIUM])
+def test_without_dns_pods_the_port_must_be_open_to_some_peer(recording):
+    mesh = Mesh(recording, Tier.READ_ONLY)
+    mesh.change(endpoints=tuple(pod for pod in mesh.policies.endpoints if not pod.name.startswith("coredns")))
+    assert mesh.failed() == set()
+    assert mesh.without_rule("egress", 0).failed() == {DNS}
+
+
+def test_a_stale_pod_with_the_same_address_is_not_taken_for_the_database():
+    mesh = Mesh(CILIUM, Tier.READ_ONLY)
+    member = next(pod for pod in mesh.policies.endpoints if pod.database_controller)
+    stale = replace(member, namespace="default", name="stale", labels=(), database_controller="")
+    assert mesh.change(endpoints=(*mesh.policies.endpoints, stale)).failed() == set()
+
+
 def test_an_unread_region_does_not_hide_the_denial_of_another():
     mesh = Mesh(CALICO).without_rule("egress", 2)
     mesh.region = mesh.fleet.plan.regions[0].name

@@ -77,7 +77,8 @@ class RequiredConnections:
         self._regions = [region.name for region in plan.regions]
         self._members = set(database_pods(plan, policies)) if plan.database or plan.protects_database else set()
         observed = snapshot_of(policies, plan)
-        self._pods = {(pod.cluster, pod.address): pod for pod in observed.endpoints if pod.kind is EndpointKind.POD}
+        # By name, because the status of a pod on a lost node can have an address that is in use again.
+        self._pods = {(pod.cluster, pod.namespace, pod.name): pod for pod in observed.endpoints}
         self._new_clients = {region: tuple(self._build_clients(region)) for region in self._regions}
         self.snapshot = self._with_new_clients(observed)
         self._finder = DenialFinder(plan, policies, self.snapshot)
@@ -107,7 +108,8 @@ class RequiredConnections:
             for source in self.database(region):
                 resolvers = self._resolvers(source.endpoints[0])
                 target = Peers("DNS of " + RegionRef(region), PeerKind.DNS, resolvers, region)
-                denials = [self.denial(source, target, port, protocol) for port in self._dns_ports(region, protocol)]
+                ports = self._dns_ports(region, protocol)
+                denials = [self._dns_denial(source, target, port, protocol) for port in ports]
                 if denials[0] and all(denials):
                     yield DeniedConnection(source, target, denials[0])
 
@@ -212,7 +214,8 @@ class RequiredConnections:
         return [_pods_of(role.name, region, each) for each in workloads.values()]
 
     def _endpoints(self, pods: Iterable[PolicyEndpoint]) -> list[Endpoint]:
-        found = (self._pods[pod.region, pod.address] for pod in pods if pod.address and not pod.host_network)
+        networked = (pod for pod in pods if pod.address and not pod.host_network)
+        found = (self._pods[pod.region, pod.namespace, pod.name] for pod in networked)
         return sorted(found, key=lambda pod: pod.name)
 
     def _flow_targets(self, flow: DeclaredFlow, home: str) -> Iterator[tuple[Peers, int]]:
@@ -237,10 +240,18 @@ class RequiredConnections:
         scope = service.region, service.namespace
         candidates = (pod for pod in self._policies.endpoints if (pod.region, pod.namespace) == scope)
         backends: dict[int, list[Endpoint]] = {}
-        for address, _, target_port in service_backends(replace(service, ports=ports), candidates):
-            if pod := self._pods.get((service.region, address)):
-                backends.setdefault(target_port, []).append(pod)
+        for pod in candidates:
+            for address, _, target_port in service_backends(replace(service, ports=ports), [pod]):
+                if address == pod.address and not pod.host_network:
+                    backends.setdefault(target_port, []).extend(self._endpoints([pod]))
         return backends
+
+    def _dns_denial(self, source: Peers, resolvers: Peers, port: int, protocol: Protocol) -> Denial | None:
+        """A resolver that is no known pod, such as Cloud DNS, is denied only if its port is closed to every peer."""
+        if resolvers.endpoints:
+            return self.denial(source, resolvers, port, protocol)
+        example = Flow(source.endpoints[0], _host(self.plan.region(source.region).dns_address), protocol, port)
+        return self._finder.find_for_all(flows.ALL_FLOWS, example, Direction.EGRESS)
 
     def _dns_ports(self, region: str, protocol: Protocol) -> list[int]:
         """OpenShift's servers listen on another port than their Service."""
