@@ -306,6 +306,8 @@ def _why_undecided(basis: _Basis) -> str:
         return ""
     if row.verdict in (Outcome.NOT_TESTED, Outcome.NOT_COVERED):
         return "" if basis.stated else row.reason  # beside a sentence, the evidence says what is missing
+    if row in basis.violated:  # it also has gaps
+        return f"{row.requirement.id} is violated"
     if row.follows_from:
         return f"inconclusive until you fix {row.follows_from[0]}"
     return f"{row.requirement.id} is inconclusive"
