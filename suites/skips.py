@@ -9,6 +9,7 @@ from meshproof.analysis.formation.connections import (
 from meshproof.analysis.formation.members import database_of, stand_in_lacks
 from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
 from meshproof.fixtures.checks import SkipRule
+from meshproof.model.catalogue import NEEDS_OPEN_FIREWALL
 from meshproof.model.facts import POSTGRESQL, Policies
 from meshproof.model.fleet import Capability, Fleet, reads_kernel_routes
 from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Plan
@@ -35,7 +36,7 @@ ENCRYPTED = not_applicable_if(
 SINGLE_NODES = not_applicable_if(
     lambda plan: all(region.node_counts[-1] < 2 for region in plan.regions), "every cluster has a single node"
 )
-NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.admits_probes, "needs underlay.probe_traffic")
+NO_PROBE_TRAFFIC = not_tested_if(lambda plan: not plan.underlay.admits_probes, NEEDS_OPEN_FIREWALL)
 
 
 def _closed_to_clients(port_of: Callable[[DatabasePlan], int]) -> SkipRule:

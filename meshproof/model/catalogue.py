@@ -32,6 +32,8 @@ ALL = "all"
 EXPECTED_KEYS = frozenset({ENABLED_BY[Capability.NODE_PROBES], ENABLED_BY[Capability.DATABASE]})
 """Keys that are opt-ins only if `scope.exclude` names them: without them, routes and SQL cannot be verified."""
 
+NEEDS_OPEN_FIREWALL = "needs a firewall that admits more than the database between regions"
+
 FILE = "FILE"
 """Stands for the environment file in the remedy of a not-tested verdict. The reports of a live run name the file."""
 
@@ -164,7 +166,7 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     if not missing:
         return None
     if fleet.firewalled and Capability.PROBE_TRAFFIC in missing:
-        verdict = not_tested("", "needs a firewall that admits more than the database between regions", opt_in=True)
+        verdict = not_tested("", NEEDS_OPEN_FIREWALL, opt_in=True)
         return replace(verdict, remedy="allow all traffic between the clusters' node and pod CIDRs")
     no_database = Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities
     if no_database and missing & {Capability.DATABASE, Capability.DATABASE_WORKLOAD}:

@@ -4,6 +4,7 @@ from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 
 from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, not_tested, requirement
+from meshproof.analysis.formation.connections import declared_open_ports
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.analysis.policy.conformance.flows import (
@@ -173,8 +174,8 @@ def _intended_direct_flows(plan: Plan, enforcement: Enforcement) -> list[Observe
 
 def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str, int]]:
     """Return the (source region, target region, port) triples that the intent allows between two roles."""
-    intent, names = intent_of(plan), [region.name for region in plan.regions]
-    return {(a, b, port) for a in names for b in names for port in intent.ports((source, a), (target, b))}
+    names = [region.name for region in plan.regions]
+    return {(a, b, port) for a in names for b in names for port in declared_open_ports(plan, (source, a), (target, b))}
 
 
 def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:

@@ -15,11 +15,22 @@ def may_connect(plan: Plan, source: str, target: str, port: int, role: str = CLI
 
     A file that does not describe the database's policy closes nothing.
     """
-    if source != target and port == database_of(plan).console_port and not plan.underlay.admits_probes:
-        return False  # a firewall between regions has to admit only SQL and RPC
+    if source != target and port in firewalled_ports(plan):
+        return False
     if plan.policy is None or not plan.protects_database:
         return True
     return port in plan.policy.ports((role, source), (DATABASE, target))
+
+
+def firewalled_ports(plan: Plan) -> frozenset[int]:
+    """Return the database's ports that may be closed between regions. A firewall has to admit only SQL and RPC."""
+    return frozenset() if plan.underlay.admits_probes else frozenset({database_of(plan).console_port})
+
+
+def declared_open_ports(plan: Plan, source: tuple[str, str], target: tuple[str, str]) -> frozenset[int]:
+    """Return the ports of `policy.allow` that a probe must reach, between two ends given as (role, region)."""
+    declared = plan.policy.ports(source, target) if plan.policy else frozenset()
+    return declared if source[1] == target[1] else declared - firewalled_ports(plan)
 
 
 def may_log_in(fleet: Fleet, source: str, target: str) -> bool:

@@ -107,7 +107,7 @@ def _place_clients(fitted: PolicyDraft, required: RequiredConnections, probe_nam
     if is_narrower:
         fitted.roles[CLIENT] = observed(role, "the namespaces from which policy admits this label")
         fitted.notes.append(
-            f"Network policy admits {role['label']} only from {format_list(sorted(namespaces))}, "
+            f"Network policy admits {role['label']} only from the namespaces {format_list(sorted(namespaces))}, "
             "so a run starts its client pods there."
         )
     elif not any(entry.value["from"] == CLIENT for entry in fitted.allow):

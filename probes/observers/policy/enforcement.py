@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
+from meshproof.analysis.formation.connections import firewalled_ports
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -65,7 +66,7 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
     policies = _policies(clusters)
     found = discover_endpoints(clusters, probe_set)
-    matrix = FlowMatrix(policy, plan.services_routed, found.endpoints, admits_probes=plan.underlay.admits_probes)
+    matrix = FlowMatrix(policy, plan.services_routed, found.endpoints, firewalled_ports(plan))
     budget = read_scan_budget(clusters, probe_set, policies)
     existing = use_existing_pods(clusters, probe_set, matrix, policies, budget)
     differences = ProbeTraffic(clusters.fleet, policies).test_pod_differences()

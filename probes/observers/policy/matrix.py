@@ -68,13 +68,18 @@ class FlowMatrix:
     Attributes:
         services_routed: cluster IPs are reachable from other clusters.
         endpoints: test pods, nodes, workload pods, API servers, DNS servers and the egress host.
-        admits_probes: no firewall keeps the probe pods of different regions apart.
+        firewalled_ports: the declared ports that a firewall between the regions may close; none without one.
     """
 
     policy: PolicyPlan
     services_routed: bool
     endpoints: tuple[FlowEndpoint, ...]
-    admits_probes: bool = True
+    firewalled_ports: frozenset[int] = frozenset()
+
+    @property
+    def admits_probes(self) -> bool:
+        """Whether no firewall keeps the probe pods of different regions apart."""
+        return not self.firewalled_ports
 
     @cached_property
     def peers(self) -> tuple[Peer, ...]:
@@ -150,7 +155,8 @@ class FlowMatrix:
             flows += self.port_flows(source, target)
         for source in senders:
             flows += self._egress(source)
-        flows += self._baseline()
+        if self.admits_probes:
+            flows += self._baseline()
         flows += self._from_nodes(database)
         flows += self._fragmented(senders)
         return list(dict.fromkeys(flows))
@@ -181,7 +187,10 @@ class FlowMatrix:
             ports += (("UDP", port) for port in unprivileged_ports(self.policy))
         open_ports = self.allowed_ports(source, target)
         controls = self.controls(source, target)
+        firewalled = self._intended_ports(source, target) - open_ports
         for protocol, port in dict.fromkeys(ports):
+            if protocol == "TCP" and port in firewalled:
+                continue
             must_pass = protocol == "TCP" and port in open_ports
             kind = target.tcp_kind(port) if protocol == "TCP" else protocol.lower()
             yield source.flow_to(target, kind, port, must_pass=must_pass, controls=() if must_pass else controls)
@@ -305,7 +314,11 @@ class FlowMatrix:
         return None
 
     def allowed_ports(self, source: Peer, target: Peer) -> frozenset[int]:
-        """Return the TCP ports that the intent allows from source to target."""
+        """Return the TCP ports that the intent allows from source to target, and that no firewall may close."""
+        intended = self._intended_ports(source, target)
+        return intended if source.region == target.region else intended - self.firewalled_ports
+
+    def _intended_ports(self, source: Peer, target: Peer) -> frozenset[int]:
         return self.policy.ports((source.participant.role, source.region), (target.participant.role, target.region))
 
     def _other_roles(self) -> list[str]:

@@ -82,15 +82,17 @@ def _cases(matrix: FlowMatrix) -> list[_Case]:
     senders = [pod for pod in matrix.senders(DATABASE) if pod not in targets]
     cases = []
     for target in targets:
-        peers = _remote_first(senders, target)[:1]
+        peers = _farthest_first(matrix, senders, target)[:1]
         declared = {port for peer in peers for port in matrix.allowed_ports(peer, target)}
-        no_role = _remote_first(matrix.no_role(), target)[:1]
+        no_role = _farthest_first(matrix, matrix.no_role(), target)[:1]
         denied = _tcp_flows(matrix, no_role, target, {undeclared_port(matrix.policy), *declared})
         cases.append(_Case(target, denied=denied, allowed=_tcp_flows(matrix, peers, target, declared)))
     return cases
 
 
-def _remote_first(pods: Iterable[Peer], target: Peer) -> list[Peer]:
+def _farthest_first(matrix: FlowMatrix, pods: Iterable[Peer], target: Peer) -> list[Peer]:
+    if not matrix.admits_probes:
+        return [pod for pod in pods if pod.region == target.region]
     return sorted(pods, key=lambda pod: pod.region == target.region)
 
 

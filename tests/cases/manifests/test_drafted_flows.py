@@ -92,7 +92,7 @@ def test_init_says_what_it_changed(first_run):
         [
             "Left out *: TCP 8080 from database pods of other regions to the database.",
             "Left out *: TCP 8080 from client pods to the database.",
-            "Network policy admits app=cockroachdb-client only from east, north and west, *",
+            "Network policy admits app=cockroachdb-client only from the namespaces east, north and west, *",
             "With native routing, *",
         ]
     )

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from meshproof.analysis.formation.connections import declared_open_ports
 from meshproof.analysis.policy.conformance.flows import not_denied_finding
 from meshproof.analysis.policy.conformance.observed import (
     ObservedFlow,
@@ -126,7 +127,7 @@ def _incomplete(scan: Scan, predictor: PolicyPredictor) -> Iterator[Finding]:
     elif sweep.lossy:
         counts = ", then ".join(f"{lost} of {sent}" for lost, sent in sweep.loss)
         yield Finding(subject, "a conclusive scan", f"{counts} control SYNs were lost during the scan")
-    declared = intent_of(predictor.plan).ports((role_of(source), source.region), (role_of(target), target.region))
+    declared = declared_open_ports(predictor.plan, (role_of(source), source.region), (role_of(target), target.region))
     if sweep.protocol == "TCP" and (missed := declared.intersection(scan.ports).difference(sweep.reached)):
         observed = f"{format_list(sorted(missed))} did not respond"
         yield Finding(subject, "the declared ports to respond (control)", observed)

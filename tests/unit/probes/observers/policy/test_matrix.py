@@ -79,7 +79,9 @@ def test_flows_are_unique_and_denials_have_controls(matrix):
 
 
 def test_behind_a_firewall_only_declared_flows_are_controls_between_regions(matrix):
-    flows = replace(matrix, admits_probes=False).flows()
+    flows = replace(matrix, firewalled_ports=frozenset({8080})).flows()
+    required = [each for flow in flows for each in (flow, *flow.controls) if each.must_pass]
+    assert {each.port for each in required if matrix.region(each.source) != matrix.region(each.target)} == {26257}
     assert all(flow.must_pass != bool(flow.controls) for flow in flows)
     for control in {control for flow in flows for control in flow.controls}:
         assert control.must_pass or matrix.region(control.target) in ("", matrix.region(control.source))
