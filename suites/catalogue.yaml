@@ -87,6 +87,7 @@ questions:
       DB-FORM-002: The regions run separate databases
       NET-ROUTE-006: &split After a region's loss, two others would have no routes to each other
       NET-ROUTE-007: *split
+      NET-POL-005: The database pods of two regions cannot open connections to each other
     stand_ins: [database]
   ports:
     title: Only {ports}

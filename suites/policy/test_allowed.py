@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 
-from meshproof import PathRef, Plan, RegionRef, Verdict, not_applicable, not_tested, requirement
+from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, not_applicable, not_tested, requirement
 from meshproof.analysis.formation.connections import declared_open_ports
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
@@ -29,6 +29,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.plan import CLIENT, DATABASE
+from meshproof.model.subjects import locate
 from meshproof.suites import skips
 
 
@@ -73,7 +74,17 @@ def test_database_pods_reach_peers_and_dependencies(
         what="connections from database pods to peers and dependencies",
         denied=denied,
     )
+    if violations := [_with_refuted_answers(plan, each) for each in verdict.violations]:
+        verdict = replace(verdict, findings=(*violations, *verdict.gaps))
     return replace(verdict, warnings=(*verdict.warnings, *_ambient_mode_remarks(plan, policies)))
+
+
+def _with_refuted_answers(plan: Plan, finding: Finding) -> Finding:
+    """Survival is refuted only if the RPC port fails between regions."""
+    location = locate(finding.subject)
+    regions = {place.region for place in (*location.places, *location.targets)}
+    has_rpc = any(each.port == database_of(plan).rpc_port for each in location.traffic)
+    return finding if has_rpc and len(regions) > 1 else replace(finding, refutes=("pods",))
 
 
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:

@@ -112,8 +112,8 @@ def _place_clients(fitted: PolicyDraft, required: RequiredConnections, probe_nam
         )
     elif not any(entry.value["from"] == CLIENT for entry in fitted.allow):
         fitted.notes.append(
-            f"No pod with {role['label']} may connect, so a run cannot log in. Set policy.roles.{CLIENT} to a label "
-            "that your policy admits, and add its flow to policy.allow."
+            f"The label {role['label']} alone admits no pod, so a run cannot log in. Give policy.roles.{CLIENT} the "
+            "label, namespace and service_account that your policy admits, and add its flow to policy.allow."
         )
 
 

@@ -273,3 +273,31 @@ def test_an_open_flow_is_refuted_without_its_probes(target, port, failed):
     mesh = Mesh(CILIUM, Tier.READ_ONLY).declare(flows=(flow,))
     mesh.fleet = replace(mesh.fleet, capabilities=mesh.fleet.capabilities | {Capability.FLOWS})
     assert mesh.failed() == failed
+
+
+@pytest.mark.parametrize(
+    ("rule", "failed"),
+    [
+        ({"matchPattern": "*"}, set()),
+        ({"matchPattern": "*.*.*.svc.cluster.local."}, set()),
+        ({"matchPattern": "**.cluster.local"}, set()),
+        ({"matchPattern": "*.svc.cluster.local"}, {DNS}),
+        ({"matchPattern": "*.cockroachdb.northeurope.svc.cluster.local"}, {DNS}),
+        ({"matchName": "s3.example.net"}, {DNS}),
+    ],
+)
+def test_dns_rules_must_allow_the_names_of_the_peers(rule, failed):
+    mesh = Mesh(CILIUM).edit(lambda spec: spec["egress"][0]["toPorts"][0].update(rules={"dns": [rule]}))
+    mesh.change(settings=tuple(each for each in mesh.policies.settings if each[1] != "enable-l7-proxy"))
+    assert mesh.failed() == failed
+
+
+@pytest.mark.parametrize(("index", "refutes"), [(2, None), (3, ("pods",))], ids=["peers", "a dependency"])
+def test_only_a_denial_between_regions_refutes_survival(index, refutes):
+    assert Mesh(CALICO).without_rule("egress", index).verdict(PEERS).violations[0].refutes == refutes
+
+
+def test_an_error_in_the_evaluation_refuses_an_outage():
+    mesh = Mesh(CALICO)
+    mesh.change(objects=(replace(mesh.policies.objects[0], document="{"),))
+    assert "could not be evaluated" in mesh.refusal()

@@ -33,7 +33,7 @@ def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedF
         candidates = passed.get(_case(connection), ())
         return any(connection.source.includes(x.source) and connection.target.includes(x.target) for x in candidates)
 
-    return [each for each in denied if not has_passed(each)]
+    return [each for each in denied if not (each.is_probed and has_passed(each))]
 
 
 def not_reported(denied: Iterable[DeniedConnection], blocked: Iterable[ObservedFlow]) -> list[DeniedConnection]:

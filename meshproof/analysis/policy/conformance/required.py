@@ -5,6 +5,7 @@ pod restarts (NET-POL-005, 009 and 012, NET-FLOW-001).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 from itertools import product
@@ -14,6 +15,7 @@ from meshproof.analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labe
 from meshproof.analysis.policy.conformance.observed import database_pods, intent_of
 from meshproof.analysis.policy.conformance.predicted import with_probes_listed
 from meshproof.analysis.policy.denial import Denial, DenialFinder
+from meshproof.analysis.policy.dns_rules import for_queries
 from meshproof.analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Flow, PolicySnapshot, Protocol
 from meshproof.analysis.policy.read import service_backends, snapshot_of
 from meshproof.analysis.policy.remainder import flows
@@ -56,11 +58,16 @@ class Peers:
 
 @dataclass(frozen=True)
 class DeniedConnection:
-    """A required connection, with the denial of one of its flows."""
+    """A required connection, with the denial of one of its flows.
+
+    Attributes:
+        is_probed: False for a DNS query whose name is refused, since the probes ask for another name.
+    """
 
     source: Peers
     target: Peers
     denial: Denial
+    is_probed: bool = True
 
 
 class RequiredConnections:
@@ -104,14 +111,29 @@ class RequiredConnections:
 
     def denied_to_dns(self) -> Iterator[DeniedConnection]:
         """Yield the queries of database pods that can reach none of their cluster's resolvers."""
-        for region, protocol in product(self._regions, (Protocol.UDP, Protocol.TCP)):
-            for source in self.database(region):
-                resolvers = self._resolvers(source.endpoints[0])
-                target = Peers("DNS of " + RegionRef(region), PeerKind.DNS, resolvers, region)
-                ports = self._dns_ports(region, protocol)
-                denials = [self._dns_denial(source, target, port, protocol) for port in ports]
-                if denials[0] and all(denials):
-                    yield DeniedConnection(source, target, denials[0])
+        for region in self._regions:
+            yield from list(self._denied_queries(region)) or self._refused_queries(region)
+
+    def _denied_queries(self, region: str, qualifier: str = "") -> Iterator[DeniedConnection]:
+        for protocol, source in product((Protocol.UDP, Protocol.TCP), self.database(region)):
+            resolvers = self._resolvers(source.endpoints[0])
+            target = Peers("DNS of " + RegionRef(region) + qualifier, PeerKind.DNS, resolvers, region)
+            denials = [self._dns_denial(source, target, port, protocol) for port in self._dns_ports(region, protocol)]
+            if denials[0] and all(denials):
+                yield DeniedConnection(source, target, denials[0])
+
+    def _refused_queries(self, region: str) -> Iterator[DeniedConnection]:
+        """Yield the queries for the members of each region, if Cilium's DNS rules allow none of their names."""
+        database = database_of(self.plan)
+        for other, pods in grouped(sorted((pod.region, pod.name) for pod in self._members)).items():
+            names = [name for pod in pods for name in database.pod_aliases(other, pod, region)]
+            snapshot = for_queries(self.snapshot, names)
+            if snapshot.policies == self.snapshot.policies:
+                continue
+            narrowed = copy(self)
+            narrowed._finder = DenialFinder(self.plan, self._policies, snapshot)
+            for each in narrowed._denied_queries(region, f" for {names[0]}"):
+                yield replace(each, is_probed=False)
 
     def denied_of_flow(self, flow: DeclaredFlow, region: str) -> Iterator[DeniedConnection]:
         """Yield those of an entry of `flows` from the real pods of a region to a role, a Service or an address."""
