@@ -430,8 +430,10 @@ def wait_until_refused(port):
     while time.monotonic() < deadline:
         try:
             socket.create_connection(("127.0.0.1", port), timeout=1).close()
+        except ConnectionResetError:  # the listener closed with this connection in its backlog
+            continue
         except ConnectionRefusedError:
-            return
+            return None
         time.sleep(0.02)
     pytest.fail(f"port {port} still answers")
 

@@ -204,8 +204,10 @@ class TestRebalancing:
         cluster.ranges[-2].voters = (1, 4, 7)
         assert "still under-replicated" in database.prepare()
 
-    def test_stuck_learner_is_inconclusive(self, cluster, database, plan):
+    def test_stuck_learner_matters_only_beside_unsafe_voters(self, cluster, database, plan):
         cluster.ranges[-1].learners = (8,)
+        assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.MET
+        cluster.ranges[-1].voters = (1, 2, 4, 7)
         assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.INCONCLUSIVE
 
     def test_persistent_even_voter_count_is_judged(self, cluster, database, plan):

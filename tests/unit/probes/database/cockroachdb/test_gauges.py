@@ -12,11 +12,15 @@ def cluster(tmp_path):
     return ClusterDouble(RELEASES[-1], tmp_path / "rows.sqlite")
 
 
-@pytest.mark.parametrize(("console_down", "live_nodes", "free"), [(False, 9, 0.6), (True, None, None)])
-def test_gauges_are_read_and_an_absent_one_is_unknown(cluster, database, console_down, live_nodes, free):
+@pytest.mark.parametrize(
+    ("console_down", "live_nodes", "free", "links"), [(False, 9, 0.6, 0), (True, None, None, None)]
+)
+def test_gauges_are_read_and_an_absent_one_is_unknown(cluster, database, console_down, live_nodes, free, links):
     cluster.console_down = console_down
     vars(cluster.nodes[0]).update(leaders=400, tripped=600, slow_raft=None)
-    assert database.observe().counts[0] == ReplicationCount("1", 0, 0, 1000, 400, 600, None, live_nodes, free_disk=free)
+    assert database.observe().counts[0] == ReplicationCount(
+        "1", 0, 0, 1000, 400, 600, None, live_nodes, free_disk=free, broken_links=links
+    )
 
 
 def test_garbled_gauges_are_unknown(cluster, database):
