@@ -2,10 +2,7 @@
 
 from collections.abc import Callable
 
-from meshproof.analysis.formation.connections import (
-    client_regions,
-    needs_port,
-)
+from meshproof.analysis.formation.connections import client_regions, needs_port
 from meshproof.analysis.formation.members import database_of, stand_in_lacks
 from meshproof.analysis.policy.conformance.flows import NEEDS_REAL_PODS
 from meshproof.fixtures.checks import SkipRule

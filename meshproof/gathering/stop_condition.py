@@ -10,9 +10,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import pairwise
 
-from meshproof.analysis.formation.connections import (
-    login_database,
-)
+from meshproof.analysis.formation.connections import login_database
 from meshproof.analysis.formation.members import count_planned_nodes, database_of
 from meshproof.analysis.service.clients import MIN_EXTRA_LATENCY_S
 from meshproof.analysis.service.health import BROKEN_LINKS, UNDER_REPLICATED, Symptom

@@ -10,10 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.crashes import check_crashes
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    needs_port,
-)
+from meshproof.analysis.formation.connections import is_http_open, needs_port
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,

@@ -3,9 +3,7 @@
 from collections.abc import Sequence
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, not_tested, requirement
-from meshproof.analysis.formation.connections import (
-    may_fail_over,
-)
+from meshproof.analysis.formation.connections import may_fail_over
 from meshproof.analysis.formation.members import database_of, has_other_localities
 from meshproof.analysis.formation.placement import check_zone_goals
 from meshproof.analysis.history.anomaly import AnomalyKind

@@ -4,10 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from meshproof import Finding, Plan, RegionRef, Verdict, gap_findings, not_applicable, not_tested, requirement
-from meshproof.analysis.formation.connections import (
-    closed_port_gap,
-    is_http_open,
-)
+from meshproof.analysis.formation.connections import closed_port_gap, is_http_open
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary
 from meshproof.analysis.formation.placement import loses_quorum
 from meshproof.analysis.service.measure import coverage_remarks

@@ -8,10 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_names import chains_to
-from meshproof.analysis.formation.connections import (
-    client_regions,
-    closed_port_gap,
-)
+from meshproof.analysis.formation.connections import client_regions, closed_port_gap
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (
     COCKROACHDB,

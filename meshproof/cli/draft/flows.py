@@ -66,7 +66,9 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
         closed = [name for name in regions if _is_closed(required, flow.source, [name], name, port)]
         remaining = [name for name in regions if name not in closed]
         local = [name for name in remaining if _is_closed(required, flow.source, _others(required, name), name, port)]
-        kept.append(((tuple(name for name in remaining if name not in local), False), port))
+        from_anywhere = tuple(name for name in remaining if name not in local)
+        fitted.notes += _partly_closed(required, flow.source, from_anywhere, port)
+        kept.append(((from_anywhere, False), port))
         kept.append(((tuple(local), True), port))
         for targets, sources in ((closed, f"{flow.source} pods"), (local, f"{flow.source} pods of other regions")):
             if targets:
@@ -81,6 +83,16 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
             value["same_region"] = True
         if names:
             fitted.allow.append(entry if value == entry.value else assumed(value, "baseline, less what policy denies"))
+
+
+def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str, ...], port: int) -> Iterator[str]:
+    """`policy.allow` can limit the sources of a flow only to the same region."""
+    pairs = product(_regions(required), targets)
+    if denied := [f"{a} to {b}" for a, b in pairs if _is_closed(required, role, [a], b, port)]:
+        yield (
+            f"Network policy denies TCP {port} from {role} pods to the database only from {format_list(denied)}. "
+            "policy.allow cannot state that, so a run fails until you treat the regions alike or add a waiver."
+        )
 
 
 def _is_closed(required: RequiredConnections, role: str, sources: list[str], target: str, port: int) -> bool:

@@ -12,10 +12,7 @@ from functools import partial
 from itertools import chain, product
 from pathlib import Path
 
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    may_fail_over,
-)
+from meshproof.analysis.formation.connections import is_http_open, may_fail_over
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.refusals import explain_refusal, with_sqlstate
 from meshproof.analysis.service.harm import describe_harm, only_appends

@@ -10,11 +10,7 @@ from itertools import zip_longest
 from typing import Any, TypeVar
 
 from meshproof.analysis.dns.zones import zone_of
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    may_log_in,
-    needs_port,
-)
+from meshproof.analysis.formation.connections import is_http_open, may_log_in, needs_port
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, count_planned_nodes, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection

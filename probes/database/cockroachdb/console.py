@@ -9,10 +9,7 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from functools import partial
 
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    needs_port,
-)
+from meshproof.analysis.formation.connections import is_http_open, needs_port
 from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Gap, HealthResponse, ReplicationCount

@@ -5,10 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    stand_in_remark,
-)
+from meshproof.analysis.formation.connections import is_http_open, stand_in_remark
 from meshproof.analysis.formation.members import PlannedMember
 from meshproof.analysis.service.health import membership_problem, replication_problem
 from meshproof.logs import ignore_errors

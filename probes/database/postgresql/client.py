@@ -6,12 +6,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    login_database,
-    may_log_in,
-    needs_port,
-)
+from meshproof.analysis.formation.connections import is_http_open, login_database, may_log_in, needs_port
 from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently

@@ -12,10 +12,7 @@ from statistics import fmean
 from threading import Event
 
 from meshproof.analysis.dns.zones import zone_of
-from meshproof.analysis.formation.connections import (
-    is_http_open,
-    login_database,
-)
+from meshproof.analysis.formation.connections import is_http_open, login_database
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors

@@ -3,9 +3,7 @@
 from collections.abc import Sequence
 from functools import partial
 
-from meshproof.analysis.formation.connections import (
-    peer_port,
-)
+from meshproof.analysis.formation.connections import peer_port
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError

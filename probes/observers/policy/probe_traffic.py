@@ -11,10 +11,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
-from meshproof.analysis.formation.connections import (
-    client_ports,
-    may_connect,
-)
+from meshproof.analysis.formation.connections import client_ports, may_connect
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.calico.cluster_view import ClusterView
 from meshproof.analysis.policy.calico.rules import DEFAULT_TIER

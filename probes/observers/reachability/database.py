@@ -11,10 +11,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
-from meshproof.analysis.formation.connections import (
-    client_ports,
-    peer_port,
-)
+from meshproof.analysis.formation.connections import client_ports, peer_port
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.performance import delayed_exchanges, exchange_rtt_limits
 from meshproof.kube.cluster import Cluster

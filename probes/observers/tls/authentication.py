@@ -15,11 +15,7 @@ from typing import TypeAlias
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from meshproof.analysis.formation.connections import (
-    client_regions,
-    login_database,
-    may_connect,
-)
+from meshproof.analysis.formation.connections import client_regions, login_database, may_connect
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError

@@ -15,9 +15,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, TypeAlias
 
-from meshproof.analysis.formation.connections import (
-    login_database,
-)
+from meshproof.analysis.formation.connections import login_database
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import COCKROACHDB, DatabasePort, Login, LoginKind
 from meshproof.model.fleet import DatabaseAccess

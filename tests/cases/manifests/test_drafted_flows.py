@@ -109,3 +109,10 @@ def test_remote_clients_stay_if_a_controller_lists_single_pods(first_run):
     draft, violated = first_run(policy(ingress=[rule([PEERS, CLIENTS, *({"ipBlock": {"cidr": x}} for x in pods)])]))
     baseline = [{"from": role, "to": "database", "ports": [26257, 8080]} for role in ("database", "client")]
     assert (yaml.safe_load(draft.text)["policy"]["allow"], violated) == (baseline, set())
+
+
+def test_init_names_a_denial_that_the_file_cannot_state(first_run):
+    uneven = policy(ingress=[SQL_ONLY, rule([PEERS, REMOTE[0]], 8080)])
+    draft, violated = first_run(policy(ingress=[OPEN]) | {"only_in": {"east": uneven}})
+    assert "denies TCP 8080 from database pods to the database only from north to east" in draft.notes[0]
+    assert violated == {5}

@@ -433,7 +433,7 @@ def wait_until_refused(port):
         except ConnectionResetError:  # the listener closed with this connection in its backlog
             continue
         except ConnectionRefusedError:
-            return None
+            return
         time.sleep(0.02)
     pytest.fail(f"port {port} still answers")
 
