@@ -6,6 +6,7 @@ from enum import Enum
 class Layer(str, Enum):
     """The layers that traffic between two pods depends on, lowest first. Nothing depends on `HYGIENE`."""
 
+    AVAILABILITY = "availability"
     ADDRESSING = "addressing"
     UNDERLAY = "underlay"
     CONTROL = "control"
@@ -29,6 +30,7 @@ class Layer(str, Enum):
 
 
 _SCOPES = {
+    Layer.AVAILABILITY: "a region, node or workload is down",
     Layer.UNDERLAY: "the network between the nodes",
     Layer.CONTROL: "the CNI's components, settings and credentials",
     Layer.SESSION: "BGP sessions and datastore connections",
