@@ -252,8 +252,6 @@ def _database_outage_rules(scope: RbacScope) -> Iterator[RbacRule]:
             yield from _exec_rules(namespace, "to kill the processes of a database pod", pod)
     if may_inject(OutageMode.PODS, OutageMode.POD_EACH):
         yield from _mounted_secret_rules(scope)
-    if may_inject(OutageMode.PODS, OutageMode.POD_EACH, OutageMode.POWER):
-        yield RbacRule("list", "", "events", namespace, "to say why a restarted pod does not return", optional=True)
     if may_inject(OutageMode.PODS):
         for name in scope.names.stateful_sets:
             yield from _scale_rules("statefulsets", namespace, name)
@@ -329,7 +327,12 @@ def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
     owners = _allow("create delete get", "batch", "jobs", namespace, purpose)
     owners += _allow("create get", "", "podtemplates", namespace, purpose)
     quotas = RbacRule("list", "", "resourcequotas", namespace, "to check that all probe pods fit", optional=True)
-    return (*pods, *owners, quotas, *_exec_rules(namespace, "to run the agent in a probe pod"))
+    return (*pods, *owners, quotas, events_rule(namespace), *_exec_rules(namespace, "to run the agent in a probe pod"))
+
+
+def events_rule(namespace: str) -> RbacRule:
+    """Return the permission for `warning_events`."""
+    return RbacRule("list", "", "events", namespace, "to say why a pod does not start", optional=True)
 
 
 def _exec_rules(namespace: str, purpose: str, pod: str | None = None) -> tuple[RbacRule, ...]:

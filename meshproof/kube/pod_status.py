@@ -1,0 +1,145 @@
+"""Say why a pod or a node is not Ready, from its conditions, container states and events.
+
+Source of the reasons: https://kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle/ and the kubelet's events.
+"""
+
+import textwrap
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ApiError
+from meshproof.kube.objects import KubeObject, is_ready
+from meshproof.kube.redaction import redact_log
+from meshproof.logs import ignore_errors
+from meshproof.model.facts.availability import Problem, State
+
+MAX_MESSAGE = 300
+"""Characters. The output of a failed probe has no limit that suits a report."""
+
+_WAITING = {
+    "ErrImagePull": State.IMAGE_NOT_PULLED,
+    "ImagePullBackOff": State.IMAGE_NOT_PULLED,
+    "InvalidImageName": State.IMAGE_NOT_PULLED,
+    "ErrImageNeverPull": State.IMAGE_NOT_PULLED,
+    "ImageInspectError": State.IMAGE_NOT_PULLED,
+    "RegistryUnavailable": State.IMAGE_NOT_PULLED,
+    "CreateContainerConfigError": State.CANNOT_START,
+    "CreateContainerError": State.CANNOT_START,
+    "RunContainerError": State.CANNOT_START,
+}
+_EXITS = {"OOMKilled": State.OUT_OF_MEMORY, "StartError": State.CANNOT_START, "ContainerCannotRun": State.CANNOT_START}
+_SETUP_EVENTS = {
+    "FailedMount": State.VOLUME_MISSING,
+    "FailedAttachVolume": State.VOLUME_MISSING,
+    "FailedMapVolume": State.VOLUME_MISSING,
+    "FailedCreatePodSandBox": State.NO_SANDBOX,
+    "NetworkNotReady": State.NO_SANDBOX,
+}
+
+
+def warning_events(cluster: Cluster, namespace: str) -> list[KubeObject]:
+    """Return the warnings of a namespace; none if they cannot be listed, since they only add detail."""
+    with ignore_errors(f"listing the events of {namespace} in {cluster.region}", ApiError):
+        return cluster.items(f"/api/v1/namespaces/{namespace}/events", fieldSelector="type=Warning")
+    return []
+
+
+def node_problem(node: KubeObject) -> Problem | None:
+    """Return why a Node is not Ready; None if it is."""
+    if is_ready(node):
+        return None
+    ready = _condition(node, "Ready")
+    return replace(problem_of(State.NODE_NOT_READY, ready), since=ready.get("lastTransitionTime") or "")
+
+
+def pod_problem(pod: KubeObject, events: Sequence[KubeObject] = ()) -> Problem | None:
+    """Return why a Pod is not Ready; None if it is.
+
+    Only `events` show a missing volume or sandbox. Without them, such a pod is `State.STARTING`.
+    """
+    if is_ready(pod):
+        return None
+    problem = _placement_problem(pod) or _container_problem(pod) or _waiting_problem(pod, events)
+    since = _condition(pod, "Ready").get("lastTransitionTime") or pod["metadata"].get("creationTimestamp")
+    return replace(problem, since=since or "")
+
+
+def problem_of(state: State, source: KubeObject) -> Problem:
+    """Return a state with the `reason` and the `message` of a condition, a container state or an event."""
+    message = textwrap.shorten(redact_log(source.get("message") or ""), MAX_MESSAGE, placeholder=" ...")
+    return Problem(state, source.get("reason") or "", message)
+
+
+def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collection[str]) -> KubeObject:
+    """Return the latest event of an object that has one of the reasons, or {}. A predecessor has another UID."""
+    own = [each for each in events if each["involvedObject"].get("uid") == item["metadata"].get("uid")]
+    matching = [each for each in own if each.get("reason") in reasons]
+    return max(matching, key=lambda each: each.get("lastTimestamp") or each.get("eventTime") or "", default={})
+
+
+def _placement_problem(pod: KubeObject) -> Problem | None:
+    status, scheduled = pod.get("status") or {}, _condition(pod, "PodScheduled")
+    if status.get("phase") == "Failed" and status.get("reason"):
+        return problem_of(State.REJECTED, status)
+    if pod["metadata"].get("deletionTimestamp"):
+        return Problem(State.TERMINATING)
+    if scheduled.get("status") == "False":
+        return problem_of(State.UNSCHEDULABLE, scheduled)
+    return None
+
+
+def _container_problem(pod: KubeObject) -> Problem | None:
+    containers = [*_statuses(pod, "initContainerStatuses"), *_statuses(pod, "containerStatuses")]
+    problems = filter(None, (_failure(each) for each in containers if not each.get("ready")))
+    # One container can crash because another one never started.
+    return min(problems, key=lambda each: each.state.may_follow_from_network, default=None)
+
+
+def _failure(container: KubeObject) -> Problem | None:
+    state = container.get("state") or {}
+    waiting = state.get("waiting") or {}
+    if waiting.get("reason") in _WAITING:
+        return problem_of(_WAITING[waiting["reason"]], waiting)
+    if waiting.get("reason") == "CrashLoopBackOff":
+        last = (container.get("lastState") or {}).get("terminated")
+        return _exit_problem(container, last) if last else problem_of(State.CRASHING, waiting)
+    if terminated := state.get("terminated"):
+        return _exit_problem(container, terminated)
+    return None
+
+
+def _exit_problem(container: KubeObject, terminated: KubeObject) -> Problem:
+    state = _EXITS.get(terminated.get("reason") or "", State.CRASHING)
+    if state is State.CANNOT_START:
+        return problem_of(state, terminated)
+    # The message of any other exit can be the end of the container's log, which a run may not read.
+    message = f"container {container['name']} exited with code {terminated.get('exitCode')}"
+    return Problem(state, terminated.get("reason") or "", f"{message}; restarts: {container.get('restartCount', 0)}")
+
+
+def _waiting_problem(pod: KubeObject, events: Sequence[KubeObject]) -> Problem:
+    """Name the step at which a pod waits, although no container has failed."""
+    if any(map(_is_running, _statuses(pod, "containerStatuses"))):
+        return problem_of(State.NOT_READY, last_event(pod, events, ["Unhealthy"]) or _condition(pod, "Ready"))
+    if any(map(_is_running, _statuses(pod, "initContainerStatuses"))):
+        return problem_of(State.INITIALIZING, _condition(pod, "Initialized"))
+    has_sandbox = _condition(pod, "PodReadyToStartContainers").get("status") == "True"
+    event = last_event(pod, events, _SETUP_EVENTS)
+    if event and not has_sandbox:
+        return problem_of(_SETUP_EVENTS[event["reason"]], event)
+    waiting = ((each.get("state") or {}).get("waiting") for each in _statuses(pod, "containerStatuses"))
+    return problem_of(State.STARTING, next(filter(None, waiting), {}))
+
+
+def _is_running(container: KubeObject) -> bool:
+    return "running" in (container.get("state") or {})
+
+
+def _statuses(pod: KubeObject, key: str) -> list[KubeObject]:
+    return (pod.get("status") or {}).get(key) or []
+
+
+def _condition(item: KubeObject, kind: str) -> KubeObject:
+    conditions = (item.get("status") or {}).get("conditions") or ()
+    return next((each for each in conditions if each["type"] == kind), {})
