@@ -83,6 +83,7 @@ class Cluster:
         authorities: the trusted CA certificates as PEM; "" for the system's.
         description: region, server, proxy and context, for messages.
         before_delete: called with the path of each object that is about to be deleted.
+        before_request: called before each attempt of a request or exec, and may raise `ClusterUnreachable`.
         policy: the timeout and retries of its requests.
         view: its nodes, pods, Services and EndpointSlices, and their changes.
 
@@ -91,6 +92,7 @@ class Cluster:
     """
 
     _reads_view = False
+    before_request: Callable[[], None] = staticmethod(lambda: None)
 
     def __init__(self, handle: ClusterHandle, mesh_namespaces: Collection[str] = ()) -> None:
         try:
@@ -121,6 +123,10 @@ class Cluster:
         """Make `create` and `exec_persistent`, pending or later, raise CancelledError. Cleanup remains possible."""
         self._cancelled = True
         self.policy.cancel()
+        self.abort_streams()
+
+    def abort_streams(self) -> None:
+        """Make the pending calls of `exec_persistent` fail."""
         for stream in list(self._streams.values()):
             stream.abort()
 
@@ -171,6 +177,7 @@ class Cluster:
     def create(self, path: str, body: KubeObject, **query: str) -> KubeObject:
         """Create an object in that collection. If it outlives the run, the summary names it."""
         self._raise_if_cancelled()
+        self.before_request()  # an object that was never sent cannot be left behind
         metadata = body.get("metadata", {})
         if _is_read_only("POST", path, query) or "name" not in metadata or body.get("kind") == "Eviction":
             return self._post(path, query, body)
@@ -295,6 +302,7 @@ class Cluster:
         self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream_for: float = 0
     ) -> BaseHTTPResponse:
         """Send one request. The body of a successful response that streams for some seconds is left unread."""
+        self.before_request()
         seconds = self.policy.timeout.total_seconds()
         timeout = seconds / 3, seconds + stream_for
         action = f"{self.region} {method} {path}?{urlencode(query, safe='/=,')}".removesuffix("?")
@@ -447,6 +455,7 @@ class Cluster:
     @contextmanager
     def _exec_errors(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
         """Yield the exec path and the deadline, and name the pod in errors."""
+        self.before_request()
         path, pod_id = f"/api/v1/namespaces/{namespace}/pods/{pod}", f"{self.region}/{pod}"
         within += self.policy.timeout
         try:

@@ -67,6 +67,19 @@ class ApiNotListening(ApiUnreachable):
     """The connection could not be opened, so the request was not sent."""
 
 
+class ClusterUnreachable(ApiNotListening):
+    """The request was not sent, because the run has given up on the cluster. It is never retried."""
+
+    def __init__(self, region: str, lost: bool) -> None:
+        reason = f"{region} is lost" if lost else f"the API server of {region} is unreachable"
+        super().__init__(region, "not sent", 0, reason)
+        self.args, self.lost = (reason,), lost
+        self.gap_reason = None if lost else GapReason.UNOBSERVED  # a lost region is a violation, which explains gaps
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.region, self.lost)
+
+
 class ApiTlsError(ApiError):
     """The TLS connection to the API server failed."""
 

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from tenacity import RetryCallState, Retrying, wait_exponential, wait_random
 
-from meshproof.kube.errors import ApiNotListening, ApiUnreachable, RequestError
+from meshproof.kube.errors import ApiNotListening, ApiUnreachable, ClusterUnreachable, RequestError
 from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT
 from meshproof.model.verdict import GapReason
 from meshproof.polling import log_retry
@@ -65,7 +65,7 @@ class RequestPolicy:
                 self._unreachable_since = min(self._unreachable_since, now)
             elif error is None or (isinstance(error, RequestError) and error.status):
                 self.mark_available()
-            if not isinstance(error, RequestError):
+            if not isinstance(error, RequestError) or isinstance(error, ClusterUnreachable):
                 return False
             error.unconfirmed_denial = starting  # a caller may wait longer than this policy does
             if not error.transient:

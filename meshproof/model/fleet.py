@@ -8,6 +8,7 @@ from ipaddress import IPv4Address
 
 from meshproof.model.plan import CLUSTER_DOMAIN, BgpTopology, Cni, Plan
 from meshproof.model.tier import Tier
+from meshproof.model.unreachable import UnreachableCluster
 
 DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
 
@@ -346,6 +347,7 @@ class Fleet:
         tier: limits `effective_capabilities`.
         chosen_outages: if any, the run needs the permissions for no other disruption.
         firewalled: `underlay.probe_traffic` is false by measurement, and not by the file.
+        unreachable: those of `clusters` that did not respond at the start.
     """
 
     plan: Plan
@@ -371,6 +373,13 @@ class Fleet:
     tier: Tier = Tier.DISRUPTION
     chosen_outages: tuple[ChosenOutage, ...] = ()
     firewalled: bool = False
+    unreachable: tuple[UnreachableCluster, ...] = ()
+
+    @property
+    def reachable(self) -> tuple[ClusterHandle, ...]:
+        """The clusters that responded at the start."""
+        absent = {each.region for each in self.unreachable}
+        return tuple(handle for handle in self.clusters if handle.region not in absent)
 
     @property
     def outage_namespace(self) -> str:

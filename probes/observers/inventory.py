@@ -67,6 +67,7 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
             for item in objects[region, "services"]
         ),
         gaps=tuple(gaps),
+        unreachable=clusters.unreachable,
     )
     return restrict_inventory(inventory, clusters.fleet.plan)
 

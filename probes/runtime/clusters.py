@@ -9,16 +9,18 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext, suppress
 from copy import copy
 from datetime import UTC, datetime
+from functools import partial
 from typing import Self, TypeVar
 
 from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
-from meshproof.kube.errors import ProbeError
+from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import CloudNetworks, Gap, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.probes.runtime.measurements import MeasurementCache
 
 T = TypeVar("T")
@@ -53,6 +55,7 @@ class Clusters:
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
         known_to_respond: other clients have reached the servers, so they are waited for from the first request on.
         before_delete: see `Cluster`.
+        read_unreachable: returns the clusters that any process of the run has given up on; see `unreachable`.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         bulk_traffic: returns the reservation to hold while sending it, for an observer that mostly sends none.
         repetition: how often facts have been gathered again, because the clusters changed.
@@ -64,6 +67,7 @@ class Clusters:
     port_scan_width = "sample"
     deadline = math.inf
     known_to_respond = False
+    read_unreachable: Callable[[], tuple[UnreachableCluster, ...]] = tuple
     repetition = 0
     measurements = MeasurementCache()
     dead_paths: NodePaths = frozenset()
@@ -102,6 +106,22 @@ class Clusters:
         return tuple(handle.region for handle in self.fleet.clusters)
 
     @property
+    def unreachable(self) -> tuple[UnreachableCluster, ...]:
+        """The clusters whose clients raise `ClusterUnreachable` at once. `lost_regions` answer no probe either."""
+        return self.read_unreachable() or self.fleet.unreachable
+
+    @property
+    def reachable_regions(self) -> tuple[str, ...]:
+        """The `regions` that are not `unreachable`."""
+        absent = {each.region for each in self.unreachable}
+        return tuple(region for region in self.regions if region not in absent)
+
+    def _require_reachable(self, region: str) -> None:
+        for each in self.unreachable:
+            if each.region == region:
+                raise ClusterUnreachable(region, lost=each.lost)
+
+    @property
     def retries(self) -> int:
         """The number of retried requests and execs in all clusters."""
         return sum(cluster.policy.retries for cluster in self._clients.values())
@@ -120,6 +140,7 @@ class Clusters:
                 self._clients[region] = ObservedCluster(handle, namespaces, self.fleet.plan)
                 self._clients[region].policy.deadline = self.deadline
                 self._clients[region].before_delete = self.before_delete
+                self._clients[region].before_request = partial(self._require_reachable, region)
                 if self.known_to_respond:
                     self._clients[region].policy.mark_available()
             return self._clients[region]
@@ -150,6 +171,10 @@ class Clusters:
     def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, as `each` does."""
         return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
+
+    def each_reachable(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
+        """Like `each_region`, for setup and cleanup: an `unreachable` cluster has no result, rather than an error."""
+        return [(region, result) for region, result in self.each_region(task) if region in self.reachable_regions]
 
     def observe_regions(
         self, task: Callable[[Cluster], R], gaps: list[Gap], what: str, parts: tuple[str, ...] = ()

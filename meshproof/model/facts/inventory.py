@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.model.facts.gap import FactFamily, Gap
+from meshproof.model.unreachable import UnreachableCluster
 
 
 @dataclass(frozen=True)
@@ -110,6 +111,8 @@ class Inventory(FactFamily):
     excluded_nodes: tuple[ExcludedNode, ...] = ()
     """These nodes and their pods are not in `nodes` and `pods`."""
     other_pods: tuple[PodAddresses, ...] = ()
+    unreachable: tuple[UnreachableCluster, ...] = ()
+    """These clusters have only gaps, in every family."""
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:

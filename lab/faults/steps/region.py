@@ -1,0 +1,39 @@
+"""Steps that take a whole region, or only its API server, away."""
+
+from dataclasses import dataclass
+
+from meshproof.lab.faults.model import Control, NftFilter
+from meshproof.lab.faults.steps.node import chain, node_location
+from meshproof.lab.kubeadm.power import power_off, power_on
+from meshproof.lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, LabRegion
+
+
+def cut_off(region: LabRegion) -> NftFilter:
+    """Return a step that silently drops all packets to and from a region, also the runner's. Its nodes keep running."""
+    inside = region.plan.node_cidr
+    rules = f"ip saddr {inside} ip daddr {inside} accept; counter drop"
+    return NftFilter(f"{region.name}/vpc", chain("forward", rules))
+
+
+def block_api_server(region: LabRegion, *, refuse: bool = False) -> NftFilter:
+    """Return a step that drops or refuses only the runner's connections to a region's API server."""
+    action = "reject with tcp reset" if refuse else "drop"
+    rule = f"ip saddr {ADMIN_ADDRESS} tcp dport {API_SERVER_PORT} counter {action}"
+    return NftFilter(node_location(region.nodes[0]), chain("input", rule))
+
+
+@dataclass(frozen=True)
+class PowerOff:
+    """Power all nodes of a region off. They are cut off first, so that no peer gets a FIN, a reset or an ICMP error."""
+
+    region: LabRegion
+
+    def apply(self, control: Control) -> None:
+        """Kill all processes of the nodes."""
+        cut_off(self.region).apply(control)
+        control.run(f"{self.region.name}/vpc", ["sh", "-euc", power_off(self.region.nodes)])
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Boot the nodes, without waiting for them."""
+        control.run(f"{self.region.name}/vpc", ["sh", "-euc", power_on(self.region.nodes)])
+        cut_off(self.region).heal(control, saved)
