@@ -8,6 +8,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
+from meshproof.kube.objects import is_ready
 from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter, RunCommand
 from meshproof.lab.runtime.namespace_exec import command_at
@@ -31,6 +32,17 @@ def in_node(node: LabNode, *argv: str) -> tuple[str, ...]:
 def run_in_node(node: LabNode, inject: Sequence[str], revert: Sequence[str]) -> RunCommand:
     """Return a step that runs a node's own programs."""
     return RunCommand(node_location(node), in_node(node, *inject), in_node(node, *revert))
+
+
+def hang_process(node: LabNode, name: str) -> RunCommand:
+    """Return a step that suspends a program, such as "kubelet". A node has its own PID namespace."""
+    pids = f"$(grep -lsx {name} /proc/[0-9]*/comm | cut -d / -f 3)"
+    return run_in_node(node, ("sh", "-c", f"kill -STOP {pids}"), ("sh", "-c", f"kill -CONT {pids}"))
+
+
+def node_is_not_ready(node: LabNode) -> Confirm:
+    """Confirm that Kubernetes has noticed the loss of a kubelet, which takes about 50 s."""
+    return lambda control: not is_ready(control.get(node.region, f"/api/v1/nodes/{node.name}") or {})
 
 
 def ip_add(location: str, kind: str, arguments: str) -> RunCommand:
