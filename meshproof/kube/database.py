@@ -19,6 +19,13 @@ def list_database_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObj
     return select_database_pods(cluster, database, pods)
 
 
+def list_stateful_sets(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
+    """Return the StatefulSets that refer to the headless Service, by `serviceName` or name. Raises ApiError."""
+    service = database.service_in(cluster.region)
+    items = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
+    return [each for each in items if service in (each["metadata"]["name"], each["spec"].get("serviceName"))]
+
+
 def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> list[KubeObject]:
     """Return the `is_member` pods, and operators' pods that the headless Service selects. Raises ApiError."""
     namespace = database.namespace(cluster.region)

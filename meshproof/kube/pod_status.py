@@ -12,7 +12,7 @@ from meshproof.kube.errors import ApiError
 from meshproof.kube.objects import KubeObject, is_ready
 from meshproof.kube.redaction import redact_log
 from meshproof.logs import ignore_errors
-from meshproof.model.facts.availability import Problem, State
+from meshproof.model.availability import Problem, State
 
 MAX_MESSAGE = 300
 """Characters. The output of a failed probe has no limit that suits a report."""
@@ -61,8 +61,18 @@ def pod_problem(pod: KubeObject, events: Sequence[KubeObject] = ()) -> Problem |
     if is_ready(pod):
         return None
     problem = _placement_problem(pod) or _container_problem(pod) or _waiting_problem(pod, events)
-    since = _condition(pod, "Ready").get("lastTransitionTime") or pod["metadata"].get("creationTimestamp")
-    return replace(problem, since=since or "")
+    return replace(problem, since=_unready_since(pod))
+
+
+def workload_problem(workload: KubeObject, events: Sequence[KubeObject]) -> Problem:
+    """Return why a Deployment, DaemonSet or StatefulSet has no pods. Kubernetes does not record when it was scaled."""
+    if workload["spec"].get("replicas") == 0:
+        return Problem(State.ZERO_REPLICAS)
+    if failure := _condition(workload, "ReplicaFailure") or last_event(workload, events, ["FailedCreate"]):
+        since = failure.get("lastTransitionTime") or failure.get("firstTimestamp")
+        return replace(problem_of(State.NO_PODS, failure), since=since or "")
+    selects_no_node = (workload.get("status") or {}).get("desiredNumberScheduled") == 0
+    return Problem(State.NO_NODES if selects_no_node else State.NO_PODS)
 
 
 def problem_of(state: State, source: KubeObject) -> Problem:
@@ -78,6 +88,10 @@ def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collecti
     return max(matching, key=lambda each: each.get("lastTimestamp") or each.get("eventTime") or "", default={})
 
 
+def _unready_since(pod: KubeObject) -> str:
+    return _condition(pod, "Ready").get("lastTransitionTime") or pod["metadata"].get("creationTimestamp") or ""
+
+
 def _placement_problem(pod: KubeObject) -> Problem | None:
     status, scheduled = pod.get("status") or {}, _condition(pod, "PodScheduled")
     if status.get("phase") == "Failed" and status.get("reason"):
@@ -91,22 +105,23 @@ def _placement_problem(pod: KubeObject) -> Problem | None:
 
 def _container_problem(pod: KubeObject) -> Problem | None:
     containers = [*_statuses(pod, "initContainerStatuses"), *_statuses(pod, "containerStatuses")]
-    problems = filter(None, (_failure(each) for each in containers if not each.get("ready")))
+    problems = filter(None, (_failure(each, _unready_since(pod)) for each in containers if not each.get("ready")))
     # One container can crash because another one never started.
     return min(problems, key=lambda each: each.state.may_follow_from_network, default=None)
 
 
-def _failure(container: KubeObject) -> Problem | None:
+def _failure(container: KubeObject, unready_since: str) -> Problem | None:
     state = container.get("state") or {}
     waiting = state.get("waiting") or {}
     if waiting.get("reason") in _WAITING:
         return problem_of(_WAITING[waiting["reason"]], waiting)
-    if waiting.get("reason") == "CrashLoopBackOff":
-        last = (container.get("lastState") or {}).get("terminated")
-        return _exit_problem(container, last) if last else problem_of(State.CRASHING, waiting)
     if terminated := state.get("terminated"):
         return _exit_problem(container, terminated)
-    return None
+    last = (container.get("lastState") or {}).get("terminated") or {}
+    if waiting.get("reason") == "CrashLoopBackOff":
+        return _exit_problem(container, last) if last else problem_of(State.CRASHING, waiting)
+    is_between_crashes = container.get("restartCount", 0) > 1 and (last.get("finishedAt") or "") > unready_since
+    return _exit_problem(container, last) if is_between_crashes else None
 
 
 def _exit_problem(container: KubeObject, terminated: KubeObject) -> Problem:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Literal, Protocol
 
+from meshproof.model.availability import State
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import Location
 
@@ -127,6 +128,7 @@ class Finding:
         controls: the requirements that measure the traffic which it puts in doubt. If they are met, it is an advisory.
             By default, a violation has those of its requirement, and a gap has none.
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
+        state: that of a subject that is down, whose layer is `Layer.AVAILABILITY`.
         decision: set by the run, in `meshproof.model.decision`.
     """
 
@@ -143,6 +145,7 @@ class Finding:
     controls: tuple[str, ...] | None = None
     refutes: tuple[str, ...] | None = None
     remedy: str = ""
+    state: State | None = None
     decision: Decision | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:

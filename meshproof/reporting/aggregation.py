@@ -125,6 +125,11 @@ class CheckResult:
         return bool(self.decisions) and all(each.status is not binding for each in self.decisions)
 
     @property
+    def rank(self) -> tuple[bool, bool]:
+        """Of the checks with one verdict, the first decides: one that fails the gate, and that says what is down."""
+        return self.advisory, not any(each.finding.layer is Layer.AVAILABILITY for each in self.violations)
+
+    @property
     def is_omitted(self) -> bool:
         """Whether it is a supplementary check that was skipped, which leaves the verdict to the others."""
         return self.supplementary and self.opt_in
@@ -169,12 +174,12 @@ class RequirementResult:
     def deciding_check(self) -> CheckResult | None:
         """The check that decided the verdict."""
         candidates = (check for check in self.checks if check.verdict is self.verdict)
-        return min(candidates, key=lambda check: check.advisory, default=None)
+        return min(candidates, key=lambda check: check.rank, default=None)
 
     @property
     def expected(self) -> str:
         """The required state that corresponds to `reason`; the title if no check stated one."""
-        checks = sorted(self.checks, key=lambda check: check.advisory)
+        checks = sorted(self.checks, key=lambda check: check.rank)
         stated = [check.expected for check in checks if check.verdict is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
@@ -376,7 +381,7 @@ def _row(requirement: Requirement, checks: tuple[CheckResult, ...], *, partial: 
         return RequirementResult(
             requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks, partial=True
         )
-    deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.advisory)
+    deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.rank)
     if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
         deciding.sort(key=lambda check: (check.opt_in, -check.prerequisites, check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
@@ -436,7 +441,8 @@ def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
 
 
 def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology: Topology) -> RequirementResult:
-    if not _can_have_cause(row):
+    violated = _possible_causes(row, violated)
+    if not violated:
         return row
     identifier = row.requirement.id
     parts = [each for each in violated if each.requirement.id == identifier]
@@ -449,11 +455,11 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
     return replace(row, follows_from=tuple(causes))
 
 
-def _can_have_cause(row: RequirementResult) -> bool:
-    """No violation explains a failure of the run itself, or a check that did not start."""
+def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> Sequence[Violation]:
+    """Only what is down explains a failed request. Nothing explains a bug, or a check that did not start."""
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
-        return False
+        return ()
     check = row.deciding_check
-    if check is None:
-        return True
-    return check.started and check.gap_reason is None
+    if check is None or (check.started and check.gap_reason is None):
+        return violated
+    return [each for each in violated if each.is_down] if row.unobserved else ()

@@ -232,7 +232,7 @@ class RootCauseEntry(_Model):
     @property
     def text_label(self) -> str:
         """The word that tells a known cause from a guess."""
-        return "cause" if self.setting else "likely"
+        return "cause" if self.setting or self.layer is Layer.AVAILABILITY else "likely"
 
 
 class ServiceImpact(_Model):

@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
+from meshproof.kube.availability import Part
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import (
     Addressing,
@@ -18,6 +19,7 @@ from meshproof.model.facts import (
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import BgpTopology, Cni
 from meshproof.probes.observers import native
+from meshproof.probes.observers.availability import observe_down
 from meshproof.probes.observers.calico import node_status
 from meshproof.probes.observers.calico.addressing import observe_addressing as calico_addressing
 from meshproof.probes.observers.calico.components import observe_components as calico_components
@@ -48,6 +50,7 @@ from meshproof.probes.runtime.permissions import (
     RbacRule,
     RbacScope,
     agent_exec_rules,
+    events_rule,
 )
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
@@ -134,6 +137,8 @@ def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
     cilium = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
     for kind, name in {Cni.CALICO_BGP: CALICO_WORKLOADS, Cni.CILIUM_CLUSTERMESH: cilium}.get(scope.cni, ()):
         yield RbacRule("get", "apps", kind, scope.cni_namespace, purpose, name)
+    if scope.cni is not Cni.NATIVE:
+        yield events_rule(scope.cni_namespace)
     if scope.cni is Cni.CALICO_BGP:
         yield RbacRule("list", OPERATOR_GROUP, "tigerastatuses", None, purpose)
 
@@ -141,7 +146,8 @@ def _component_rules(scope: RbacScope) -> Iterator[RbacRule]:
 @observer("components", needs=(), rbac=_component_rules)
 def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
     """Read the health and versions of the CNI's components, and each node's datapath as far as the tier allows."""
-    return _by_cni(clusters, calico_components, cilium_components, native.observe_components)(clusters, probe_set)
+    observe = _by_cni(clusters, calico_components, cilium_components, native.observe_components)
+    return replace(observe(clusters, probe_set), down=observe_down(clusters, Part.CNI))
 
 
 def _federation_rules(scope: RbacScope) -> Iterator[RbacRule]:

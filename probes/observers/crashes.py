@@ -5,8 +5,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from meshproof.kube.availability import workload_of
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import controller_of, is_member
+from meshproof.kube.database import is_member
 from meshproof.kube.labels import OWNED
 from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import PODS
@@ -77,8 +78,7 @@ def purpose_of(pod: KubeObject, plan: Plan, region: str) -> PodPurpose | None:
         return None
     if plan.database and is_member(pod, plan.database, region):
         return PodPurpose.DATABASE
-    kind, name = controller_of(pod)
-    workload = name.rpartition("-")[0] if kind == "ReplicaSet" else name
+    workload = workload_of(pod)
     is_cni = workload in _CNI_WORKLOADS and metadata["namespace"] in (*CALICO_NAMESPACES, planned_cni_namespace(plan))
     return PodPurpose.CNI if is_cni else None
 

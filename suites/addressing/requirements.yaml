@@ -179,4 +179,6 @@ requirements:
       Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes, and inspect
       those that are not Ready with `kubectl describe node`.
     layer: addressing
-    causes: [underlay-outage, pod-traffic-loss]
+    # Each mode is named, because the probes between the other nodes would rule out those that are only implied.
+    causes:
+      [underlay-outage, pod-traffic-loss, slow-pod-traffic, remote-dns-unreachable, database-node-down, NET-DNS-004]

@@ -8,12 +8,14 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.availability import down_finding
 from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age, unread_interfaces
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
+from meshproof.model.availability import Down, State
 from meshproof.model.facts import (
     BgpSession,
     Component,
@@ -66,6 +68,9 @@ NEWEST_RELEASES = {"calico-node": (3, 33), "cilium": (1, 20)}
 IPIP_DEPRECATED = (3, 33)
 """Source: Calico's design/cluster-route-programming/DESIGN.md."""
 
+NO_BGP_SESSION = "BGP not established"
+"""In the output of calico-node's readiness probe, if BIRD runs but has no session."""
+
 CALICO_DATA_PATH = ("calico-node", "calico-typha")
 CONTROLLER_EFFECTS = ("MESH-CP-011", "MESH-CP-018", "NET-ROUTE-017", "NET-POD-011")
 """What Calico's controllers can affect: federated Services, and the release of addresses and blocks."""
@@ -86,7 +91,7 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
             present[item.name].add(item.region)
     observed_regions = {item.region for item in installed}
     incomplete = {gap.region for gap in components.gaps}
-    violations = list(_health_findings(installed, inventory))
+    violations = list(_health_findings(installed, _down_on_live_nodes(components)))
     violations += [
         Finding(
             f"{name} in " + RegionRef(region),
@@ -149,33 +154,37 @@ def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
     return bool(verified) and verified <= served and item.ready >= len(nodes)
 
 
-def _health_findings(components: Sequence[Component], inventory: Inventory) -> Iterator[Finding]:
+def _down_on_live_nodes(components: Components) -> list[Down]:
+    """NET-ADDR-013 reports a node that is down, once for all its pods."""
+    return [each for each in components.down if each.problem.state is not State.NODE_DOWN]
+
+
+def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> Iterator[Finding]:
     """Yield the problems of workloads and agents, and then those that the operator reports about them."""
     forwarding = {item.region for item in components if item.name == "calico-node"}
-    forwarding -= {item.region for item in components if item.name in CALICO_DATA_PATH and _health_problems(item)}
+    forwarding -= {item.region for item in components if item.name in CALICO_DATA_PATH and _health_problem(item)}
     for item in sorted(components, key=lambda item: item.name.startswith("tigerastatus/")):
-        for expected, observed, cause in _health_problems(item):
-            finding = Finding(_subject(item), expected, observed, cause, _problem_layer(item))
-            if item.region in forwarding and finding.layer is Layer.CONTROL:
+        problem = _health_problem(item)
+        if problem is None:
+            continue
+        own = [each for each in down if (each.region, each.workload) == (item.region, item.name) and not item.node]
+        for finding in [_down_component(item, each) for each in own] or [problem]:
+            if item.region in forwarding and finding.layer is not Layer.SESSION:
                 # Calico's other components program no route, and need the pod network themselves.
-                finding = replace(finding, effects=CONTROLLER_EFFECTS, symptom_of="NET-POD-006")
-            yield _with_unready_pods(finding, item, inventory)
+                yield replace(finding, effects=CONTROLLER_EFFECTS, symptom_of="NET-POD-006")
+            else:
+                yield finding
 
 
-def _with_unready_pods(finding: Finding, item: Component, inventory: Inventory) -> Finding:
-    """Name the pods of a workload that are not Ready, and their nodes. The subject keeps its text for waivers."""
-    own = (pod for pod in inventory.pods if pod.region == item.region and ("k8s-app", item.name) in pod.labels)
-    unready = {pod.name: NodeRef(pod.region, pod.node) for pod in own if pod.node and not pod.ready}
-    if item.node or not unready:
-        return finding
-    names = format_list(f"{name} on {node}" for name, node in unready.items())
-    serves_own_node = item.name in NEWEST_RELEASES
-    return replace(
-        finding,
-        subject=Subject(finding.subject, *unready.values()) if serves_own_node else finding.subject,
-        observed=f"{finding.observed}; not Ready: {names}",
-        cause=None,
-    )
+def _down_component(item: Component, down: Down) -> Finding:
+    """Say why a workload lacks a replica. The subject keeps its text for waivers."""
+    if item.name not in NEWEST_RELEASES:
+        return down_finding(_subject(item), down)
+    subject = Subject(_subject(item), NodeRef(down.region, down.node)) if down.node else _subject(item)
+    if NO_BGP_SESSION in down.problem.message:
+        return Finding(subject, "to be Ready", str(down), layer=Layer.SESSION)
+    # Pods that still reach each other do not excuse an agent: its node follows no change of routes or policy.
+    return replace(down_finding(subject, down), controls=())
 
 
 def _release_remarks(plan: Plan, components: Iterable[Component]) -> Iterator[str]:
@@ -305,16 +314,18 @@ def _subject(item: Component) -> str:
     return f"{item.name} in " + RegionRef(item.region)
 
 
-def _health_problems(item: Component) -> list[tuple[str, str, str | None]]:
+def _health_problem(item: Component) -> Finding | None:
     message = f" ({item.message})" if item.message else ""
     if item.desired == 0 and not item.node:
-        return [("at least 1 replica", f"0 replicas desired{message}", "it is scaled to zero or selects no node")]
+        observed, cause = f"0 replicas desired{message}", "it is scaled to zero or selects no node"
+        return Finding(_subject(item), "at least 1 replica", observed, cause=cause, layer=Layer.AVAILABILITY)
     if item.desired is not None and (item.ready or 0) < item.desired:
+        expected, cause = f"{item.desired} replicas ready", "its pods are missing or not Ready"
         observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"
-        return [(f"{item.desired} replicas ready", observed, "its pods are missing or not Ready")]
+        return Finding(_subject(item), expected, observed, cause=cause, layer=_problem_layer(item))
     if item.healthy is False:
-        return [("healthy", item.message or "unhealthy", None)]
-    return []
+        return Finding(_subject(item), "healthy", item.message or "unhealthy", layer=_problem_layer(item))
+    return None
 
 
 def _problem_layer(item: Component) -> Layer:

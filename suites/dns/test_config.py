@@ -2,11 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
 
 from meshproof import ClusterRef, Finding, Plan, PodRef, Subject, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.availability import down_finding
 from meshproof.analysis.dns.coredns import (
     Forward,
     QueryHandling,
@@ -44,11 +46,13 @@ from meshproof.model.facts import (
     Dns,
     DnsFrontend,
     DnsResponse,
+    DnsServer,
     ProbeOutcome,
     ProbeProtocol,
     SampleKind,
 )
 from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
@@ -293,22 +297,9 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
         f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
         for (region, reconciler), zones in zones_at_risk.items()
     ]
-    served = {server.region for server in dns.servers}
-    unobserved = {gap.region for gap in dns.gaps_in("servers")}
-    violations += [
-        Finding(ClusterRef(region.name), "pods behind the DNS Service", "no DNS pods")
-        for region in plan.regions
-        if region.name not in served | unobserved
-    ]
-    for server in dns.servers:
-        subject = "DNS server " + PodRef(server.region, server.pod)
-        if not server.ready:
-            restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
-            violations.append(Finding(subject, "to be Ready", f"not Ready{restarts}", next(iter(server.errors), None)))
-        elif server.errors:
-            violations.append(
-                Finding(subject, "to load the Corefile", server.errors[0], "CoreDNS still uses the previous Corefile")
-            )
+    invalid = {region for region, corefile in all_corefiles(dns) if any(each.fatal for each in corefile.problems)}
+    violations += _clusters_without_servers(plan, dns)
+    violations += filter(None, (_server_finding(dns, each, invalid) for each in dns.servers))
     return conclude(
         expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
         examined=len(dns.servers),
@@ -318,6 +309,39 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
         gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
         warnings=warnings,
     )
+
+
+def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
+    accounted_for = {server.region for server in dns.servers} | {gap.region for gap in dns.gaps_in("servers")}
+    for region in (each.name for each in plan.regions if each.name not in accounted_for):
+        if down := [each for each in dns.down if each.region == region]:
+            yield from (down_finding(ClusterRef(region), each) for each in down)
+            continue
+        yield Finding(
+            ClusterRef(region),
+            "pods behind the DNS Service",
+            "no DNS pods",
+            layer=Layer.AVAILABILITY,
+            remedy=f"Restore the pods of the Deployment {plan.dns.deployment}. If they run, make the Service at "
+            "`regions[].dns_address` select them.",
+        )
+
+
+def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Finding | None:
+    """`invalid` has the regions whose Corefile cannot be loaded. That, and not the crash, is then what to correct."""
+    subject, error = "DNS server " + PodRef(server.region, server.pod), next(iter(server.errors), None)
+    if server.ready and error:
+        return Finding(subject, "to load the Corefile", error, cause="CoreDNS still uses the previous Corefile")
+    if server.ready:
+        return None
+    down = next((each for each in dns.down if (each.region, each.name) == (server.region, server.pod)), None)
+    if down is None or error or server.region in invalid:
+        restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
+        return Finding(subject, "to be Ready", f"not Ready{restarts}", cause=error)
+    # The Service sends no query to a pod that is not Ready. Only another cluster can have its address.
+    has_spare = any(each.ready for each in dns.servers if each.region == server.region)
+    finding = down_finding(ClusterRef(server.region), down, symptom_of="NET-POD-006")
+    return replace(finding, effects=("NET-DNS-005", "NET-DNS-014")) if has_spare else finding
 
 
 @requirement("NET-DNS-005", skip_if=[_NO_SERVERS, _NO_FORWARDING])

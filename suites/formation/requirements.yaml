@@ -101,9 +101,9 @@ requirements:
       Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
       correct, run `kubectl describe pod` and read the log of the database container. Then check DNS, network policy and
       TLS on the console port (SEC-TLS-002).
-    layer: sql  # policy if only the kubelet gets no response
+    layer: sql  # availability for a pod that is down
     symptom_of: [database-degraded]
-    causes: [database-outage]
+    causes: [database-outage, database-node-down, pod-records-missing, NET-POD-022, NET-POD-023]
     explains: [sql-errors, DB-FORM-018]
     depends_on: [DB-FORM-001]
 
@@ -196,12 +196,14 @@ requirements:
         live, or a standby is not streaming.
       inconclusive: >-
         The status could not be read, a connection is not reported, or Patroni does not have exactly one primary.
-    remedy: Check routes, network policy and certificates between the two regions, in the direction of the finding.
+    remedy: >-
+      Check routes, network policy and certificates between the two pods, in the direction of the finding. With
+      `tier: node-access` and `probes.workload_access`, a run probes that path itself.
     layer: sql
     end_to_end: true
     symptom_of: [database-degraded]
     causes: [database-outage]
-    explains: [sql-errors, DB-FORM-013, DB-FORM-014]
+    explains: [sql-errors, DB-FORM-004, DB-FORM-013, DB-FORM-014]
     depends_on: [DB-FORM-001]
 
   DB-FORM-011:

@@ -1,14 +1,15 @@
 """Verify the database pods' readiness, anti-affinity, node capacity, disruption budgets and version (DB-FORM)."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from http import HTTPStatus
-from itertools import combinations
+from itertools import chain, combinations
 from math import ceil
 from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
+from meshproof.analysis.availability import down_finding
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.formation.connections import is_http_open, needs_port
 from meshproof.analysis.formation.members import (
@@ -22,6 +23,7 @@ from meshproof.analysis.formation.members import (
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
 from meshproof.analysis.service.health import check_readiness
+from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import (
     COCKROACHDB,
     Crashes,
@@ -51,6 +53,9 @@ STORE_REMEDY = (
     "put every store on a PersistentVolumeClaim; replace one pod at a time, and wait for full replication after each"
 )
 
+AWAITS_INIT = "waiting for cluster initialization"
+"""In CockroachDB's reply to /health?ready=1, until `cockroach init` has run or the node has joined."""
+
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
 
@@ -61,15 +66,11 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
     unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
     database = replace(database, health=tuple(each for each in database.health if is_http_open(plan, each.region)))
-    healthy: dict[tuple[str, str], bool] = {}
-    for response in database.health:
-        pod = response.region, response.pod
-        healthy[pod] = healthy.get(pod, True) and response.status == HTTPStatus.OK
-    unready = {region: found for region in regions if (found := _readiness_finding(plan, workloads, region, healthy))}
+    unready = {region: list(_unready_findings(plan, workloads, database, region)) for region in regions}
     # Without pods, the names that were probed are a guess: an operator chooses its own.
-    empty = unready.keys() - {pod.region for pod in workloads.pods}
+    empty = {region for region in regions if unready[region]} - {pod.region for pod in workloads.pods}
     endpoints = check_readiness(response for response in database.health if response.region not in empty)
-    unhealthy = [*unready.values(), *endpoints.violations]
+    unhealthy = [*chain.from_iterable(unready.values()), *endpoints.violations]
     warnings = [*_repeated_health_checks(database), *_closed_endpoints(plan)]
     if database_of(plan).engine == COCKROACHDB:
         warnings += _recovery_remarks(workloads)
@@ -156,34 +157,64 @@ def _needs_quorum(path: str) -> bool:
     return parse_qs(urlsplit(path).query).get("ready", [""])[0].lower() in ("1", "t", "true")
 
 
-def _readiness_finding(
-    plan: Plan, workloads: Workloads, region: str, healthy: Mapping[tuple[str, str], bool]
-) -> Finding | None:
-    database, planned = database_of(plan), database_of(plan).replicas_in(region)
-    pods = [pod for pod in workloads.pods if pod.region == region]
-    stateful_sets = [each for each in workloads.stateful_sets if each.region == region]
-    if stateful_sets:
-        subject = ObjectRef(region, f"StatefulSet {format_list(each.name for each in stateful_sets)}")
-        ready, total = sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
+def _unready_findings(plan: Plan, workloads: Workloads, database: Database, region: str) -> Iterator[Finding]:
+    """Yield a finding for each pod of a region that is not Ready, and one if those do not account for their number."""
+    planned = database_of(plan).replicas_in(region)
+    subject, ready, desired = _count_pods(plan, workloads, region)
+    if ready == desired == planned:
+        return
+    down = [_with_own_reason(each, database) for each in _down_in(workloads, region)]
+    yield from (down_finding(subject, each) for each in down)
+    if down and desired in (0, planned):
+        return
+    expected = f"{planned} of {planned} pods Ready"
+    if not any(each.region == region for each in workloads.stateful_sets):
+        yield Finding(subject, expected, f"{ready} of {desired} Ready" if desired else "not found")
+    elif desired == planned:
+        yield Finding(subject, expected, f"{ready} of {desired} Ready")
     else:
-        subject = ObjectRef(region, f"pods of Service {database.namespace(region)}/{database.service_in(region)}")
-        ready, total = sum(pod.ready for pod in pods), len(pods)
-    if ready == total == planned:
-        return None
-    unready = [pod for pod in pods if not pod.ready]
-    waiting = format_list(f"{pod.name} is {pod.phase}" for pod in unready)
-    observed = f"{ready} of {total} Ready" if pods or stateful_sets else "not found"
-    finding = Finding(subject, f"{planned} of {planned} pods Ready", "; ".join(filter(None, (observed, waiting))))
-    if total != planned:
-        return replace(finding, cause="the StatefulSet was scaled" if stateful_sets else None)
-    if unready and all(healthy.get((region, pod.name)) for pod in unready):
-        return replace(
-            finding,
-            cause="the health endpoints respond to other pods: a host firewall blocks the kubelet",
-            layer=Layer.POLICY,
-            remedy="Allow the kubelet to reach the pod's console port, in the node's firewall and in host policy.",
+        yield Finding(
+            subject,
+            expected,
+            f"has {pluralize(desired, 'replica')}, and the file says {planned}",
+            cause="the StatefulSet was scaled",
+            layer=Layer.AVAILABILITY if desired < planned else None,
+            remedy="Restore its replicas. If the change is intended, correct `database.replicas`.",
         )
-    return finding
+
+
+def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int, int]:
+    """Return the name of a region's workload, and its Ready and its desired pods."""
+    if stateful_sets := [each for each in workloads.stateful_sets if each.region == region]:
+        subject = ObjectRef(region, f"StatefulSet {format_list(each.name for each in stateful_sets)}")
+        return subject, sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
+    database, pods = database_of(plan), [pod for pod in workloads.pods if pod.region == region]
+    subject = ObjectRef(region, f"pods of Service {database.namespace(region)}/{database.service_in(region)}")
+    return subject, sum(pod.ready for pod in pods), len(pods)
+
+
+def _down_in(workloads: Workloads, region: str) -> Iterable[Down]:
+    """Return what is down, apart from scaling. If a pod's reason was not read, its phase stands for that."""
+    down = {each.name: each for each in workloads.down if each.region == region}
+    for pod in workloads.pods:
+        if pod.region == region and not pod.ready:
+            problem = Problem(State.NOT_READY if pod.phase == "Running" else State.STARTING)
+            down.setdefault(pod.name, Down(region, "pod", pod.namespace, pod.name, problem, node=pod.node))
+    return [each for each in down.values() if each.problem.state is not State.ZERO_REPLICAS]
+
+
+def _with_own_reason(down: Down, database: Database) -> Down:
+    """Add what the health endpoints of a running pod say. The kubelet reports only their status."""
+    replies = [each for each in database.health if (each.region, each.pod) == (down.region, down.name)]
+    if down.problem.state is not State.NOT_READY or not replies:
+        return down
+    if any(AWAITS_INIT in each.detail for each in replies):
+        return replace(down, problem=Problem(State.UNINITIALIZED, since=down.problem.since))
+    if all(each.status == HTTPStatus.OK for each in replies):
+        clue = "its health endpoints answer other pods, so the probe is wrong or the kubelet cannot reach the pod"
+        message = "; ".join(filter(None, (down.problem.message, clue)))
+        return replace(down, problem=replace(down.problem, message=message))
+    return down
 
 
 @requirement("DB-FORM-015")

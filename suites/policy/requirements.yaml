@@ -170,6 +170,7 @@ requirements:
     end_to_end: true
     symptom_of: [declared-flows-denied]
     causes: [dns-failure, NET-POD-008]
+    depends_on: [NET-DNS-004]
 
   NET-POL-011:
     title: Ingress to database pods is limited to the declared roles and ports, and to the pod's own node.

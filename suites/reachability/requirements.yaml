@@ -116,6 +116,8 @@ requirements:
     layer: service
     end_to_end: true
     symptom_of: [pod-traffic-loss]
+    # Only from the layer of availability, if kube-proxy is down.
+    causes: [dns-failure, NET-POD-022, NET-POL-009]
     # The DNS of a remote cluster is one of its Services.
     explains: [remote-dns-unreachable, MESH-CP-018]
 
@@ -404,7 +406,7 @@ requirements:
     symptom_of: [declared-flows-denied, pod-traffic-loss, slow-pod-traffic, NET-MTU-001, NET-MTU-002]
     causes: [declared-flows-denied, database-outage]
     explains: [NET-MTU-010]
-    depends_on: [DB-FORM-001, NET-ROUTE-020]
+    depends_on: [DB-FORM-001, DB-FORM-004, NET-ROUTE-020]
 
   NET-POD-023:
     title: The route that each node's kernel selects for a database pod and port is that of the pod's neighbours.

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
+from meshproof.analysis.availability import down_finding
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.routing.settings import pool_without_snat
 from meshproof.model.cidr import covers, find_overlaps
@@ -11,6 +12,7 @@ from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
 from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Cni
+from meshproof.model.subjects import NodeRef
 from meshproof.model.verdict import Outcome
 from meshproof.suites import skips
 
@@ -18,6 +20,9 @@ _NO_EGRESS = skips.not_tested_if(lambda plan: plan.egress is None, "needs the eg
 
 _SERVICE_ROUTES = "NET-ROUTE-011"
 """Wrong routes can explain a response from the wrong cluster. Blocked or lost queries cannot."""
+
+_NODE_NETWORK = "NET-UNDR-006"
+"""kube-proxy does not use the pod network."""
 
 
 @requirement("NET-POD-008")
@@ -51,7 +56,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         what="queries to kube-dns ClusterIPs",
         measured=format_groups((probe.address, f"{probe.protocol.value} {probe.outcome.value}") for probe in conclusive)
         + describe_propagation(paths.propagation, "nodes"),
-        violations=stale_followers(plan, paths.propagation)
+        violations=_stale_nodes(plan, paths)
         + list(map(_untranslated_reply, untranslated))
         + [
             Finding(
@@ -98,6 +103,20 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
     )
 
 
+def _stale_nodes(plan: Plan, paths: Paths) -> list[Finding]:
+    """Name the nodes that do not learn a new Service, after any kube-proxy that is down there.
+
+    Without that measurement, kube-proxy proves nothing: clusters that have replaced it often keep it on no node.
+    """
+    stale = [each for each in paths.propagation if each.failure and not each.control_failure]
+    findings = []
+    for down in paths.down:
+        if any(each.region == down.region and down.node in ("", each.node) for each in stale):
+            subject = NodeRef(down.region, down.node) if down.node else RegionRef(down.region)
+            findings.append(down_finding(subject, down, symptom_of=_NODE_NETWORK))
+    return [*findings, *stale_followers(plan, paths.propagation)]
+
+
 def _untranslated_reply(probe: ServiceProbe) -> Finding:
     return Finding(
         PathRef(
@@ -136,7 +155,7 @@ def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
         what="queries to kube-dns ClusterIPs",
         measured=format_groups(((probe.source.region, probe.answered_by) for probe in conclusive), "answered by")
         + describe_propagation(paths.propagation, "nodes"),
-        violations=[*stale_followers(plan, paths.propagation), *_local_query_failures(conclusive)],
+        violations=[*_stale_nodes(plan, paths), *_local_query_failures(conclusive)],
         gaps=[
             *gap_findings(paths.gaps, "services", "propagation"),
             *undecided_followers(paths.propagation),

@@ -25,7 +25,7 @@ requirements:
     symptom_of: [database-listener-down]
     # A server that accepts plaintext verifies no client certificate.
     explains: [SEC-TLS-013, SEC-TLS-015]
-    depends_on: [DB-FORM-001]
+    depends_on: [DB-FORM-001, DB-FORM-004]
 
   SEC-TLS-002:
     title: The console port presents a certificate from the planned CA and serves no metrics over plain HTTP.
@@ -49,7 +49,7 @@ requirements:
     layer: tls
     symptom_of: [database-listener-down]
     causes: [DB-FORM-004]
-    depends_on: [DB-FORM-001]
+    depends_on: [DB-FORM-001, DB-FORM-004]
 
   SEC-TLS-003:
     title: The database's Secrets and pods in all regions trust exactly the planned CAs.
@@ -249,7 +249,7 @@ requirements:
     layer: tls
     affects_service: false
     symptom_of: [database-listener-down]
-    depends_on: [DB-FORM-001]
+    depends_on: [DB-FORM-001, DB-FORM-004]
 
   SEC-TLS-014:
     title: The demo users of public tutorials cannot log in with their published password.
@@ -287,4 +287,4 @@ requirements:
     layer: tls
     affects_service: false
     symptom_of: [database-listener-down]
-    depends_on: [DB-FORM-001]
+    depends_on: [DB-FORM-001, DB-FORM-004]

@@ -10,8 +10,11 @@ One violation follows from another only if all of these hold:
 A finding can narrow these links: see `Finding.setting`, `effects` and `symptom_of`. The findings of one requirement are
 therefore divided into several violations if they can have different causes.
 
-A root cause is a violation that follows from nothing. The one that explains most others comes first. Ties go to one
-that affects service, then to the lowest layer, then to one that names a setting.
+What is down (`Layer.AVAILABILITY`) explains all that depends on it, and no network fault explains it. The exception
+is a state that the network can cause, such as a failing readiness probe: see `_follows_from_network`.
+
+A root cause is a violation that follows from nothing. What is down comes first, then the one that explains most
+others. Ties go to one that affects service, then to the lowest layer, then to one that names a setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
@@ -23,6 +26,7 @@ from itertools import product
 
 from meshproof.analysis.diagnosis.overlap import Extent, Pods, Topology, merge_extents
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.model.availability import State
 from meshproof.model.catalogue import Level, Requirement
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import grouped
@@ -31,6 +35,9 @@ from meshproof.model.subjects import Location, Traffic
 from meshproof.model.verdict import Finding, Setting, lowest_layer
 
 _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
+
+_NODES, _CNI = "NET-ADDR-013", "MESH-CP-001"
+"""The requirements that report a region or node, and a component of the CNI, as down."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +59,7 @@ class Violation:
         setting: the setting that all its findings name, if that setting is a root cause (`Setting.is_root`).
         effects: `Finding.effects`, which is the same for all its findings.
         symptom_of: `Finding.symptom_of`, which is the same for all its findings.
+        state: `Finding.state`, which is the same for all its findings.
         losses: where its paths lose packets; empty unless all of them were traced.
     """
 
@@ -62,6 +70,7 @@ class Violation:
     setting: Setting | None = None
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
+    state: State | None = None
     losses: frozenset[TracedLoss] = frozenset()
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
 
@@ -69,6 +78,16 @@ class Violation:
     def regions(self) -> set[str]:
         """The regions that its findings name."""
         return {region for each in self.extents for region in each.regions}
+
+    @property
+    def is_down(self) -> bool:
+        """Whether it says that a region, a node or a workload is down, and not because of the network."""
+        return self.layer is Layer.AVAILABILITY
+
+    @property
+    def is_advisory(self) -> bool:
+        """Whether none of its findings fails the default gate."""
+        return bool(self.findings) and all(each.finding.status.is_advisory for each in self.findings)
 
     @property
     def layer_index(self) -> int:
@@ -118,10 +137,11 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         unexplained = list(violated)
     effects = {item: _transitive_effects(item, causes) for item in unexplained}
 
-    def rank(item: Violation) -> tuple[int, bool, bool, int, bool]:
+    def rank(item: Violation) -> tuple[int, ...]:
         has_limited_effects = item.effects is not None
         is_harmless = not item.requirement.affects_service
-        return -len(effects[item]), has_limited_effects, is_harmless, item.layer_index, item.setting is None
+        ties = has_limited_effects, is_harmless, item.layer_index, item.setting is None
+        return not item.is_down, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
@@ -143,7 +163,9 @@ def _is_recommendation(requirement: Requirement) -> bool:
 
 def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:
     """Return the ids of the violations that can explain a violated or inconclusive requirement, lowest layer first."""
-    return _ids(sorted(_causes(effect, violated), key=lambda other: other.layer_index))
+    causes = _causes(effect, violated)
+    behind = [first for cause in causes if cause.is_down for first in _causes(cause, violated)]
+    return _ids(sorted([*behind, *causes], key=lambda other: other.layer_index))
 
 
 def divide_findings(
@@ -160,7 +182,30 @@ def divide_findings(
     for group in groups:
         for same_cause in _split_by_cause(group, candidates):
             violations += map(_join, _split_by_hop(same_cause))
-    return violations
+    return [replace(each, layer=None) if _follows_from_network(each, violations) else each for each in violations]
+
+
+def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool:
+    """Return whether a pod crashes, waits or is not Ready, and a fault that can cause that was found on its paths."""
+    if not (pod.state and pod.state.may_follow_from_network):
+        return False
+    as_symptom = replace(pod, layer=None)
+    others = (each for each in violated if each.requirement is not pod.requirement and not each.is_advisory)
+    return any(_explains(other, as_symptom) and _is_independent(other, pod) for other in others)
+
+
+def _is_independent(fault: Violation, pod: Violation) -> bool:
+    """Return whether a fault would have been found even if a running pod were Ready."""
+    if not _explains(pod, fault):
+        return True
+    if fault.is_down:
+        return False
+    if fault.layer or fault.losses:  # its findings or its traces show what is wrong in the network
+        return True
+    if pod.requirement.id in fault.requirement.depends_on:
+        return False
+    is_below = fault.layer_index < _LAYER_INDEX[pod.requirement.layer]
+    return is_below or all(len(each.ends) == 2 for each in fault.extents)
 
 
 def _grouping_key(part: Violation) -> Hashable:
@@ -170,7 +215,7 @@ def _grouping_key(part: Violation) -> Hashable:
     a finding about a path can therefore be different faults.
     """
     is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
-    return part.setting, part.effects, part.symptom_of, is_path
+    return part.setting, part.effects, part.symptom_of, part.is_down, part.state, is_path
 
 
 def locate_violation(
@@ -198,6 +243,7 @@ def _parts(
             setting=root,
             effects=finding.effects,
             symptom_of=finding.symptom_of,
+            state=finding.state,
             losses=frozenset(loss for loss in losses if loss.is_evidence_for(requirement, extent)),
             findings=(located,),
         )
@@ -291,6 +337,8 @@ def _may_be_same_fault(one: Violation, other: Violation) -> bool:
         return False
     if one.layer_index != other.layer_index:
         return False
+    if one.is_down:
+        return one.requirement is other.requirement and one.regions == other.regions
     if other.setting and one.shown_layer is None:  # nothing shows that the measured failure is in the setting's layer
         return False
     if not (_overlaps(one, other) and _overlaps(other, one)):
@@ -320,7 +368,7 @@ def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]
     """Return the violations that explain `effect`, which is inconclusive if it is not among `violated`."""
     if effect not in violated:
         causes = [other for other in violated if _prevents_verdict(other, effect)]
-        return [each for each in causes if not _is_symptom(each, violated)]
+        return [each for each in causes if each.is_down or not _is_symptom(each, violated)]
     if effect.setting:  # of the violations that name one setting, the first is the cause of the others
         first = next(other for other in violated if other.setting == effect.setting)
         return [] if first == effect else [first]
@@ -328,7 +376,7 @@ def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]
     for other in violated:
         if not _explains(other, effect):
             continue
-        if _directly_linked(other, effect) or not _is_symptom(other, violated):
+        if other.is_down or _directly_linked(other, effect) or not _is_symptom(other, violated):
             causes.append(other)
     return causes
 
@@ -342,9 +390,15 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 
 def _explains(cause: Violation, effect: Violation) -> bool:
-    if effect.setting or cause.requirement is effect.requirement:
+    if effect.setting:
         return False
-    if not _may_affect(cause, effect):
+    if effect.is_down:
+        return cause.is_down and _keeps_from_starting(cause, effect)
+    if cause.is_down:
+        return _depends_on(effect, cause)
+    if cause.requirement is effect.requirement or not _may_affect(cause, effect):
+        return False
+    if cause.is_advisory and not effect.is_advisory and not _is_evidence_of_harm(effect, cause):
         return False
     if effect.symptom_of:
         return effect.symptom_of in _broken_by(cause.requirement) and not _is_elsewhere(cause, effect)
@@ -353,6 +407,32 @@ def _explains(cause: Violation, effect: Violation) -> bool:
     if _directly_linked(cause, effect):
         return True
     return cause.layer_index < effect.layer_index and effect.requirement.id in cause.requirement.higher_layer_effects
+
+
+def _keeps_from_starting(cause: Violation, effect: Violation) -> bool:
+    """Of two things that are down, a node explains its pods, and the CNI explains a missing pod sandbox."""
+    if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
+        return False
+    if cause.requirement.id == _NODES:
+        return effect.requirement.id != _NODES and effect.state.may_follow_from_node
+    if cause.requirement.id != _CNI or (cause.state and cause.state.may_follow_from_node):
+        return False
+    return effect.state is State.NO_SANDBOX and any(a.shares_path(b) for a, b in product(cause.extents, effect.extents))
+
+
+def _depends_on(effect: Violation, down: Violation) -> bool:
+    """Return whether a violation is a symptom of something that is down."""
+    if effect.requirement is down.requirement:
+        return effect.effects != () and effect.state is None and _overlaps(down, effect)
+    # A pod's own state can follow only from the network that it uses.
+    links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
+    return not links.isdisjoint(_broken_by(down.requirement)) and _may_affect(down, effect)
+
+
+def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
+    """Return whether a failure measures what an advisory puts at risk, and not something further up the stack."""
+    is_network_failure = failure.layer_index <= _LAYER_INDEX[Layer.DNS]
+    return is_network_failure or _directly_linked(advisory, failure)
 
 
 def _is_elsewhere(cause: Violation, effect: Violation) -> bool:
@@ -379,6 +459,8 @@ def _may_affect(cause: Violation, effect: Violation) -> bool:
 
 def _overlaps(cause: Violation, effect: Violation) -> bool:
     """Return whether the path and the traffic of a finding of `effect` pass through one of `cause`."""
+    if cause.is_down and effect.requirement.layer is Layer.SQL and effect.state is None:
+        return True  # the members of all regions form one database
     if not _may_share_hop(cause, effect):
         return False
     pods = _measured_pods(effect.requirement)
@@ -421,7 +503,7 @@ def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ..
     A fault below the NAT layer that names no traffic affects all ports. It does not explain the failure of one port
     while other ports work.
     """
-    affects_all_ports = not fault.traffic and cause.layer_index < _LAYER_INDEX[Layer.NAT]
+    affects_all_ports = not (fault.traffic or cause.is_down) and cause.layer_index < _LAYER_INDEX[Layer.NAT]
     other_ports_work = bool(traffic) and all(each.only_port for each in traffic)
     if affects_all_ports and other_ports_work:
         return False

@@ -1,52 +1,5 @@
-"""Facts about what is not running, with the reasons that Kubernetes gives."""
+"""The types in which facts say what is down. They are defined below the verdicts, which use them too."""
 
-from dataclasses import dataclass
-from enum import Enum
+from meshproof.model.availability import Down, Problem, State
 
-
-class State(str, Enum):
-    """Why a node, a pod or a workload does not serve. A value completes a sentence about it."""
-
-    NODE_NOT_READY = "is not Ready"
-    ZERO_REPLICAS = "has 0 replicas"
-    NO_PODS = "has no pods"
-    UNSCHEDULABLE = "cannot be scheduled"
-    REJECTED = "was rejected or evicted by its node"
-    IMAGE_NOT_PULLED = "cannot pull its image"
-    VOLUME_MISSING = "lacks a volume, Secret or ConfigMap"
-    NO_SANDBOX = "has no pod sandbox"
-    OUT_OF_MEMORY = "runs out of memory"
-    CANNOT_START = "cannot start a container"
-    CRASHING = "crashes"
-    INITIALIZING = "waits for an init container"
-    NOT_READY = "fails its readiness probe"
-    STARTING = "has not started"
-    TERMINATING = "is terminating"
-
-    @property
-    def may_follow_from_network(self) -> bool:
-        """Whether a fault of the network between the pods can put a pod in this state."""
-        return self in (State.CRASHING, State.INITIALIZING, State.NOT_READY)
-
-    @property
-    def is_transitional(self) -> bool:
-        """Whether a pod passes through this state in a normal restart."""
-        return self in (State.STARTING, State.INITIALIZING, State.NOT_READY, State.TERMINATING)
-
-
-@dataclass(frozen=True)
-class Problem:
-    """A state, with the `reason` and `message` of the condition, container state or event that shows it.
-
-    `since` is a time in RFC 3339, or "" if Kubernetes records none. The text completes a sentence about the object.
-    """
-
-    state: State
-    reason: str = ""
-    message: str = ""
-    since: str = ""
-
-    def __str__(self) -> str:
-        since = f" since {self.since}" if self.since else ""
-        details = ": ".join(filter(None, (self.reason, self.message)))
-        return f"{self.state.value}{since}" + (f" ({details})" if details else "")
+__all__ = ["Down", "Problem", "State"]

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
+from meshproof.model.availability import Down
 from meshproof.model.facts.gap import FactFamily, Gap
 
 
@@ -173,3 +174,5 @@ class Components(FactFamily):
     gaps: tuple[Gap, ...] = ()
     configured_only: bool = False
     configured: tuple[Datapath, ...] = ()
+    down: tuple[Down, ...] = ()
+    """The pods and workloads of the CNI that are down."""

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
+from meshproof.model.availability import Down
 from meshproof.model.facts.gap import FactFamily, Gap, Repetition
 from meshproof.model.facts.quality import ServicePropagation, ServiceSample
 from meshproof.model.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
@@ -240,3 +241,5 @@ class Dns(FactFamily):
     """Only those whose address is in a response."""
 
     gaps: tuple[Gap, ...] = ()
+    down: tuple[Down, ...] = ()
+    """The DNS pods that are not Ready, or their Deployment if it has none."""

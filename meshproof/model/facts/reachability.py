@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv6Address
 from operator import attrgetter
 from typing import TypeVar
 
+from meshproof.model.availability import Down
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.quality import PayloadComparison, RttSample, ServicePropagation, ThroughputSample
@@ -342,6 +343,8 @@ class Paths(FactFamily):
     egress: tuple[EgressProbe, ...]
     gaps: tuple[Gap, ...] = ()
     propagation: tuple[ServicePropagation, ...] = ()
+    down: tuple[Down, ...] = ()
+    """The pods of kube-proxy that are not Ready, or its DaemonSet if it has none."""
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from meshproof.model.availability import Down
 from meshproof.model.facts.gap import FactFamily, Gap
 
 
@@ -144,3 +145,5 @@ class Workloads(FactFamily):
     service_ports: tuple[tuple[str, str, str, int], ...] = ()
     gaps: tuple[Gap, ...] = ()
     non_members: tuple[NonMember, ...] = ()
+    down: tuple[Down, ...] = ()
+    """The pods that are not Ready, and the StatefulSets of a region without pods."""

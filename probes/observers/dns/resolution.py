@@ -18,6 +18,7 @@ from meshproof.analysis.dns.forwarding import all_corefiles, load_configuration,
 from meshproof.analysis.dns.zones import headless_name, namespace_of, zone_namespace, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.images import image_tag
+from meshproof.kube.availability import Part
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import database_container, is_member, is_non_member, service_selects
 from meshproof.kube.errors import ProbeError
@@ -48,6 +49,7 @@ from meshproof.model.formatting import NodeKey
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
 from meshproof.probes.messages import DnsAnswer, Query
+from meshproof.probes.observers.availability import down_rules, observe_down
 from meshproof.probes.observers.dns.discovery import (
     ClusterDns,
     corefile_rules,
@@ -156,8 +158,10 @@ class DnsObjects:
 
 def _rules(scope: RbacScope) -> list[RbacRule]:
     purpose = "to detect CoreDNS configuration errors"
-    logs = RbacRule("get", "", "pods/log", scope.fleet.plan.dns.namespace, purpose, optional=True)
-    return [*corefile_rules(scope), logs, *service_rules(scope), *database_exec_rules(scope)]
+    dns = scope.fleet.plan.dns
+    logs = RbacRule("get", "", "pods/log", dns.namespace, purpose, optional=True)
+    state = down_rules("deployments", dns.namespace, dns.deployment)
+    return [*corefile_rules(scope), logs, *state, *service_rules(scope), *database_exec_rules(scope)]
 
 
 @observer("dns", after=["reachability", "loss"], network=NetworkUse.QUIET, rbac=_rules)
@@ -169,6 +173,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
         partial(list_dns, plan=plan), gaps, "DNS configuration, servers and database pods"
     )
     gaps += (gap for objects in by_region.values() for gap in objects.gaps)
+    down = observe_down(clusters, Part.DNS)
     members = [member for objects in by_region.values() for member in objects.members]
     pods = first_on_each_node(probe_set)
     paths = service_paths(plan, by_region, [(pod.region, pod.node) for pod in pods])
@@ -197,6 +202,7 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
         propagation=tuple(propagation),
         owners=tuple(owner for owner in owners if owner.address in listed),
         gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps, *sample_gaps, *name_gaps),
+        down=down,
     )
 
 

@@ -10,12 +10,14 @@ from dataclasses import replace
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.selectors.label_selector import matches, parse_label_selector
+from meshproof.kube.availability import Part
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     command_of,
     database_container,
     is_non_member,
     list_database_pods,
+    list_stateful_sets,
     select_database_pods,
     service_selects,
 )
@@ -38,10 +40,11 @@ from meshproof.model.facts.workloads import NonMember
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import DatabasePlan, Plan
 from meshproof.model.quantity import parse_bytes, parse_millicores, pod_requests
+from meshproof.probes.observers.availability import observe_down
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.observers.observer import merge_parts, observer
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.permissions import RbacRule, RbacScope
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope, events_rule
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.probes.runtime.workloads import has_database_role
 
@@ -56,6 +59,7 @@ def _rules(scope: RbacScope) -> Iterator[RbacRule]:
         return
     for group, kind in (("apps", "statefulsets"), ("policy", "poddisruptionbudgets")):
         yield RbacRule("list", group, kind, scope.database_namespace, "to read the database's workloads")
+    yield events_rule(scope.database_namespace)
     for name in scope.names.config_maps:
         yield RbacRule("get", "", "configmaps", scope.database_namespace, "to read the join list", name, optional=True)
 
@@ -73,20 +77,16 @@ def observe_database_workloads(clusters: Clusters, probe_set: ProbeSet) -> Workl
         "budgets": lambda cluster: read_budgets(cluster, database),
         "non_members": lambda cluster: read_non_members(cluster, plan),
     }
-    return merge_parts(clusters, Workloads, readers, "the database")
+    workloads = merge_parts(clusters, Workloads, readers, "the database")
+    return replace(workloads, down=observe_down(clusters, Part.DATABASE))
 
 
 def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """Read the StatefulSets that refer to the headless Service, by `serviceName` or name. Raises ApiError."""
-    namespace, region = database.namespace(cluster.region), cluster.region
-    items = cluster.items(f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
-    matching = [
-        obj for obj in items if database.service_in(region) in (obj["metadata"]["name"], obj["spec"].get("serviceName"))
-    ]
+    """Read the database's StatefulSets. Raises ApiError."""
     found = []
-    for obj in matching:
+    for obj in list_stateful_sets(cluster, database):
         variables = read_join_variables(cluster, obj["spec"]["template"]["spec"], database)
-        found.append(replace(read_stateful_set(region, obj, database), variables=variables))
+        found.append(replace(read_stateful_set(cluster.region, obj, database), variables=variables))
     return Workloads(stateful_sets=tuple(found))
 
 

@@ -5,11 +5,13 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import AddressValueError, IPv4Address
 
+from meshproof.kube.availability import PROXY, PROXY_NAMESPACE, Part
 from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
 from meshproof.model.plan import Plan
 from meshproof.probes.messages import BatchResult, BatchSpec, ColumnName, ProbeResult
+from meshproof.probes.observers.availability import down_rules, observe_down
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.dns.service import DNS_PORT
 from meshproof.probes.observers.new_services import follow_cluster_ip, follow_in_regions, service_rules
@@ -18,6 +20,7 @@ from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.ops import Operation
+from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
@@ -25,13 +28,18 @@ TRIES = 3
 KINDS = {"dns-udp": ProbeProtocol.UDP, "dns-tcp": ProbeProtocol.TCP}
 
 
-@observer("paths", rbac=service_rules)
+def _rules(scope: RbacScope) -> list[RbacRule]:
+    return [*service_rules(scope), *down_rules("daemonsets", PROXY_NAMESPACE, PROXY)]
+
+
+@observer("paths", rbac=_rules)
 def observe_paths(clusters: Clusters, probe_set: ProbeSet) -> Paths:
     """Probe the existing Services and the egress target, then a new Service from every node."""
     paths = _probe_existing(clusters, probe_set)
     follow = partial(follow_cluster_ip, plan=clusters.fleet.plan, probe_set=probe_set)
     propagation, gaps = follow_in_regions(clusters, follow)
-    return replace(paths, propagation=tuple(propagation), gaps=(*paths.gaps, *gaps))
+    down = observe_down(clusters, Part.PROXY)
+    return replace(paths, propagation=tuple(propagation), gaps=(*paths.gaps, *gaps), down=down)
 
 
 def _probe_existing(clusters: Clusters, probe_set: ProbeSet) -> Paths:

@@ -1,0 +1,85 @@
+"""What is not running, with the reasons that Kubernetes gives."""
+
+from dataclasses import dataclass
+from enum import Enum
+
+
+class State(str, Enum):
+    """Why a node, a pod or a workload does not serve. A value completes a sentence about it."""
+
+    NODE_NOT_READY = "is not Ready"
+    NODE_DOWN = "is on a node that is not Ready"
+    ZERO_REPLICAS = "has 0 replicas"
+    NO_NODES = "selects no node"
+    NO_PODS = "has no pods"
+    UNSCHEDULABLE = "cannot be scheduled"
+    REJECTED = "was rejected or evicted by its node"
+    IMAGE_NOT_PULLED = "cannot pull its image"
+    VOLUME_MISSING = "lacks a volume, Secret or ConfigMap"
+    NO_SANDBOX = "has no pod sandbox"
+    OUT_OF_MEMORY = "runs out of memory"
+    CANNOT_START = "cannot start a container"
+    CRASHING = "crashes"
+    INITIALIZING = "waits for an init container"
+    NOT_READY = "is running, but not Ready"
+    UNINITIALIZED = "waits for the initialization of the database"
+    NO_ROUTING_DAEMON = "gets no answer from its BIRD"
+    STARTING = "has not started"
+    TERMINATING = "is terminating"
+
+    @property
+    def may_follow_from_network(self) -> bool:
+        """Whether a fault of the network between the pods can put a pod in this state."""
+        return self in (State.CRASHING, State.INITIALIZING, State.NOT_READY, State.UNINITIALIZED)
+
+    @property
+    def may_follow_from_node(self) -> bool:
+        """Whether a node that is down can put a pod in this state, other than through the network."""
+        waits_for_kubelet = self in (State.NODE_DOWN, State.NO_SANDBOX, State.STARTING, State.TERMINATING)
+        return waits_for_kubelet or self in (State.UNSCHEDULABLE, State.REJECTED)
+
+    @property
+    def is_transitional(self) -> bool:
+        """Whether a pod passes through this state in a normal restart."""
+        return self in (State.STARTING, State.INITIALIZING, State.NOT_READY, State.TERMINATING)
+
+
+@dataclass(frozen=True)
+class Problem:
+    """A state, with the `reason` and `message` of the condition, container state or event that shows it.
+
+    `since` is a time in RFC 3339, or "" if Kubernetes records none. The text completes a sentence about the object.
+    """
+
+    state: State
+    reason: str = ""
+    message: str = ""
+    since: str = ""
+
+    def __str__(self) -> str:
+        since = f" since {self.since}" if self.since else ""
+        details = ": ".join(filter(None, (self.reason, self.message)))
+        return f"{self.state.value}{since}" + (f" ({details})" if details else "")
+
+
+@dataclass(frozen=True)
+class Down:
+    """A pod that is not Ready, or a workload without pods.
+
+    Attributes:
+        kind: "pod", "Deployment", "DaemonSet" or "StatefulSet".
+        workload: the name of the pod's workload, or its own.
+        node: that of the pod, if it has one.
+    """
+
+    region: str
+    kind: str
+    namespace: str
+    name: str
+    problem: Problem
+    workload: str = ""
+    node: str = ""
+
+    def __str__(self) -> str:
+        on_node = f" on {self.node}" if self.node else ""
+        return f"{self.kind} {self.namespace}/{self.name}{on_node} {self.problem}"
