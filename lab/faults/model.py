@@ -221,6 +221,7 @@ class Fault:
         flows: entries that the run's environment file has under `flows`, besides the lab's own.
         waived: ids that the run's environment file waives, because the guard would refuse the check's disruption.
         hop: if set, what a trace must name: a node, "REGION/POD" or "network".
+        names: regular expressions that the text of the first cause must match; see `incidents`.
         parts: the independent faults that it consists of; see `together`.
     """
 
@@ -237,6 +238,7 @@ class Fault:
     flows: tuple[dict[str, object], ...] = ()
     waived: tuple[str, ...] = ()
     hop: str = ""
+    names: tuple[str, ...] = ()
     parts: tuple["Fault", ...] = ()
 
     @property
@@ -307,6 +309,7 @@ def together(*faults: Fault) -> Fault:
         options=tuple(option for each in faults for option in each.options),
         flows=tuple({flow["name"]: flow for each in faults for flow in each.flows}.values()),
         waived=tuple(requirement for each in faults for requirement in each.waived),
+        names=faults[0].names,
         parts=faults,
     )
 

@@ -5,7 +5,8 @@ import shlex
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 from meshproof.lab.faults.control import COMMAND_TIMEOUT
 from meshproof.lab.faults.model import CommandOutput, Fault
@@ -13,6 +14,9 @@ from meshproof.lab.topology import LabTopology
 from meshproof.paths import IMPORT_ROOT
 
 LAB_EXEC = "meshproof lab exec "
+
+LAB_ADVISORIES = ("NET-ROUTE-004",)
+"""What a healthy lab violates with the file from `init`: it has one route reflector in each cluster."""
 
 SHOWS_FAULT, SAME_RESULT, OUTSIDE_LAB = "shows the fault", "has the SAME result without it", "leaves the LAB"
 
@@ -48,6 +52,27 @@ def wrong_places(fault: Fault, lab: LabTopology, causes: Iterable[str]) -> list[
 def _names_only_others(text: str, names: Iterable[str], planted: Collection[str]) -> bool:
     named = {name for name in names if name in text}
     return bool(planted and named) and named.isdisjoint(planted)
+
+
+def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
+    """Judge the causes in a compliance.json, given a fault with `names`.
+
+    Returns:
+        Whether the first cause has those names, and each further part of the fault is a cause too; and the requirements
+        of all other causes, which would have a reader change something healthy.
+    """
+    causes = [each for each in (report["root_cause"], *report["other_causes"]) if each]
+    causes = [each for each in causes if each["requirement"] not in LAB_ADVISORIES]
+    if causes:
+        first = f"{causes[0]['observed']} {causes[0]['text']}"
+    else:  # an API server that only the runner cannot reach violates nothing
+        first = next(row["reason"] for row in report["requirements"] if row["id"] == fault.requirement)
+    is_found, others = all(re.search(name, first) for name in fault.names), causes[1:]
+    for part in fault.parts[1:]:
+        own = [each for each in others if any(region in each["observed"] for region in part.regions)]
+        is_found &= bool(own)
+        others = [each for each in others if each not in own[:1]]
+    return is_found, [each["requirement"] for each in others]
 
 
 def run_confirm(command: str) -> CommandOutput | None:

@@ -38,18 +38,25 @@ from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
 from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.generated import PREFIX, generate
+from meshproof.lab.faults.incidents import incidents
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault, together
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
 from meshproof.lab.runtime.stages import Stage
-from meshproof.lab.tools.cause_review import judge_confirm, run_confirm, stable_difference, wrong_places
+from meshproof.lab.tools.cause_review import (
+    judge_confirm,
+    review_incident,
+    run_confirm,
+    stable_difference,
+    wrong_places,
+)
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
 from meshproof.lab.tools.placement import judge_placement
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
 from meshproof.lab.tools.trial_batches import one_per_requirement, suits_default_tier, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
-from meshproof.lab.topology import TOPOLOGIES, LabRegion
+from meshproof.lab.topology import TOPOLOGIES, LabRegion, LabTopology
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.decision import Context, decide_verdict
 from meshproof.model.fleet import OutageMode
@@ -65,8 +72,8 @@ from meshproof.storage.serialization import from_json
 ROOT = Path(__file__).resolve().parents[2]
 LAB_PREFIX, SCRATCH_PREFIX = "prove-", "meshproof-prove-"
 LAB_NAME = f"{LAB_PREFIX}{os.getpid()}"
-CONFIRM_TIMEOUT = timedelta(seconds=60)
-"""Long enough for a rollout."""
+CONFIRM_TIMEOUT = timedelta(seconds=90)
+"""Long enough for a rollout, and for Kubernetes to notice the loss of a node."""
 HEAL_TIMEOUT = timedelta(seconds=90)
 """BIRD waits up to 30 s before it retries a session that failed."""
 DATABASE_TIMEOUT = timedelta(seconds=120)
@@ -74,6 +81,9 @@ DATABASE_TIMEOUT = timedelta(seconds=120)
 REPORTS = ROOT / "reports"
 EVIDENCE = "proof"
 """The directory for the evidence of unexpected results."""
+
+RECORDING = "recording"
+"""The directory, in that evidence, with which a run at the default tier can be replayed."""
 
 MIN_LAYER_ACCURACY = 0.95
 """The fraction of faults for which root cause analysis must report the correct layer, or none."""
@@ -269,7 +279,7 @@ class TrialLab:
         """
         arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *NO_EXTRA_REPORTS]
         if self.access:
-            arguments += ["--env", str(self.access.environment)]
+            arguments += ["--env", str(self.access.environment), "--record", str(self._reports / RECORDING)]
         else:  # a fault that needs the full scan has that among its options
             arguments += ["--env", str(self.control.folder.environment), "--gate=all", "--port-scan", "sample"]
         arguments += ["--reports", str(self._reports), *selection]
@@ -370,7 +380,7 @@ class TrialLab:
                 wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
             with self._events(fault.name):
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
-            if self.access:
+            if self.access and not fault.names:
                 self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
             error = str(failure)
@@ -430,9 +440,12 @@ class TrialLab:
             not_checked=run.unchecked,
             commit=run.report["run"]["commit"] or "",
         )
-        if self.access:
+        if fault.names:
+            is_named, others = review_incident(fault, run.report)
+            trial = replace(trial, detected=is_named, unexpected=others, layer_named=None, placement="")
+        elif self.access:
             trial = self._evaluate_as_user(trial, fault, run)
-        if not trial.passed or trial.misdiagnosed:
+        if fault.names or not trial.passed or trial.misdiagnosed:
             self._save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
         return trial
 
@@ -491,6 +504,9 @@ class TrialLab:
         shutil.rmtree(directory, ignore_errors=True)
         shutil.copytree(run.folder, directory, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))
         shutil.copytree(self.control.folder.logs, directory / "lab-logs")
+        if (recording := self._reports / RECORDING).exists():
+            shutil.copytree(recording, directory / RECORDING)
+            shutil.copy(self._reports / "output.txt", directory)
         (directory / "unexpected.txt").write_text(run.describe(requirements))
         return directory
 
@@ -581,6 +597,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
     parser.add_argument("--shuffle", metavar="SEED", help="order the faults at random, also for --sample")
     parser.add_argument("--default-tier", action="store_true", help="run as a user does, with the file from init")
+    parser.add_argument("--incidents", action="store_true", help="the table of what can be down, at the default tier")
     parser.add_argument("--each-requirement", action="store_true", help="only one fault for each requirement")
     parser.add_argument("--batch", type=int, default=1, metavar="N", help="up to N independent faults per narrow run")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
@@ -598,6 +615,9 @@ def _select_faults(options: argparse.Namespace) -> Faults:
         selected = [(lab.profile, fault) for fault in supported_faults(lab)]
     else:
         selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
+    if options.incidents:  # the catalogue's faults remain available for "A+B"
+        table = [(each.profile, fault) for each in _labs(options) for fault in incidents(each)]
+        selected = selected + table if options.fault else table
     if options.fault:
         selected += _generated(options)
         selected += list(_combinations(options.fault, selected))
@@ -616,6 +636,12 @@ def _select_faults(options: argparse.Namespace) -> Faults:
     return {(profile, fault.name): fault for profile, fault in selected}
 
 
+def _labs(options: argparse.Namespace) -> list[LabTopology]:
+    if options.lab:
+        return [LabAccess(state.find_lab(options.lab)).topology]
+    return [TOPOLOGIES[profile](LAB_NAME, database=True) for profile in options.profile or CATALOGUES]
+
+
 def _seeds(names: Iterable[str] | None) -> list[int]:
     return [int(seed) for name in names or () for seed in re.findall(rf"{PREFIX}(\d+)", name)]
 
@@ -623,8 +649,7 @@ def _seeds(names: Iterable[str] | None) -> list[int]:
 def _generated(options: argparse.Namespace) -> Iterator[tuple[str, Fault]]:
     """Yield (profile, fault) for each "seed-N" in --fault. Raises ValueError if the running lab cannot have it."""
     for seed in _seeds(options.fault):
-        labs = [TOPOLOGIES[profile](LAB_NAME, database=True) for profile in options.profile or CATALOGUES]
-        for lab in [LabAccess(state.find_lab(options.lab)).topology] if options.lab else labs:
+        for lab in _labs(options):
             if (fault := generate(lab, seed)).database and not lab.database:
                 raise ValueError(f"{fault.name} needs a lab with --database")
             yield lab.profile, fault
@@ -650,6 +675,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
     parser = _parser()
     options = parser.parse_args(arguments)
+    options.default_tier |= options.incidents
     if options.default_tier and (options.narrow or options.batch > 1):
         parser.error("--default-tier runs all checks, so it excludes --narrow and --batch")
     if options.seeds:

@@ -181,4 +181,5 @@ requirements:
     layer: addressing
     # Each mode is named, because the probes between the other nodes would rule out those that are only implied.
     causes:
-      [underlay-outage, pod-traffic-loss, slow-pod-traffic, remote-dns-unreachable, database-node-down, NET-DNS-004]
+      [underlay-outage, pod-traffic-loss, slow-pod-traffic, remote-dns-unreachable, database-node-down, NET-DNS-004,
+       NET-DNS-014]

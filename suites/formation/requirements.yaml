@@ -103,7 +103,7 @@ requirements:
       TLS on the console port (SEC-TLS-002).
     layer: sql  # availability for a pod that is down
     symptom_of: [database-degraded]
-    causes: [database-outage, database-node-down, pod-records-missing, NET-POD-022, NET-POD-023]
+    causes: [database-outage, database-node-down, pod-records-missing, NET-POD-022, NET-POD-023, DB-FORM-017]
     explains: [sql-errors, DB-FORM-018]
     depends_on: [DB-FORM-001]
 

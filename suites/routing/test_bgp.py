@@ -9,6 +9,7 @@ from ipaddress import IPv4Address
 from itertools import permutations, product
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
+from meshproof.analysis.availability import down_finding
 from meshproof.analysis.routing.bgp import (
     describe_state,
     down_cause,
@@ -199,7 +200,10 @@ def test_ibgp_sessions_are_established(
         what=f"iBGP sessions{routing.sample_note}",
         measured=_describe_sessions(plan, inventory, routing, internal=True),
         warnings=_age_remarks(plan, inventory, routing, internal=True),
-        violations=_group_findings(faults, inventory),
+        violations=[
+            *(down_finding(NodeRef(each.region, each.node), each) for each in routing.down),
+            *_group_findings(faults, inventory),
+        ],
         gaps=[
             *gap_findings(inventory.gaps),
             *map(index.gap, dict.fromkeys(unobserved)),

@@ -446,6 +446,7 @@ def _prevents_verdict(cause: Violation, undecided: Violation) -> bool:
     """Return whether a violation can explain why another requirement is inconclusive."""
     source, target = cause.requirement, undecided.requirement
     linked = not _broken_by(source).isdisjoint((target.id, *target.depends_on))
+    linked |= cause.is_down and bool(undecided.regions) and undecided.regions <= cause.regions
     return linked and source.id != target.id and _may_affect(cause, undecided)
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
+from meshproof.model.availability import Down
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.inventory import Node
 from meshproof.model.facts.shared_rows import Rows
@@ -96,6 +97,7 @@ class Routing(FactFamily):
     Attributes:
         from_node_status: the source is CalicoNodeStatus, which has no AS number, error, AS path or next hop.
         unsampled: the nodes of large clusters that were not asked for one. They are no gaps.
+        down: the calico-node pods whose BIRD does not answer. Each is a gap too.
     """
 
     sessions: tuple[BgpSession, ...]
@@ -103,6 +105,7 @@ class Routing(FactFamily):
     gaps: tuple[Gap, ...] = ()
     from_node_status: bool = False
     unsampled: tuple[NodeKey, ...] = ()
+    down: tuple[Down, ...] = ()
 
     def sampled(self, nodes: Iterable[Node]) -> list[Node]:
         """Return those of the nodes that should have been read."""

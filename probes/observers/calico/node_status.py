@@ -21,6 +21,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import list_nodes
 from meshproof.logs import log_unparsed
+from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import BgpSession, Gap, Node, RibRoute, Routing
 from meshproof.model.facts.shared_rows import RowCollector
 from meshproof.model.formatting import NodeKey, grouped
@@ -57,6 +58,10 @@ _NO_BIRD6 = "a CalicoNodeStatus lists no session unless BIRD also runs for IPv6"
 _TOO_LARGE = f"routes are not requested in a mesh of more than {MAX_NODES_FOR_ROUTES} nodes"
 
 
+class BirdDownError(ProbeError):
+    """calico-node has answered, and says that its BIRD does not."""
+
+
 def observe_node_statuses(clusters: Clusters) -> Routing:
     """Read the route reflectors, the database's nodes, a sample of the others, and those whose probes fail."""
     gaps: list[Gap] = []
@@ -88,7 +93,13 @@ def observe_node_statuses(clusters: Clusters) -> Routing:
         gaps=tuple(gaps),
         from_node_status=True,
         unsampled=tuple((agent.region, agent.node) for agent in others if agent not in suspects),
+        down=tuple(_without_bird(agent) for agent, result in results if isinstance(result, BirdDownError)),
     )
+
+
+def _without_bird(agent: AgentPod) -> Down:
+    metadata, problem = agent.pod["metadata"], Problem(State.NO_ROUTING_DAEMON)
+    return Down(agent.region, "pod", metadata["namespace"], metadata["name"], problem, node=agent.node)
 
 
 def _region_of(agent: AgentPod) -> str:
@@ -166,7 +177,7 @@ class _StatusReader:
         """Return a node's sessions and routes. Raises ProbeError."""
         status = self._request(cluster, agent.node, ["Agent", "BGP", *(["Routes"] if with_routes else [])])
         if not is_bird_ready(status, "birdV4"):
-            raise ProbeError("calico-node cannot reach BIRD")
+            raise BirdDownError("calico-node cannot reach BIRD")
         if not is_bird_ready(status, "birdV6"):
             raise _unsupported(_NO_BIRD6)
         try:

@@ -192,10 +192,18 @@ class PolicyPredictor:
             return None
         if self._is_out_of_scope(flow.source) or self._is_out_of_scope(flow.target):
             return None
+        if self._lacks_backend(flow.target):
+            return None
         key = trial.source, trial.target, trial.protocol, bisect(self._port_boundaries, trial.port)
         if key not in self._cache:
             self._cache[key] = self._decide(flow)
         return self._cache[key]
+
+    def _lacks_backend(self, target: Participant) -> bool:
+        """Policy applies after DNAT, so it says nothing about the DNS Service while that has no pod."""
+        if target.kind is not PeerKind.DNS or target.region in self._dns:
+            return False
+        return target.address in self.plan.region(target.region).service_cidr
 
     def _is_out_of_scope(self, end: Participant) -> bool:
         """Return whether the policies of a real pod may have been omitted, as for one that started later."""

@@ -1,0 +1,225 @@
+"""Faults in which something is down: each part that a run depends on, in each state that it can have.
+
+They are tried at the default tier only, where the first cause must have the words of `Fault.names`.
+"""
+
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from dataclasses import dataclass
+from itertools import product
+from typing import Any
+
+from meshproof.kube.objects import KubeObject, is_ready
+from meshproof.lab.faults.model import Confirm, Control, Create, Fault, FaultError, Step
+from meshproof.lab.faults.steps.node import hang_process, node_is_not_ready, run_in_node
+from meshproof.lab.faults.steps.objects import item_paths
+from meshproof.lab.faults.steps.region import PowerOff, block_api_server
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
+
+PREFIX = "down-"
+MISSING = "missing"
+NODES = "NET-ADDR-013"
+
+
+@dataclass(frozen=True)
+class Workload:
+    """A row of the table, with the requirement that reports it."""
+
+    resource: str
+    namespace: str
+    name: str
+    requirement: str
+
+    @property
+    def path(self) -> str:
+        """Its API path."""
+        return f"/apis/apps/v1/namespaces/{self.namespace}/{self.resource}/{self.name}"
+
+
+_CNI = {
+    Cni.CALICO_BGP: (
+        Workload("daemonsets", "calico-system", "calico-node", "MESH-CP-001"),
+        Workload("deployments", "calico-system", "calico-typha", "MESH-CP-001"),
+        Workload("deployments", "calico-system", "calico-kube-controllers", "MESH-CP-001"),
+    ),
+    Cni.CILIUM_CLUSTERMESH: (
+        Workload("daemonsets", "kube-system", "cilium", "MESH-CP-001"),
+        Workload("deployments", "kube-system", "cilium-operator", "MESH-CP-001"),
+        Workload("deployments", "kube-system", "clustermesh-apiserver", "MESH-CP-001"),
+    ),
+}
+_PROXY = Workload("daemonsets", "kube-system", "kube-proxy", "NET-POD-008")
+_DNS = Workload("deployments", "kube-system", "coredns", "NET-DNS-004")
+
+
+def _in_pod(**fields: Any) -> Callable[[KubeObject], None]:
+    return lambda spec: spec["template"]["spec"].update(fields)
+
+
+def _in_container(**fields: Any) -> Callable[[KubeObject], None]:
+    return lambda spec: spec["template"]["spec"]["containers"][0].update(fields)
+
+
+def _scale_to_zero(spec: KubeObject) -> None:
+    if "replicas" in spec:
+        spec["replicas"] = 0
+    else:
+        spec["template"]["spec"]["nodeSelector"] = {MISSING: "true"}
+
+
+def _rename_image(spec: KubeObject) -> None:
+    container = spec["template"]["spec"]["containers"][0]
+    container["image"] = f"lab.test/{MISSING}/{container['image'].rpartition('/')[2]}"
+
+
+def _mount_missing_secret(spec: KubeObject) -> None:
+    pod = spec["template"]["spec"]
+    pod.setdefault("volumes", []).append({"name": MISSING, "secret": {"secretName": MISSING}})
+    pod["containers"][0].setdefault("volumeMounts", []).append({"name": MISSING, "mountPath": f"/{MISSING}"})
+
+
+def _add_endless_init_container(spec: KubeObject) -> None:
+    pod = spec["template"]["spec"]
+    command = ["sh", "-c", "trap exit TERM; sleep infinity & wait"]
+    waiting = {"name": "wait", "image": pod["containers"][0]["image"], "command": command}
+    pod.setdefault("initContainers", []).append(waiting)
+
+
+@dataclass(frozen=True)
+class Breakage:
+    """A column of the table.
+
+    Attributes:
+        change: edits the `spec` of a workload.
+        shown_by: a text in the status of a pod that is not Ready, once it is in this state; "" if there is no pod.
+        named_by: a regular expression for the state in a report.
+    """
+
+    name: str
+    change: Callable[[KubeObject], None]
+    shown_by: str
+    named_by: str
+    setup: tuple[tuple[str, KubeObject], ...] = ()
+    """The collection and the manifest of each object that the change refers to."""
+
+
+_RUNTIME_CLASS = {
+    "apiVersion": "node.k8s.io/v1",
+    "kind": "RuntimeClass",
+    "metadata": {"name": MISSING},
+    "handler": MISSING,
+}
+_USE_MEMORY = ["sh", "-c", "text=$(yes | head -c 100000000)"]
+
+BREAKAGES = (
+    Breakage("at-zero", _scale_to_zero, "", "has 0 replicas|selects no node"),
+    Breakage(
+        "unschedulable", _in_container(resources={"requests": {"cpu": "999"}}), "Unschedulable", "Insufficient cpu"
+    ),
+    Breakage("image-missing", _rename_image, "ImagePull", "cannot pull its image"),
+    Breakage("secret-missing", _mount_missing_secret, "waiting", f'secret "{MISSING}" not found'),
+    Breakage(
+        "no-sandbox",
+        _in_pod(runtimeClassName=MISSING),
+        "waiting",
+        "has no pod sandbox",
+        setup=(("/apis/node.k8s.io/v1/runtimeclasses", _RUNTIME_CLASS),),
+    ),
+    Breakage(
+        "out-of-memory",
+        _in_container(command=_USE_MEMORY, args=[], resources={"limits": {"memory": "32Mi"}}),
+        "OOMKilled",
+        "runs out of memory",
+    ),
+    Breakage("crashes", _in_container(command=["false"], args=[]), "exitCode': 1", "crashes"),
+    Breakage("initializing", _add_endless_init_container, "running", "waits for an init container"),
+    Breakage("not-ready", _in_container(readinessProbe={"exec": {"command": ["false"]}}), "running", "not Ready"),
+)
+
+
+@dataclass(frozen=True)
+class BreakWorkload:
+    """Change a workload, and replace its pods. The rollout of a DaemonSet stops at its first node."""
+
+    region: str
+    workload: Workload
+    breakage: Breakage
+
+    def apply(self, control: Control) -> KubeObject:
+        """Make the change, and return the previous object."""
+        before = self._read(control)
+        after = deepcopy(before)
+        self.breakage.change(after["spec"])
+        if "strategy" in after["spec"]:  # a rolling update would keep the old pods
+            after["spec"]["strategy"] = {"type": "Recreate"}
+        self._replace(control, after)
+        return before
+
+    def heal(self, control: Control, saved: KubeObject) -> None:
+        """Restore the workload."""
+        self._replace(control, saved)
+
+    def has_effect(self, control: Control) -> bool:
+        """Confirm that the old pods are gone, and that a new one is in the state."""
+        pods = (control.get(self.region, self._pods(control)) or {})["items"]
+        if not self.breakage.shown_by:
+            return not pods
+        if any(pod["metadata"].get("deletionTimestamp") for pod in pods):
+            return False
+        return any(self.breakage.shown_by in str(pod["status"]) for pod in pods if not is_ready(pod))
+
+    def _replace(self, control: Control, workload: KubeObject) -> None:
+        control.replace(self.region, self.workload.path, workload)
+        if self.workload.resource == "statefulsets":  # its controller does not replace a pod that is not Ready
+            for pod in item_paths(control, self.region, self._pods(control)):
+                control.delete(self.region, pod)
+
+    def _read(self, control: Control) -> KubeObject:
+        if workload := control.get(self.region, self.workload.path):
+            return workload
+        raise FaultError(f"{self.region}: {self.workload.path} not found")
+
+    def _pods(self, control: Control) -> str:
+        labels = self._read(control)["spec"]["selector"]["matchLabels"]
+        selector = ",".join(f"{key}%3D{value}" for key, value in labels.items())
+        return f"/api/v1/namespaces/{self.workload.namespace}/pods?labelSelector={selector}"
+
+
+def incidents(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults of a lab with a database. All are in its first region."""
+    region, database = lab.regions[0], lab.plan.database
+    if database is None:
+        return
+    member = Workload("statefulsets", database.namespace(region.name), database.service, "DB-FORM-004")
+    for workload, breakage in product((*_CNI[lab.cni], _PROXY, _DNS, member), BREAKAGES):
+        if (workload, breakage.name) == (_PROXY, "not-ready"):  # it has no readiness probe, and nothing waits for one
+            continue
+        step = BreakWorkload(region.name, workload, breakage)
+        steps = (*(Create(region.name, *each) for each in breakage.setup), step)
+        names = region.name, workload.name, breakage.named_by
+        yield _fault(f"{workload.name}-{breakage.name}", workload.requirement, steps, names, step.has_effect)
+    yield from _of_nodes(region)
+    if lab.cni is Cni.CALICO_BGP:
+        reflector = region.nodes[0]
+        yield _fault("bird-hangs", "NET-ROUTE-005", (hang_process(reflector, "bird"),), (reflector.name, "BIRD"))
+
+
+def _of_nodes(region: LabRegion) -> Iterator[Fault]:
+    """Yield the faults of a region, its API server, the database's node, and the probe pod on that node."""
+    worker = region.nodes[-1]
+    yield _fault("region-off", NODES, (PowerOff(region),), (region.name, "lost"))
+    for name, refuse in (("api-server-silent", False), ("api-server-refuses", True)):
+        yield _fault(name, NODES, (block_api_server(region, refuse=refuse),), (region.name, "API server"))
+    hung = hang_process(worker, "kubelet")
+    yield _fault("kubelet-hangs", NODES, (hung,), (worker.name, "not Ready"), node_is_not_ready(worker))
+    no_plugin = run_in_node(worker, ("mount", "-t", "tmpfs", "none", "/opt/cni/bin"), ("umount", "/opt/cni/bin"))
+    yield _fault("cni-plugin-missing", NODES, (no_plugin,), (worker.name, "has no pod sandbox"))
+
+
+def _fault(
+    name: str, requirement: str, steps: tuple[Step, ...], names: tuple[str, ...], confirm: Confirm = lambda _: True
+) -> Fault:
+    summary = f"the first cause has: {', '.join(names)}"
+    return Fault(PREFIX + name, summary, Layer.AVAILABILITY, requirement, steps, confirm, database=True, names=names)
