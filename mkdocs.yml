@@ -33,6 +33,7 @@ nav:
       - guides/flows.md
       - guides/ci.md
       - guides/cronjob.md
+      - guides/incidents.md
       - guides/troubleshooting.md
       - guides/debugging.md
       - guides/cloud-facts.md

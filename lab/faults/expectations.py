@@ -138,7 +138,7 @@ HARMLESS = {
     """,
     "pods connect and names resolve": """
         typha-crashes-during-run
-        component-without-replicas stuck-cni-rollout security-group-blocks-ping health-port-blocked udp-only
+        component-without-replicas security-group-blocks-ping health-port-blocked udp-only
         pod-mtu-unequal transit-path-preferred peering-over-the-internet jitter-on-one-link clock-ahead
         slow-tunnel delay-on-one-node delay-between-regions delay-on-sql-port window-scale-removed old-typha
         conntrack-table-nearly-full downlink-shaped

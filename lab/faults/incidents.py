@@ -9,11 +9,23 @@ from dataclasses import dataclass
 from itertools import product
 from typing import Any
 
+from meshproof.analysis.formation.members import database_of
 from meshproof.kube.objects import KubeObject, is_ready
-from meshproof.lab.faults.model import Confirm, Control, Create, Fault, FaultError, Step
-from meshproof.lab.faults.steps.node import hang_process, node_is_not_ready, run_in_node
-from meshproof.lab.faults.steps.objects import item_paths
+from meshproof.lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Step
+from meshproof.lab.faults.steps.calico import create_policy, disable_session
+from meshproof.lab.faults.steps.cloud import router_location
+from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.node import (
+    chain,
+    drop_in_region,
+    drop_on_node,
+    hang_process,
+    node_is_not_ready,
+    run_in_node,
+)
+from meshproof.lab.faults.steps.objects import RestartPod, item_paths
 from meshproof.lab.faults.steps.region import PowerOff, block_api_server
+from meshproof.lab.faults.steps.tunnel import tunnel_of
 from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
@@ -204,6 +216,28 @@ def incidents(lab: LabTopology) -> Iterator[Fault]:
     if lab.cni is Cni.CALICO_BGP:
         reflector = region.nodes[0]
         yield _fault("bird-hangs", "NET-ROUTE-005", (hang_process(reflector, "bird"),), (reflector.name, "BIRD"))
+
+
+def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
+    """Yield network faults under which a restarted database pod does not become Ready. They must be the first cause."""
+    region, database = lab.regions[0], database_of(lab.plan)
+    worker = region.nodes[-1]
+    remote = ", ".join(str(each.plan.pod_cidr) for each in lab.regions[1:])
+    causes: dict[str, tuple[Step, ...]] = {
+        "tunnel-blocked": (NftFilter(router_location(region), chain("forward", f"{tunnel_of(lab).nft_match} drop")),),
+        "node-isolated": (drop_on_node(worker, f"ip daddr {{ {remote} }}"),),
+        "dns-dropped": drop_in_region(region, "meta l4proto { tcp, udp } th dport 53"),
+        "tcp-dropped": drop_in_region(region, f"ip saddr {{ {remote} }} meta l4proto tcp"),
+    }
+    if lab.cni is Cni.CALICO_BGP:
+        causes["bgp-down"] = tuple(disable_session(region.nodes[0], each.nodes[0]) for each in lab.regions[1:])
+        denial = {"order": 1, "selector": f"app == '{database.service}'", "egress": [{"action": "Deny"}]}
+        causes["egress-denied"] = (create_policy(region, "deny-egress", types=["Egress"], **denial),)
+    restart = RestartPod(region.name, pod_path(database, region.name))
+    for name, steps in causes.items():
+        summary = f"the database's pod in {region.name} restarts during a network fault"
+        names = (region.name,)
+        yield Fault(f"unready-{name}", summary, Layer.SQL, "DB-FORM-004", (*steps, restart), database=True, names=names)
 
 
 def _of_nodes(region: LabRegion) -> Iterator[Fault]:

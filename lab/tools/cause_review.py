@@ -11,6 +11,7 @@ from typing import Any
 from meshproof.lab.faults.control import COMMAND_TIMEOUT
 from meshproof.lab.faults.model import CommandOutput, Fault
 from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
 from meshproof.paths import IMPORT_ROOT
 
 LAB_EXEC = "meshproof lab exec "
@@ -68,6 +69,9 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
     else:  # an API server that only the runner cannot reach violates nothing
         first = next(row["reason"] for row in report["requirements"] if row["id"] == fault.requirement)
     is_found, others = all(re.search(name, first) for name in fault.names), causes[1:]
+    if fault.layer is not Layer.AVAILABILITY:  # the pod that is down must be a symptom
+        is_found &= bool(causes) and fault.requirement in causes[0]["explains"]
+        is_found &= all(each["layer"] != Layer.AVAILABILITY for each in causes)
     for part in fault.parts[1:]:
         own = [each for each in others if any(region in each["observed"] for region in part.regions)]
         is_found &= bool(own)

@@ -38,7 +38,7 @@ from meshproof.lab.access import LabAccess
 from meshproof.lab.faults import CATALOGUES, supported_faults
 from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.generated import PREFIX, generate
-from meshproof.lab.faults.incidents import incidents
+from meshproof.lab.faults.incidents import incidents, unready_by_network
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault, together
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
@@ -615,8 +615,9 @@ def _select_faults(options: argparse.Namespace) -> Faults:
         selected = [(lab.profile, fault) for fault in supported_faults(lab)]
     else:
         selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
-    if options.incidents:  # the catalogue's faults remain available for "A+B"
+    if options.incidents:  # only the table is sampled; the other faults can be named
         table = [(each.profile, fault) for each in _labs(options) for fault in incidents(each)]
+        selected += [(each.profile, fault) for each in _labs(options) for fault in unready_by_network(each)]
         selected = selected + table if options.fault else table
     if options.fault:
         selected += _generated(options)

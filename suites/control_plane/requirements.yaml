@@ -24,7 +24,8 @@ requirements:
       violated: >-
         A component is unhealthy, is scaled to zero or has unready replicas, also those of a stuck rollout; a Cilium
         workload is missing; or a cluster lacks a component that most clusters have. Also if an agent, Typha or
-        clustermesh-apiserver crashes during the run; a crash in the hour before is a remark.
+        clustermesh-apiserver crashes during the run; a crash in the hour before is a remark. An agent that is down
+        fails the gate even while pods reach each other.
       inconclusive: A cluster, node or agent could not be read, or a component reports no status.
     remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.
     layer: control

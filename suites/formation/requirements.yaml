@@ -101,7 +101,7 @@ requirements:
       Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
       correct, run `kubectl describe pod` and read the log of the database container. Then check DNS, network policy and
       TLS on the console port (SEC-TLS-002).
-    layer: sql  # availability for a pod that is down
+    layer: sql  # availability for a pod that is down; policy if only the kubelet gets no response
     symptom_of: [database-degraded]
     causes: [database-outage, database-node-down, pod-records-missing, NET-POD-022, NET-POD-023, DB-FORM-017]
     explains: [sql-errors, DB-FORM-018]

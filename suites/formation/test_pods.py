@@ -1,5 +1,6 @@
 """Verify the database pods' readiness, anti-affinity, node capacity, disruption budgets and version (DB-FORM)."""
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -55,6 +56,9 @@ STORE_REMEDY = (
 
 AWAITS_INIT = "waiting for cluster initialization"
 """In CockroachDB's reply to /health?ready=1, until `cockroach init` has run or the node has joined."""
+
+_UNANSWERED_PROBE = re.compile("deadline exceeded|[Tt]imeout|no route to host|not permitted")
+"""In the kubelet's event, if its readiness probe has not reached the pod."""
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
@@ -163,8 +167,8 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
     subject, ready, desired = _count_pods(plan, workloads, region)
     if ready == desired == planned:
         return
-    down = [_with_own_reason(each, database) for each in _down_in(workloads, region)]
-    yield from (down_finding(subject, each) for each in down)
+    down = _down_in(workloads, region)
+    yield from (_pod_finding(subject, each, database) for each in down)
     if down and desired in (0, planned):
         return
     expected = f"{planned} of {planned} pods Ready"
@@ -193,7 +197,7 @@ def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int
     return subject, sum(pod.ready for pod in pods), len(pods)
 
 
-def _down_in(workloads: Workloads, region: str) -> Iterable[Down]:
+def _down_in(workloads: Workloads, region: str) -> list[Down]:
     """Return what is down, apart from scaling. If a pod's reason was not read, its phase stands for that."""
     down = {each.name: each for each in workloads.down if each.region == region}
     for pod in workloads.pods:
@@ -203,18 +207,25 @@ def _down_in(workloads: Workloads, region: str) -> Iterable[Down]:
     return [each for each in down.values() if each.problem.state is not State.ZERO_REPLICAS]
 
 
-def _with_own_reason(down: Down, database: Database) -> Down:
-    """Add what the health endpoints of a running pod say. The kubelet reports only their status."""
+def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
+    """Compare Kubernetes' reason with what the health endpoints of a running pod say to other pods."""
     replies = [each for each in database.health if (each.region, each.pod) == (down.region, down.name)]
-    if down.problem.state is not State.NOT_READY or not replies:
-        return down
+    problem = down.problem
+    if problem.state is not State.NOT_READY or not replies:
+        return down_finding(subject, down)
     if any(AWAITS_INIT in each.detail for each in replies):
-        return replace(down, problem=Problem(State.UNINITIALIZED, since=down.problem.since))
-    if all(each.status == HTTPStatus.OK for each in replies):
-        clue = "its health endpoints answer other pods, so the probe is wrong or the kubelet cannot reach the pod"
-        message = "; ".join(filter(None, (down.problem.message, clue)))
-        return replace(down, problem=replace(down.problem, message=message))
-    return down
+        return down_finding(subject, replace(down, problem=Problem(State.UNINITIALIZED, since=problem.since)))
+    kubelet_got_through = problem.reason == "Unhealthy" and not _UNANSWERED_PROBE.search(problem.message)
+    if kubelet_got_through or any(each.status != HTTPStatus.OK for each in replies):
+        return down_finding(subject, down)
+    return Finding(
+        subject,
+        "to be Ready",
+        str(down),
+        cause="the health endpoints respond to other pods: a host firewall blocks the kubelet",
+        layer=Layer.POLICY,
+        remedy="Allow the kubelet to reach the pod's console port, in the node's firewall and in host policy.",
+    )
 
 
 @requirement("DB-FORM-015")

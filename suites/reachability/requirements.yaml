@@ -106,7 +106,7 @@ requirements:
         from the local cluster, and a reachable remote ClusterIP produces a remark. Every node reaches the new Service.
       violated: >-
         Such a query gets no response, or one from a cluster that does not own the ClusterIP; or a node does not reach
-        the new Service after `budgets.convergence`.
+        the new Service after `budgets.convergence`. If its kube-proxy is down, the finding says why.
       inconclusive: >-
         A probe or its control failed, the Service could not be created, a region sent no query or, without routed
         services, the responding cluster is unknown.

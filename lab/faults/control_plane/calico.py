@@ -39,7 +39,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield Fault(
         name="component-without-replicas",
         summary=f"{KUBE_CONTROLLERS} in {third.name} is scaled to zero",
-        layer=Layer.CONTROL,
+        layer=Layer.AVAILABILITY,
         requirement="MESH-CP-001",
         steps=(
             Patch(third.name, f"/apis/apps/v1/{_SYSTEM}/deployments/{KUBE_CONTROLLERS}", {"spec": {"replicas": 0}}),

@@ -39,14 +39,14 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield Fault(
         name="component-without-replicas",
         summary=f"cilium-operator in {third.name} is scaled to zero",
-        layer=Layer.CONTROL,
+        layer=Layer.AVAILABILITY,
         requirement="MESH-CP-001",
         steps=(Patch(third.name, f"{DEPLOYMENTS}/cilium-operator", {"spec": {"replicas": 0}}),),
     )
     yield Fault(
         name="kvstore-down",
         summary=f"the kvstore of {third.name} is down; the data plane keeps forwarding",
-        layer=Layer.CONTROL,
+        layer=Layer.AVAILABILITY,
         requirement="MESH-CP-002",
         steps=(Patch(third.name, f"{DEPLOYMENTS}/{KVSTORE}", {"spec": {"replicas": 0}}),),
         confirm=cannot_connect(node, third.nodes[0].address, third.kvstore_port),

@@ -26,7 +26,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield Fault(
         name="stuck-cni-rollout",
         summary=f"a rollout of the CNI's agents in {region.name} stops at its first pod, which never becomes Ready",
-        layer=Layer.CONTROL,
+        layer=Layer.AVAILABILITY,
         requirement="MESH-CP-001",
         steps=(set_container_fields(region.name, agents, readinessProbe={"exec": {"command": ["false"]}}),),
         confirm=all_of(

@@ -24,6 +24,7 @@ from meshproof.lab.faults.steps.database import (
 from meshproof.lab.faults.steps.database_client import list_members, member_tags, pod_path, query_returns
 from meshproof.lab.faults.steps.node import crash_during_run
 from meshproof.lab.topology import LabTopology
+from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
@@ -63,6 +64,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         Patch(third.name, stateful_set_path(plan, third), {"spec": {"replicas": 0}}),
         confirm=lambda control: control.get(third.name, pod_path(plan, third.name)) is None,
         follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 9),
+        layer=Layer.AVAILABILITY,
     )
     yield database_fault(
         "database-crashes-during-run",

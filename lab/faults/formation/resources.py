@@ -59,6 +59,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         *fills,
         confirm=all_of(*(fill.is_active for fill in fills)),
         follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7) | ids("NET-POD", 22, 23) | {"SEC-TLS-003"},
+        layer=Layer.AVAILABILITY,
     )
     budget = f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/{plan.service}-budget"
     other_pods = {"selector": {"matchLabels": {"app": "cockroach"}}}

@@ -72,7 +72,9 @@ def test_reports_unready_pod_with_phase(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: replace(sts, ready=2), at(B))
     broken = change(broken, "pods", lambda pod: replace(pod, ready=False, phase="Pending"), at(B, "cockroachdb-2"))
     verdict = check_readiness(plan, broken)
-    assert findings(verdict) == [f"{B}: StatefulSet cockroachdb: 2 of 3 Ready; cockroachdb-2 is Pending"]
+    assert findings(verdict) == [
+        f"{B}: StatefulSet cockroachdb: pod us-east-2/cockroachdb-2 on us-east-2-node-3 has not started"
+    ]
 
 
 def test_reports_scaled_stateful_set(plan, objects):

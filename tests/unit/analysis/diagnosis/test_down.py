@@ -1,0 +1,81 @@
+"""What is down outranks its symptoms, unless the network can have caused its state."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.analysis.availability import down_finding
+from meshproof.model.availability import Down, Problem, State
+from meshproof.model.layer import Layer
+from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
+from meshproof.model.verdict import Decision, Finding, Status, conclude
+from tests.unit.analysis.diagnosis.causes import causes_of
+
+A, B, C = map(RegionRef, "abc")
+NODE = NodeRef("a", "a1")
+DATABASE, DNS, CNI, NODES, PODS = "DB-FORM-004", "NET-DNS-004", "MESH-CP-001", "NET-ADDR-013", "NET-POD-002"
+BY_NETWORK = [State.CRASHING, State.INITIALIZING, State.NOT_READY, State.UNINITIALIZED]
+
+
+def down(state, place=A):
+    return down_finding(place, Down("a", "pod", "namespace", "name", Problem(state)))
+
+
+def failed(subject, **fields):
+    return Finding(subject, "", "", **fields)
+
+
+def causes(findings):
+    verdicts = {key: conclude(expected="", examined=1, violations=[each], gaps=()) for key, each in findings.items()}
+    return [each.requirement for each in causes_of(verdicts)]
+
+
+@pytest.mark.parametrize("state", State)
+def test_a_network_fault_on_the_pods_paths_explains_only_some_states(state):
+    expected = [PODS] if state in BY_NETWORK else [DATABASE, PODS]
+    assert causes({DATABASE: down(state), PODS: failed(PathRef(A, B))}) == expected
+
+
+@pytest.mark.parametrize("state", State)
+def test_a_fault_between_other_regions_is_a_second_cause(state):
+    assert causes({DATABASE: down(state), PODS: failed(PathRef(B, C))}) == [DATABASE, PODS]
+
+
+@pytest.mark.parametrize("state", State)
+def test_a_measurement_that_needs_the_pod_is_no_network_fault(state):
+    symptoms = dict.fromkeys(("NET-POD-022", "SEC-TLS-001", "DB-FORM-001", "DB-FORM-018"), failed(A))
+    assert causes({DATABASE: down(state), **symptoms}) == [DATABASE]
+    assert causes({DNS: down(state), "NET-POL-009": failed(A), "NET-DNS-006": failed(A)}) == [DNS]
+
+
+def test_lost_large_segments_are_a_network_fault():
+    assert causes({DATABASE: down(State.NOT_READY), "NET-POD-022": failed(A, layer=Layer.MTU)}) == ["NET-POD-022"]
+
+
+@pytest.mark.parametrize("unhealthy", [down(State.NOT_READY), failed(PodRef("a", "db"))])
+def test_a_broken_pair_of_members_comes_before_their_health(unhealthy):
+    pair = failed(PathRef(PodRef("a", "db"), PodRef("b", "db")))
+    assert causes({DATABASE: unhealthy, "DB-FORM-010": pair}) == ["DB-FORM-010"]
+
+
+@pytest.mark.parametrize("failure", [down(State.CRASHING), failed(PodRef("a", "db"), effects=())])
+def test_an_advisory_does_not_take_the_blame(failure):
+    snat = replace(failed(PathRef(A, B)), decision=Decision(Status.ADVISORY, ""))
+    assert DATABASE in causes({DATABASE: failure, "NET-POD-004": snat})
+
+
+def test_a_node_explains_only_the_states_that_depend_on_it():
+    node = down(State.NODE_NOT_READY, NODE)
+    assert causes({NODES: node, DNS: down(State.UNSCHEDULABLE), DATABASE: down(State.NODE_DOWN)}) == [NODES]
+    assert causes({NODES: node, DNS: down(State.ZERO_REPLICAS)}) == [NODES, DNS]
+
+
+@pytest.mark.parametrize("state", [State.CRASHING, State.IMAGE_NOT_PULLED])
+def test_an_agent_explains_missing_sandboxes_on_its_node(state):
+    findings = {NODES: down(State.NO_SANDBOX, NODE), DNS: down(State.NO_SANDBOX)}
+    assert causes(findings) == [NODES]
+    assert causes(findings | {CNI: down(state, NODE)}) == [CNI]
+
+
+def test_dns_that_is_down_explains_a_database_that_crashes():
+    assert causes({DNS: down(State.CRASHING), DATABASE: down(State.CRASHING)}) == [DNS]
