@@ -20,7 +20,7 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
     except LoginError as error:  # the plugin's output may hold credentials
         raise error_type(str(error), remedy=f"to see the plugin's message, run {_kubectl_version(handle)}") from None
     except KubeconfigError as error:
-        remedy = 'correct that setting; "Verify existing clusters" in the manual lists what is supported'
+        remedy = 'edit the kubeconfig; "Verify existing clusters" in the manual lists the supported settings'
         raise error_type(str(error), remedy=remedy) from None
     except ApiError as error:
         what, cause, remedy = _explain(error, handle)

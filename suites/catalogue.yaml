@@ -40,11 +40,11 @@ questions:
   mtu:
     title: MTU and encapsulation
     essential:
-      NET-MTU-001: "{size_fits} the paths between the clusters{tunnel}"
+      NET-MTU-001: "{size_fits} the {paths} between the clusters{tunnel}"
       NET-MTU-002: The probed paths between the clusters handle large packets
       NET-MTU-003: Bulk transfers between the {regions} clusters arrive unchanged
       NET-MTU-004: Pod traffic between the clusters is in the planned tunnel
-      NET-MTU-006: All {regions} clusters are set to the planned encapsulation
+      NET-MTU-006: "{all_clusters} are set to the planned encapsulation"
     related: [NET-MTU]
     refuted_by:
       NET-MTU-001: Full-size packets exceed the path MTU
@@ -58,7 +58,7 @@ questions:
   dns:
     title: Cross-cluster DNS
     essential:
-      NET-DNS-006: All {regions} clusters resolve every database pod
+      NET-DNS-006: "{all_clusters} resolve every database pod"
       NET-DNS-005: Each cluster reaches the DNS servers of {other_clusters}
     related: [NET-DNS, NET-POL-009]
     refuted_by:

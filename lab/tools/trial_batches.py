@@ -15,6 +15,8 @@ from meshproof.lab.faults.steps.objects import EditSecret
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability
 
+_WITHHELD_IF_DEGRADED = ("NET-POL-011", "NET-MTU-003", "NET-POD-013", "NET-POD-019")
+_DATABASE_HEALTH = ("DB-FORM-001", "DB-FORM-004", "DB-FORM-010")
 _DATABASE_PREREQUISITES = ("NET-POD-002", "NET-DNS-006", "NET-POL-005")
 
 _POD_AREA, _POD_REACHABILITY = "NET-POD", "NET-POD-006"
@@ -88,6 +90,8 @@ def _affects(fault: Fault, other: Fault) -> bool:
         needed.update(_DATABASE_PREREQUISITES)
     if _area(other) == _POD_AREA:  # these are confirmed and detected by traffic to pods
         needed.add(_POD_REACHABILITY)
+    if not needed.isdisjoint(_WITHHELD_IF_DEGRADED):
+        needed.update(_DATABASE_HEALTH)
     return not failing.isdisjoint(needed)
 
 

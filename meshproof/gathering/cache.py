@@ -165,8 +165,8 @@ class FactCache:
     def _observe(self, family: str) -> object:
         self._raise_if_cancelled()
         if self._source.live and families()[family].cross_region:
-            require_connected_underlay(self)
-        self._source.settle(family, self._run, self._fleet, lambda: detect_partitions(self))
+            self._await_dead_paths()
+        self._source.settle(family, self._run, self._fleet)
         with reserve_network(self._run, families()[family].network):
             self._raise_if_cancelled()
             start = time.monotonic()
@@ -174,6 +174,10 @@ class FactCache:
                 return self._source.observe(family, self._run, self._fleet)
             finally:
                 self.periods[family] = start, time.monotonic()
+
+    def _await_dead_paths(self) -> None:
+        with suppress(RequirementInconclusive):
+            self.read("reachability")
 
     def _failure_file(self, family: str) -> Path:
         return self._folder / f"{family}.failed"
@@ -183,16 +187,12 @@ class FactCache:
             raise CancelledError
 
 
-def detect_partitions(facts: FactCache, *, nodes: bool = False) -> Partitions:
-    """Return the partitions (see `find_partitions`), or none if reachability facts are unavailable."""
-    with suppress(RequirementInconclusive):
-        return find_partitions(facts.read("reachability"), nodes=nodes)
-    return Partitions()
-
-
 def require_connected_underlay(facts: FactCache) -> None:
     """Raise RequirementInconclusive if two regions have neither pod nor node connectivity."""
-    pairs = sorted(" and ".join(sorted(pair)) for pair in detect_partitions(facts, nodes=True).pairs)
+    partitions = Partitions()
+    with suppress(RequirementInconclusive):
+        partitions = find_partitions(facts.read("reachability"), nodes=True)
+    pairs = sorted(" and ".join(sorted(pair)) for pair in partitions.pairs)
     if pairs:
         raise RequirementInconclusive(f"not attempted: no pod or node connectivity between {'; '.join(pairs)}")
 

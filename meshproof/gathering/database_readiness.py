@@ -1,30 +1,39 @@
-"""Wait, once per run, until the database is fully replicated or stops making progress."""
+"""Decide, once per run, whether the database is degraded. A start, a restart or a rollout is waited out first."""
 
-import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from datetime import timedelta
+from dataclasses import replace
+from datetime import datetime, timedelta
 from functools import cache
 from itertools import product
 from typing import NamedTuple
 
 from filelock import FileLock
 
-from meshproof.analysis.diagnosis.partition import NodePaths, Partitions
+from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.formation.members import database_of
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.database import list_database_pods
+from meshproof.kube.errors import ProbeError
+from meshproof.kube.objects import is_ready
+from meshproof.kube.pod_status import pod_problem
+from meshproof.logs import ignore_errors, log
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition, Endpoint
+from meshproof.model.facts.availability import Problem, State
 from meshproof.model.fleet import Capability
-from meshproof.model.formatting import format_list
-from meshproof.model.subjects import NodeRef
+from meshproof.model.subjects import PodRef
 from meshproof.polling import poll
 from meshproof.probes.database import factory
+from meshproof.probes.database.endpoints import find_silent
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.database_pods import list_members
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
-from meshproof.storage.files import write_json
+from meshproof.storage.files import write_text
 from meshproof.storage.run_folder import Run
+from meshproof.storage.serialization import from_json, to_json
 
 REPLICATION_TIMEOUT = timedelta(seconds=60)
 """Time allowed for a database that was started together with its environment."""
@@ -32,8 +41,11 @@ REPLICATION_TIMEOUT = timedelta(seconds=60)
 STALL_TIMEOUT = timedelta(seconds=15)
 """If the status is unchanged for this long, stop waiting and evaluate the database as it is."""
 
-PARTITION_CHECK_DELAY = timedelta(seconds=1)
-"""Time to wait before checking whether a partition prevents replication."""
+ABORT_DELAY = timedelta(seconds=1)
+"""Time to wait before checking whether waiting is futile. A controller replaces a deleted pod within it."""
+
+RESTART_TIME = timedelta(seconds=60)
+"""A pod that has not been Ready for longer is not taken to be restarting."""
 
 POLL_INTERVAL = 0.3
 """Seconds between status polls."""
@@ -42,12 +54,12 @@ SETTLED = "database.settled"
 """The file in facts/ that caches the result of `settle`."""
 
 
-def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], bool] = lambda: False) -> str:
+def wait_for_replication(read_status: Callable[[], str], should_abort: Callable[[], bool] = lambda: False) -> str:
     """Wait until the database is fully replicated or stalls. Return what is still missing, or "".
 
     Args:
-        database: the database to poll.
-        should_abort: returns True if waiting is futile. Not called before PARTITION_CHECK_DELAY.
+        read_status: returns what is missing now, or "".
+        should_abort: returns True if waiting is futile. Not called before ABORT_DELAY.
     """
     start = time.monotonic()
     missing, since = "", start
@@ -59,78 +71,140 @@ def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], b
             missing, since = status, now
         if not status or now - since >= STALL_TIMEOUT.total_seconds():
             return True
-        return now - start >= PARTITION_CHECK_DELAY.total_seconds() and should_abort()
+        return now - start >= ABORT_DELAY.total_seconds() and should_abort()
 
-    return poll(database.unhealthy_reason, until=finished, within=REPLICATION_TIMEOUT, wait=POLL_INTERVAL)
+    return poll(read_status, until=finished, within=REPLICATION_TIMEOUT, wait=POLL_INTERVAL)
 
 
-def settle(
-    run: Run,
-    clusters: Clusters,
-    probe_set: ProbeSet,
-    partitions: Callable[[], Partitions],
-    dead_paths: Callable[[], NodePaths] = frozenset,
-) -> str:
-    """Wait for the fleet's database, if it has one. All processes of a run share one wait and its result.
+def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], NodePaths]) -> DatabaseCondition:
+    """Return the condition of the fleet's database. All processes of a run share one wait and its result.
 
-    The wait ends early if the mesh is partitioned, or if one of the `dead_paths` leads to a node of the
-    database. That function is called after `partitions`, which waits for the reachability matrix.
-
-    Returns:
-        Why queries could only time out: the database is degraded, and the mesh is partitioned or the run's clients do
-        not reach a member. Otherwise "", even if the database is degraded.
+    `dead_paths` may wait for the reachability matrix. It is not called for a healthy database.
     """
-    if Capability.DATABASE not in clusters.fleet.capabilities:
-        return ""
+    if clusters.fleet.capabilities.isdisjoint({Capability.DATABASE, Capability.DATABASE_WORKLOAD}):
+        return HEALTHY
     result_file = run.facts / SETTLED
     with FileLock(run.facts / f".{SETTLED}.lock"):
         if not result_file.exists():
-            tunnels = Tunnels(clusters, probe_set)
-            with closing(factory.open_database(clusters, probe_set, tunnels)) as database:
-                tunnels.start()
-                write_json(result_file, _wait(database, clusters, probe_set, partitions, dead_paths))
-        return str(json.loads(result_file.read_text(encoding="utf-8")))
+            condition = _decide(clusters, probe_set, dead_paths)
+            if condition.degraded:
+                log.warning("withholding writes, bulk transfers and full port scans: %s", condition.problem)
+            write_text(result_file, to_json(condition))
+        return from_json(DatabaseCondition, result_file.read_bytes())
 
 
-def _wait(
-    database: DatabaseAdapter,
-    clusters: Clusters,
-    probe_set: ProbeSet,
-    partitions: Callable[[], Partitions],
-    dead_paths: Callable[[], NodePaths],
-) -> str:
-    regions = [region.name for region in clusters.fleet.plan.regions]
-    components = cache(lambda: partitions().components(regions))
-    obstacles = cache(lambda: _find_obstacles(clusters, probe_set, dead_paths()))
-    missing = wait_for_replication(database, lambda: clusters.cancelled or len(components()) > 1 or any(obstacles()))
-    if not missing:
-        return ""
-    if len(components()) > 1:
-        return (
-            f"the mesh is split into {len(components())} partitions ({'; '.join(map(format_list, components()))}), "
-            f"so the database cannot be fully replicated: {missing}"
-        )
-    if obstacles().from_clients:
-        source, target = min(obstacles().from_clients)
-        return f"pods on {NodeRef(*source)} do not reach the database's node {NodeRef(*target)}, and {missing}"
-    return ""
+class _Absence(NamedTuple):
+    """Why a member does not serve. `is_lasting` rules out a restart, and `is_down` the network as the cause."""
+
+    text: str
+    is_lasting: bool = True
+    is_down: bool = True
 
 
-class _Obstacles(NamedTuple):
-    """The dead paths to the database's nodes: from each other, and from the pods through which the run connects."""
+def _decide(clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], NodePaths]) -> DatabaseCondition:
+    if Capability.DATABASE not in clusters.fleet.capabilities or not probe_set.clients():
+        return _condition_of(_find_absences(clusters, probe_set))
+    tunnels = Tunnels(clusters, probe_set)
+    tunnels.unused = factory.regions_without_client(clusters, probe_set)
+    with closing(factory.open_database(clusters, probe_set, tunnels)) as database:
+        tunnels.start()
+        is_cut_off = cache(lambda: _has_dead_path(clusters, probe_set, dead_paths()))
+        problem = _wait(database, clusters, probe_set, is_cut_off)
+        if not problem:
+            return HEALTHY
+        if clusters.cancelled:
+            return DatabaseCondition(problem, degraded=True, explained=True)
+        tunnels.silent = _find_silent(clusters, probe_set, tunnels)
+        if is_cut_off():
+            condition = DatabaseCondition(problem, degraded=True, explained=True)
+        elif absences := _find_absences(clusters, probe_set):
+            condition = _condition_of(absences)
+        else:
+            condition = DatabaseCondition(problem, degraded=database.is_degraded())
+        return replace(condition, silent=tunnels.silent)
 
-    between_members: NodePaths = frozenset()
-    from_clients: NodePaths = frozenset()
+
+def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is_cut_off: Callable[[], bool]) -> str:
+    """Ask Kubernetes first, since a request to a member that does not serve can only time out."""
+
+    def read_status() -> str:
+        for absence in _find_absences(clusters, probe_set):
+            if absence.is_lasting or not _may_be_new(clusters):  # only the database shows the progress of its start
+                return absence.text
+        return database.unhealthy_reason()
+
+    def is_futile() -> bool:
+        is_lasting = any(each.is_lasting for each in _find_absences(clusters, probe_set))
+        return clusters.cancelled or is_lasting or is_cut_off()
+
+    return wait_for_replication(read_status, is_futile)
 
 
-def _find_obstacles(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePaths) -> _Obstacles:
+def _may_be_new(clusters: Clusters) -> bool:
+    return clusters.fleet.provider != "attach"
+
+
+def _condition_of(absences: list[_Absence]) -> DatabaseCondition:
+    if not absences:
+        return HEALTHY
+    first = max(absences, key=lambda each: each.is_down)
+    return DatabaseCondition(first.text, degraded=True, explained=first.is_down)
+
+
+def _find_absences(clusters: Clusters, probe_set: ProbeSet) -> list[_Absence]:
+    unprobed = factory.regions_without_client(clusters, probe_set)
+    absences = [_Absence(f"its members in {region} cannot be observed") for region in unprobed]
+    for region in clusters.regions:
+        if region not in unprobed:
+            with ignore_errors(f"reading the database pods of {region}", ProbeError):
+                absences += _absent_pods(clusters, clusters.cluster(region))
+    return absences
+
+
+def _absent_pods(clusters: Clusters, cluster: Cluster) -> Iterator[_Absence]:
+    plan, region = database_of(clusters.fleet.plan), cluster.region
+    pods, planned = list_database_pods(cluster, plan), plan.replicas_in(region)
+    if sum(map(is_ready, pods)) >= planned:
+        return
+    is_established = not _may_be_new(clusters)
+    if len(pods) < planned:
+        yield _Absence(f"{region} has {len(pods)} of {planned} database pods", is_lasting=is_established)
+    unready_nodes = {node["metadata"]["name"] for node in cluster.items("/api/v1/nodes") if not is_ready(node)}
+    for pod in pods:
+        name = PodRef(region, pod["metadata"]["name"])
+        if pod["spec"].get("nodeName") in unready_nodes:
+            yield _Absence(f"the node of {name} is not Ready")
+        elif problem := pod_problem(pod):
+            is_lasting = is_established and not _may_be_restart(problem, clusters.created)
+            yield _Absence(f"{name} {problem.state.value}", is_lasting, not problem.state.may_follow_from_network)
+
+
+def _may_be_restart(problem: Problem, run_start: datetime) -> bool:
+    if not problem.since:
+        return True
+    since = datetime.fromisoformat(problem.since)
+    if problem.state.is_transitional or problem.state is State.CRASHING:
+        return since > run_start - RESTART_TIME
+    return since > run_start
+
+
+def _has_dead_path(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePaths) -> bool:
+    """Return whether one leads to a member's node, from another one or from a pod through which the run connects."""
     if not dead_paths:
-        return _Obstacles()
+        return False
     plan = database_of(clusters.fleet.plan)
     pods = clusters.observe_regions(lambda cluster: list_members(cluster, plan), [], "database pods")
     members = {(region, pod.node) for region in pods for pod in pods[region]}
     clients = {pod.region: pod.node_key for pod in reversed(probe_set.clients())}.values()
-    return _Obstacles(
-        between_members=dead_paths.intersection(product(members, members)),
-        from_clients=dead_paths.intersection(product(clients, members)),
-    )
+    return not dead_paths.isdisjoint(product({*members, *clients}, members))
+
+
+def _find_silent(clusters: Clusters, probe_set: ProbeSet, tunnels: Tunnels) -> frozenset[Endpoint]:
+    """The control is the tunnel: a timeout counts only if that still works."""
+    unprobed = factory.regions_without_client(clusters, probe_set)
+    members = factory.member_cache(clusters, unprobed)
+    with ignore_errors("listing the database pods", ProbeError):
+        members.refresh()
+    regions = [region for region in clusters.regions if region not in unprobed]
+    silent = find_silent(clusters.fleet, tunnels, list(members), regions)
+    return frozenset() if silent and tunnels.failure() else silent

@@ -13,6 +13,9 @@ from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.outages import lease
 
+DROP_ATTEMPTS = 3
+"""On a slow path, DROP DATABASE times out until the large rows before it have been replicated."""
+
 
 def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
     """Describe each temporary database that was not dropped."""
@@ -21,12 +24,17 @@ def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
             yield f"{resource}; remove it with DROP DATABASE"
 
 
-def drop_leftover_databases(events: Sequence[ResourceEvent], connect: Callable[[], DatabaseAdapter]) -> None:
-    """Try once more to drop the temporary databases that remain. None of them may be in use."""
+def drop_leftover_databases(
+    events: Sequence[ResourceEvent], connect: Callable[[], DatabaseAdapter], attempts: int = DROP_ATTEMPTS
+) -> None:
+    """Drop the temporary databases that remain, or log why that fails. None of them may be in use."""
     for resource in _not_deleted(events):
-        if isinstance(resource, SqlDatabase):
+        if not isinstance(resource, SqlDatabase):
+            continue
+        for _ in range(attempts):
             with ignore_errors(f"dropping {resource}", DatabaseError, ProbeError), closing(connect()) as database:
                 database.drop(resource.name)
+                break
 
 
 def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Iterator[str]:

@@ -11,10 +11,10 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TypeVar
 
-from meshproof.analysis.diagnosis.partition import NodePaths, Partitions, find_dead_paths
+from meshproof.analysis.diagnosis.partition import NodePaths, find_dead_paths
 from meshproof.gathering import database_readiness
 from meshproof.gathering.firewall import resolve_probe_traffic
-from meshproof.gathering.leftovers import drop_leftover_databases, leftover_databases, leftover_objects
+from meshproof.gathering.leftovers import DROP_ATTEMPTS, drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
 from meshproof.gathering.scheduler import reserve_network
@@ -24,6 +24,7 @@ from meshproof.kube.objects import is_ready
 from meshproof.logs import ignore_errors, log
 from meshproof.model.bugs import is_bug, report_bug
 from meshproof.model.changes import Dependency
+from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, PodSample, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Capability, Fleet
@@ -32,6 +33,7 @@ from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
 from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
+from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.reachability.idle import open_idle_connections
@@ -131,6 +133,7 @@ class LiveSource:
             ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
             identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
+            self._undo.append(partial(self._drop_databases, run, fleet))
             progress.stage("routes and sessions")
             ready.result()
             clusters = self.clusters(run, fleet)
@@ -213,23 +216,24 @@ class LiveSource:
         if self._clusters is not None:
             self._clusters.cancel()
 
-    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
-        """Wait for the database. A partitioned database is not queried, because every query would time out.
+    def settle(self, family: str, run: Run, fleet: Fleet) -> None:
+        """Wait for the database, if the family needs it.
 
         Raises:
-            RequirementInconclusive: the family is `database`, and the database cannot be queried.
+            RequirementInconclusive: the family is `database`, and a network policy denies the run's clients.
         """
         if not families()[family].needs_database:
             return
-        reason = database_readiness.settle(
-            run,
-            self.clusters(run, fleet),
-            self.intact_probe_set(run, fleet),
-            partitions,
-            partial(self._known_dead_paths, run, fleet),
-        )
-        if reason and family == "database":
-            raise RequirementInconclusive(self.probe_denial(run, fleet) or reason)
+        condition = self._database_condition(run, fleet)
+        if family == "database" and condition.silent and (denial := self.probe_denial(run, fleet)):
+            raise RequirementInconclusive(denial)
+
+    def _database_condition(self, run: Run, fleet: Fleet) -> DatabaseCondition:
+        def dead_paths() -> NodePaths:
+            matrix = _await_reachability(run)
+            return find_dead_paths(matrix) if matrix else frozenset()
+
+        return database_readiness.settle(run, self.clusters(run, fleet), self.intact_probe_set(run, fleet), dead_paths)
 
     def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
         """Bring the probe pods up to date, decide which measurements stand, and have the database waited for again."""
@@ -249,12 +253,9 @@ class LiveSource:
         if families()[family].cross_region or "reachability" in families()[family].after:
             clusters.dead_paths = self._known_dead_paths(run, fleet)
         try:
-            facts = observe(family, clusters, probe_set)
+            return observe(family, clusters, probe_set)
         finally:
             self._flush_changes()  # a check must not find the facts before the changes
-        if family == "database":
-            self._drop_interrupted_databases(run, fleet)
-        return facts
 
     def _known_dead_paths(self, run: Run, fleet: Fleet) -> NodePaths:
         """Call it after `reachability` is gathered. A repetition assumes none: a change may have ended them."""
@@ -265,14 +266,14 @@ class LiveSource:
             self._dead_paths = find_dead_paths(matrix) if matrix else frozenset()
         return self._dead_paths
 
-    def _drop_interrupted_databases(self, run: Run, fleet: Fleet) -> None:
-        """An observer that loses its relay or the primary cannot drop its database. An outage may be using its own."""
-        changes = ChangeLog(run)
-        if changes.read().changes and not changes.closed:
-            drop_leftover_databases(
-                read_events(run, ResourceEvent),
-                lambda: open_database(self.clusters(run, fleet), self.intact_probe_set(run, fleet)),
-            )
+    def _drop_databases(self, run: Run, fleet: Fleet) -> None:
+        """An observer cannot drop its database if it has lost its relay or the primary, or if replication lags."""
+        clusters = self.clusters(run, fleet)
+
+        def connect() -> DatabaseAdapter:
+            return open_database(clusters, self.probe_set(run))
+
+        drop_leftover_databases(read_events(run, ResourceEvent), connect, 1 if clusters.cancelled else DROP_ATTEMPTS)
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:
         """Return the network policy that now denies the probes, or "". After `close`, only the facts are read."""
@@ -289,6 +290,7 @@ class LiveSource:
             )
             self._clusters.policies = lambda: _gathered(run, "policies", Policies)
             self._clusters.reachability = partial(_await_reachability, run)
+            self._clusters.database_condition = partial(self._database_condition, run, fleet)
             self._clusters.before_delete = ChangeLog(run).announce_deletion
             self._clusters.pod_ip_lock = partial(hold_pod_ip_lock, fleet, exclusive=False)
             self._clusters.bulk_traffic = partial(reserve_network, run, NetworkUse.BULK)

@@ -1,7 +1,7 @@
 """Recordings: `--record` saves the facts of a run, and `--replay` uses them as its source."""
 
 import shutil
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -9,7 +9,6 @@ from typing import TypeVar
 
 from pydantic import ValidationError
 
-from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.analysis.policy.scope import restrict_policies
 from meshproof.gathering.source import Source
 from meshproof.kube.config import invalid_field
@@ -100,7 +99,7 @@ class Recording:
     def cancel(self) -> None:
         """Do nothing: a recording runs no observer."""
 
-    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
+    def settle(self, family: str, run: Run, fleet: Fleet) -> None:
         """Do nothing: a recording is static."""
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:

@@ -1,9 +1,8 @@
 """The interface that a live environment and a recording share as sources of facts."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from typing import Protocol
 
-from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.model.fleet import Fleet
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import Progress
@@ -38,11 +37,11 @@ class Source(Protocol):
     def cancel(self) -> None:
         """Make the observers that are running in this process fail soon. Their cleanup still works."""
 
-    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
+    def settle(self, family: str, run: Run, fleet: Fleet) -> None:
         """Wait until the state that a family describes is stable.
 
         Raises:
-            RequirementInconclusive: a network partition makes gathering the family futile.
+            RequirementInconclusive: a network policy denies the clients of the database.
         """
 
     def probe_denial(self, run: Run, fleet: Fleet) -> str:

@@ -208,12 +208,17 @@ def decide_outcome(outcome: Outcome, requirement: Requirement) -> tuple[Decision
 def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = None) -> Verdict:
     """Report an inconclusive verdict as not tested, if a missing permission or capability explains its worst gap.
 
+    So is one whose measurement was withheld.
+
     Args:
         verdict: a decided verdict.
         missing_capability: the verdict for what the check `may_need` and the run lacks.
     """
     if verdict.outcome is not Outcome.INCONCLUSIVE or any(each.reason is GapReason.BUG for each in verdict.findings):
         return verdict
+    if withheld := [each for each in verdict.findings if each.reason is GapReason.WITHHELD]:
+        remedy = "restore the database; `meshproof run FILE --requirement DB-FORM-001` shows which members are live"
+        return replace(not_tested(verdict.expected, withheld[0].observed), remedy=remedy, findings=(withheld[0],))
     denied = [each for each in verdict.findings if each.reason is GapReason.FORBIDDEN]
     if not denied:
         return missing_capability or verdict

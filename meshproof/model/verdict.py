@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Literal, Protocol
 
@@ -37,6 +37,8 @@ class GapReason(str, Enum):
     """An API or exec request failed despite retries, which says nothing about the network under test."""
     UNSUPPORTED = "unsupported"
     """The cluster does not show the fact at this tier. Without other gaps, the requirement is not tested."""
+    WITHHELD = "withheld"
+    """The measurement would burden a degraded database. The requirement is not tested, and stays in scope."""
     UNRECORDED = "unrecorded"
     """A replay needs facts that its recording lacks."""
     BUG = "bug"
@@ -194,6 +196,7 @@ class Verdict:
         needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
         prerequisites: the number of missing prerequisites that a not-tested verdict names.
         paths: what a control measured to work, from nodes to nodes. None are given if it measured whole regions.
+        voided: it would be violated, but for a gap in its reference data. So it does not hold apart from its gaps.
     """
 
     outcome: Outcome
@@ -210,6 +213,7 @@ class Verdict:
     needs_all_outages: bool = False
     prerequisites: int = 1
     paths: tuple[Location, ...] = ()
+    voided: bool = False
 
     def __post_init__(self) -> None:
         VERDICT_USED.set(True)
@@ -265,7 +269,9 @@ def conclude(
     """
     violated = tuple(sorted(violations, key=lambda each: bool(each.advisory)))
     missing = _as_findings(gaps)
-    if unread := _as_findings(reference_gaps):
+    unread = _as_findings(reference_gaps)
+    voided = bool(unread and violated)
+    if unread:
         violated, missing = (), tuple(dict.fromkeys((*unread, *missing)))
     if violated:
         first = violated[0]
@@ -301,6 +307,7 @@ def conclude(
             cause=None,
             remedy=None,
             warnings=tuple(warnings),
+            voided=voided,
         )
     observed = f"{examined}/{examined} {what} conform" + (f" ({measured})" if measured else "")
     return Verdict(
@@ -321,7 +328,7 @@ def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterabl
     if violations + gaps == verdict.findings:
         return verdict
     has_own_cause = all(verdict.cause != finding.cause for finding in verdict.findings)
-    return conclude(
+    concluded = conclude(
         expected=verdict.expected,
         examined=verdict.examined,
         violations=violations,
@@ -330,6 +337,7 @@ def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterabl
         remedy=verdict.remedy,
         warnings=verdict.warnings,
     )
+    return replace(concluded, voided=verdict.voided)
 
 
 def _as_findings(gaps: Iterable[Finding | MissingFact]) -> tuple[Finding, ...]:

@@ -52,6 +52,7 @@ class CheckResult:
         started: False if the run ended before this check.
         ended: False if it did not start, or its worker was lost.
         prerequisites: as in `Verdict`.
+        voided: as in `Verdict`.
         violations: all findings of a violated verdict that are not gaps.
         decisions: the distinct decisions of all its findings.
         supplementary: the other checks of its requirement suffice without it.
@@ -85,6 +86,7 @@ class CheckResult:
     violations: tuple[LocatedFinding, ...] = ()
     decisions: tuple[Decision, ...] = ()
     supplementary: bool = False
+    voided: bool = False
 
     @classmethod
     def of(cls, nodeid: str, requirement: str, verdict: Verdict) -> Self:
@@ -112,6 +114,7 @@ class CheckResult:
             prerequisites=verdict.prerequisites,
             violations=tuple(LocatedFinding(each, locate(each.subject)) for each in verdict.violations),
             decisions=verdict.decisions,
+            voided=verdict.voided,
         )
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
@@ -198,6 +201,12 @@ class RequirementResult:
             return False
         check = self.deciding_check
         return check is not None and check.gap_reason is GapReason.UNOBSERVED
+
+    @property
+    def withheld(self) -> bool:
+        """Whether it was not tested to spare a degraded database."""
+        reasons = (check.gap_reason for check in self.checks)
+        return self.verdict is Outcome.NOT_TESTED and GapReason.WITHHELD in reasons
 
     @property
     def bug(self) -> bool:

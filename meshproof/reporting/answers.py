@@ -1,24 +1,37 @@
 """The answers to the catalogue's questions, derived from the verdicts (docs/reference/answers.md). No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
+from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
+from meshproof.analysis.service.state import DatabaseState
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import FILE, Question
 from meshproof.model.facts import Enforcement, Inventory, Mtu, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.fleet import Capability, reads_kernel_routes
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
+from meshproof.model.layer import Layer
 from meshproof.model.plan import DATABASE, Cni, Plan
+from meshproof.model.subjects import Place
 from meshproof.model.verdict import Finding, Outcome, Status
 from meshproof.reporting.aggregation import RequirementResult, RunResults
 from meshproof.reporting.gate import count_advisories
 from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry
+from meshproof.reporting.places import (
+    RegionPair,
+    common_place,
+    describe_locations,
+    describe_partition,
+    involves,
+    name_places,
+)
 
 MAX_TITLE_PORTS = 3
 SURVIVAL = "survival"
+BETWEEN_CLUSTERS = "NET-POD-002"
 
 _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
 _DECIDED = (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
@@ -33,12 +46,14 @@ class Measured:
         probed_nodes: those whose probe pods sent to another cluster.
         packet_size: the largest IP packet, in bytes, that passed every probed path between pods of two clusters.
         full_scan: whether every database pod that was scanned for ingress was scanned on all its TCP ports.
+        pairs: whether the TCP and UDP probes between the pods of two regions passed, as distinct values.
     """
 
     nodes: int = 0
     probed_nodes: int = 0
     packet_size: int = 0
     full_scan: bool = False
+    pairs: Mapping[RegionPair, Collection[bool]] = field(default_factory=dict, compare=False)
 
     @classmethod
     def of(cls, inventory: Inventory, matrix: ReachabilityMatrix, mtu: Mtu, enforcement: Enforcement) -> Self:
@@ -53,7 +68,17 @@ class Measured:
             probed_nodes=len({(each.region, each.node) for each in senders}),
             packet_size=min(sizes, default=0),
             full_scan=bool(ingress_scans) and not any(each.ports for each in ingress_scans),
+            pairs=_results_by_pair(matrix) if probes.lost else {},
         )
+
+
+def _results_by_pair(matrix: ReachabilityMatrix) -> dict[RegionPair, list[bool]]:
+    results = set()
+    for family in filter(None, (matrix, matrix.ipv6)):
+        for source, target, protocol, passed in cross_region_probes(family):
+            if protocol is not ProbeProtocol.ICMP:  # ping may be filtered
+                results.add(((source.region, target.region), passed))
+    return grouped(results)
 
 
 def answer_questions(
@@ -65,6 +90,7 @@ def answer_questions(
     stand_ins: Collection[str] = (),
     outages: Sequence[OutageEntry] = (),
     measured: Measured | None = None,
+    database: DatabaseState | None = None,
     file: str = FILE,
     whole_run: str = f"meshproof run {FILE}",
 ) -> tuple[AnswerEntry, ...]:
@@ -78,26 +104,40 @@ def answer_questions(
         stand_ins: the components that the environment simulates.
         outages: those of the run, for the worst RTO and the regions that were lost.
         measured: without it, the sentences have only the numbers of the plan.
+        database: its present state, which is the sentence about survival if something is down or unreachable.
         file: the environment file, as the next steps name it.
         whole_run: the command that repeats the run without filters.
     """
     measured = measured or Measured()
     evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
-    fields = _sentence_fields(results, plan, measured)
-    run = _Run(results, plan, evidence, stand_ins, outages, fields, file, whole_run)
+    if database and not (database.degraded or _is_incident(results)):
+        database = None
+    run = _Run(results, plan, evidence, stand_ins, outages, measured, database, file, whole_run)
     return tuple(_answer(_Basis.of(question, results, blocking), run) for question in results.questions)
+
+
+def _is_incident(results: RunResults) -> bool:
+    failing = {row.requirement.id for row in results.rows if Status.FAILS in row.statuses}
+    return BETWEEN_CLUSTERS in failing or bool(_down_places(results))
+
+
+def _down_places(results: RunResults) -> list[Place]:
+    violations = (each for row in results.rows for each in row.violations if each.finding.status is Status.FAILS)
+    down = (each for each in violations if each.finding.layer is Layer.AVAILABILITY)
+    return list(dict.fromkeys(place for each in down for place in each.location.places))
 
 
 @dataclass(frozen=True)
 class _Run:
-    """What all answers share. `evidence` is by question, and `fields` completes the catalogue's sentences."""
+    """What all answers share. `evidence` is by question. `database` is set only during an incident."""
 
     results: RunResults
     plan: Plan
     evidence: Mapping[str, str]
     stand_ins: Collection[str]
     outages: Sequence[OutageEntry]
-    fields: Mapping[str, str]
+    measured: Measured
+    database: DatabaseState | None
     file: str
     whole_run: str
 
@@ -107,6 +147,7 @@ class _Basis:
     """The results that bear on a question, by their effect on the answer.
 
     `violated` omits the advisories. `failed` has the essential ones that fail the gate but leave the sentence true.
+    `holds_except` has, by id, the places apart from which an undecided requirement was verified.
     """
 
     question: Question
@@ -118,6 +159,7 @@ class _Basis:
     advisories: list[RequirementResult]
     violated: list[RequirementResult]
     refuting: list[RequirementResult]
+    holds_except: Mapping[str, Sequence[Place]]
 
     @classmethod
     def of(cls, question: Question, results: RunResults, blocking: Collection[str]) -> Self:
@@ -131,6 +173,8 @@ class _Basis:
         undecided = [row for row in essential if Status.UNDECIDED in row.statuses or row.partial]
         failed = [row for row in essential if row in violated or row.requirement.id in blocking]
         waived = [row for row in map(results.row, decisive) if row.verdict is Outcome.WAIVED]
+        divisible = [] if question.name == SURVIVAL else undecided  # a quorum is no property of a part
+        unverified = {row.requirement.id: _unverified_places(row, results) for row in divisible}
         return cls(
             question=question,
             essential=essential,
@@ -141,13 +185,14 @@ class _Basis:
             advisories=[row for row in rows if row.advisory],
             violated=violated,
             refuting=refuting,
+            holds_except={identifier: places for identifier, places in unverified.items() if places},
         )
 
     @property
     def answer(self) -> Answer:
         if self.refuting:
             return Answer.NO
-        if self.waived or self.failed:
+        if self.waived or self.failed or self.holds_except:
             return Answer.PARTLY
         if self.undecided == self.essential:
             return Answer.NOT_TESTED
@@ -158,12 +203,30 @@ class _Basis:
     @property
     def stated(self) -> RequirementResult | None:
         """The result that gives the answer its sentence."""
-        return next(iter((*self.refuting, *self.waived, *self.met, *self.failed)), None)
+        verified = (row for row in self.essential if row in self.met or row.requirement.id in self.holds_except)
+        with_advisory = (row for row in self.essential if self.answer is Answer.PARTLY and row not in self.undecided)
+        return next(iter((*self.refuting, *self.waived, *verified, *self.failed, *with_advisory)), None)
 
     @property
     def worst_undecided(self) -> RequirementResult | None:
         """Of several with the worst verdict, that with the most prerequisites, which tend to include the rest."""
         return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
+
+
+def _unverified_places(row: RequirementResult, results: RunResults) -> list[Place]:
+    """Return the places to which all its gaps are confined; none unless the rest was examined without a violation."""
+    if row.verdict is not Outcome.INCONCLUSIVE or row.partial:
+        return []
+    decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
+    checks = [check for check in row.checks if check.verdict not in decided and not check.is_omitted]
+    if not all(check.examined and check.locations and not check.voided for check in checks):
+        return []
+    gaps = [location for check in checks for location in check.locations]
+    down = [place for place in _down_places(results) if any(involves(gap, [place]) for gap in gaps)]
+    if all(involves(gap, down) for gap in gaps):
+        return down
+    common = common_place(gaps)
+    return [common] if common else []
 
 
 def _refutes(row: RequirementResult, question: Question) -> bool:
@@ -192,16 +255,31 @@ def _prerequisites(row: RequirementResult) -> int:
 
 def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     source = basis.stated or next(iter(basis.undecided), None)
+    answer, sentence = basis.answer, _sentence(basis, run)
+    notes = list(_notes(basis, run))
+    if run.database and basis.question.name == SURVIVAL and basis.essential and not run.outages:
+        answer, sentence = _answer_in_incident(basis, run.database, sentence)
+        notes = ["waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
     return AnswerEntry(
         question=basis.question.name,
         title=basis.question.title.replace("{ports}", _declared_ports(run.plan)),
-        answer=basis.answer,
-        figure=_sentence(basis, run),
-        notes=tuple(filter(None, _notes(basis, run))),
+        answer=answer,
+        figure=sentence,
+        notes=tuple(filter(None, notes)),
         step=_next_step(basis, run),
         requirement=source.requirement.id if source else None,
         unmet=tuple(row.requirement.id for row in (*basis.refuting, *basis.failed, *basis.waived, *basis.undecided)),
     )
+
+
+def _answer_in_incident(basis: _Basis, database: DatabaseState, sentence: str) -> tuple[Answer, str]:
+    """Say whether the database works now. That its replicas are well placed does not show that."""
+    is_refuted_otherwise = basis.refuting and (database.tolerates_loss or not database.next_loss)
+    outlook = sentence[0].lower() + sentence[1:] if is_refuted_otherwise else database.next_loss
+    text = "; ".join(filter(None, (database.summary, outlook, database.canaries)))
+    if basis.refuting or (basis.violated and database.has_quorum is False):
+        return Answer.NO, text
+    return (Answer.PARTLY if database.has_quorum else basis.answer), text
 
 
 def _declared_ports(plan: Plan) -> str:
@@ -221,24 +299,49 @@ def _sentence(basis: _Basis, run: _Run) -> str:
     if row is None:
         return ""
     identifier = row.requirement.id
-    if row in basis.failed:
-        return f"{identifier} is {row.verdict.value}"
-    if row in basis.waived and not _is_relevant(row, basis.question):
-        return f"{identifier} is violated"
+    if places := basis.holds_except.get(identifier):
+        return _sentence_for_the_rest(basis.question.essential[identifier], places, run)
     if row.verdict is not Outcome.MET:
-        return basis.question.refuted_by.get(identifier, f"{identifier} is violated")
+        return _violation_sentence(row, basis, run)
     downtime = _describe_downtime(run.outages) if row.requirement.outages else ""
-    return downtime or basis.question.essential[identifier].format_map(run.fields)
+    return downtime or basis.question.essential[identifier].format_map(_sentence_fields(run, len(run.plan.regions)))
 
 
-def _sentence_fields(results: RunResults, plan: Plan, measured: Measured) -> dict[str, str]:
-    """Return the values of the fields in the catalogue's sentences."""
-    met = {row.requirement.id for row in results.with_outcome(Outcome.MET)}
+def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:
+    """Say what is wrong, and where."""
+    identifier, question = row.requirement.id, basis.question
+    findings = [each for each in row.violations if each.finding.status is Status.FAILS] or list(row.violations)
+    sentence = f"{identifier} is {row.verdict.value if row in basis.failed else 'violated'}"
+    if row in basis.refuting or (row in basis.waived and _is_relevant(row, question)):
+        sentence = question.refuted_by.get(identifier, sentence)
+        findings = [each for each in findings if _can_refute(each.finding, question)]
+    regions = [region.name for region in run.plan.regions]
+    if identifier == BETWEEN_CLUSTERS and (partition := describe_partition(regions, run.measured.pairs)):
+        return partition
+    where = describe_locations(each.location for each in findings)
+    return f"{sentence}, {where}" if where else sentence
+
+
+def _sentence_for_the_rest(template: str, places: Sequence[Place], run: _Run) -> str:
+    regions = sum(Place(region.name) not in places for region in run.plan.regions)
+    if regions < 2:
+        return f"No fault was found in what could be checked without {name_places(places)}"
+    fields = _sentence_fields(run, regions) | {"nodes": "The checked nodes"}
+    sentence = template.format_map(fields)
+    return f"Apart from {name_places(places)}, {sentence[0].lower()}{sentence[1:]}"
+
+
+def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:
+    """Return the values of the fields in the catalogue's sentences, which are about this number of regions."""
+    met = {row.requirement.id for row in run.results.with_outcome(Outcome.MET)}
+    size = run.measured.packet_size
     return {
-        "regions": str(len(plan.regions)),
-        "other_clusters": _describe_other_clusters(len(plan.regions) - 1),
-        "nodes": _describe_nodes(measured),
-        "size_fits": f"Packets of {measured.packet_size} bytes fit" if measured.packet_size else "The pods' MTU fits",
+        "regions": str(regions),
+        "all_clusters": "Both clusters" if regions == 2 else f"All {regions} clusters",
+        "other_clusters": _describe_other_clusters(regions - 1),
+        "nodes": _describe_nodes(run.measured),
+        "size_fits": f"Packets of {size} bytes fit" if size else "The pods' MTU fits",
+        "paths": "paths" if all(map(any, run.measured.pairs.values())) else "working paths",
         "tunnel": ", in the planned tunnel" if "NET-MTU-004" in met else "",
     }
 
@@ -292,6 +395,7 @@ def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
     if related := [row for row in basis.violated if row not in basis.failed]:
         yield pluralize(len(related), "related violation")
     yield count_advisories(len(basis.advisories))
+    yield from (f"{row.requirement.id} withheld" for row in basis.undecided if row.withheld and basis.stated)
     yield _why_undecided(basis)
     rests_on_outages = any(row.requirement.outages for row in basis.met)
     if plan.database and rests_on_outages:

@@ -15,6 +15,7 @@ from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
+from meshproof.analysis.service.state import DatabaseState, database_state, state_of_pods
 from meshproof.analysis.trace import places_of
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors
@@ -35,6 +36,7 @@ from meshproof.model.facts import (
     Policies,
     ReachabilityMatrix,
     Routing,
+    Workloads,
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
@@ -45,7 +47,7 @@ from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
-from meshproof.reporting.confirm import confirm_command, show_setting_command
+from meshproof.reporting.confirm import confirm_command, list_pods_command, show_setting_command
 from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import FactReader, read_optional
 from meshproof.reporting.model import (
@@ -143,6 +145,15 @@ class Report:
         location = findings[0].location if findings else next(iter(check.locations), Location())
         return confirm_command(row.requirement.confirm, location, self.fleet, self.inventory)
 
+    def inspect(self, row: RequirementResult) -> str:
+        """Return the command that lists the pods where an inconclusive requirement lacks facts; "" without a place."""
+        check = row.deciding_check
+        if not (self.fleet and check and row.verdict is Outcome.INCONCLUSIVE):
+            return ""
+        regions = {handle.region for handle in self.fleet.clusters}
+        places = [place for location in check.locations for place in location.places if place.region in regions]
+        return list_pods_command(places[0], self.fleet, self.inventory) if places else ""
+
     @cached_property
     def probe_bytes(self) -> int:
         """The traffic that counts towards the cap: see docs/reference/areas/gray-failures.md."""
@@ -236,9 +247,17 @@ def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tu
         stand_ins=dict(fleet.stand_ins),
         outages=outages,
         measured=measured,
+        database=_database_state(report, fleet),
         file=report.file,
         whole_run=report.whole_run,
     )
+
+
+def _database_state(report: Report, fleet: Fleet) -> DatabaseState | None:
+    database, workloads = report.family("database", Database("")), report.family("workloads", Workloads())
+    if database.engine:
+        return database_state(fleet.plan, database)
+    return state_of_pods(fleet.plan, workloads) if workloads.pods or workloads.stateful_sets else None
 
 
 def _original_run(manifest: Manifest | None) -> dict[str, str | None]:
@@ -308,6 +327,8 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         ended=deciding is not None and deciding.ended,
         outages=row.outages,
         unobserved=row.unobserved,
+        withheld=row.withheld,
+        inspect=report.inspect(row),
         bug=row.bug,
         tests=tuple(_check_entry(check, row, report.gate) for check in row.checks),
         evidence=(*row.evidence, *shared),

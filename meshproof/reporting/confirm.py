@@ -44,6 +44,12 @@ def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -
     return " || ".join(shlex.join([*kubectl, "get", each, setting.name, "-o", "yaml"]) for each in setting.resources)
 
 
+def list_pods_command(place: Place, fleet: Fleet, inventory: Inventory) -> str:
+    """Return the shell command that lists the pods of a place's node, or else of its cluster."""
+    selector = ["--field-selector", f"spec.nodeName={place.node}"] if place.node else []
+    return shlex.join([*_kubectl(fleet, inventory, place.region), "get", "pods", "-A", *selector])
+
+
 def _fill(templates: Sequence[str], values: dict[str, str]) -> str:
     for template in templates:
         with suppress(KeyError):

@@ -160,11 +160,13 @@ class RequirementEntry(_Model):
     cause: str
     remedy: str
     confirm: str = Field(default="", description="A read-only command that shows the violating state, if there is one.")
+    inspect: str = Field(default="", description="If inconclusive, a command that lists the pods at the first gap.")
     repeat: str = Field(description="The command that verifies only this requirement; empty if no check ended.")
     remarks: tuple[str, ...]
     objects: tuple[str, ...] = Field(description="The subjects of all findings, as a waiver must name them.")
     follows_from: tuple[str, ...] = Field(description="Violated requirements that can explain it, lowest layer first.")
     unobserved: bool = Field(default=False, description="Inconclusive because an API request or exec failed.")
+    withheld: bool = Field(default=False, description="Not tested, to spare a degraded database.")
     bug: bool = Field(default=False, description="Inconclusive because of a bug; see `run.bugs`.")
     ended: bool = Field(default=True, description="The check that decided the verdict ran to its end, or was skipped.")
     outages: tuple[InOutage, ...] = Field(default=(), description="The outages that the findings are about.")

@@ -107,21 +107,24 @@ def _plain(text: str, **_styles: bool) -> str:
 
 def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
     """Shorten one answer after another until the fields fit. An answer stays whole unless that saves a row."""
-    for answer in screen.answers:
+    for answer in sorted(screen.answers, key=lambda each: each.answer is Answer.YES):
         if screen.has_room(fields):
             break
-        answers = [_without_sentence(each) if each is answer else each for each in screen.answers]
+        short = _shorten(answer, passed=screen.compliance.passed)
+        answers = [short if each is answer else each for each in screen.answers]
         shortened = screen._replace(answers=answers)
         if shortened.rows(fields) < screen.rows(fields):
             screen = shortened
     return screen
 
 
-def _without_sentence(answer: AnswerEntry) -> AnswerEntry:
-    """Shorten an answer that is not a no to what it rests on. The question and the word still state it."""
-    if answer.answer is Answer.NO or not answer.notes:
+def _shorten(answer: AnswerEntry, *, passed: bool) -> AnswerEntry:
+    """Shorten a yes to its notes, which limit its claim. Any other answer keeps its sentence, which has the place."""
+    if not (answer.figure and answer.notes):
         return answer
-    return answer.model_copy(update={"figure": ""})
+    if answer.answer is Answer.YES:
+        return answer.model_copy(update={"figure": ""})
+    return answer if passed else answer.model_copy(update={"notes": ()})
 
 
 def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:
@@ -206,6 +209,7 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
     yield _Field("Gate", [_gate_note(compliance)], 2)
     if compliance.has_failing_violation:
         yield from _causes(compliance)
+        yield _withheld(compliance)
         yield from _inconclusive(compliance, _Priority.LOW)
     else:
         yield from _inconclusive(compliance, _Priority.HIGH)
@@ -213,6 +217,12 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
         yield from _causes(compliance)
     if rerun:
         yield _Field("Rerun", [rerun], 0, _Priority.NORMAL)
+
+
+def _withheld(compliance: Compliance) -> _Field:
+    ids = [row.id for row in compliance.requirements if row.withheld]
+    items = [_group(ids, "no writes, bulk transfers or full port scans, to spare the database")] if ids else []
+    return _Field("Withheld", items, 1, _Priority.HIGH, "yellow")
 
 
 def _closing_fields(compliance: Compliance) -> Iterator[_Field]:
@@ -341,16 +351,22 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
     if reasons and _is_undecided(compliance):
-        example = next(iter(reasons.values()))[0]
-        action = "correct that and run again"
-        if compliance.run.replay_label:
-            action = "run against the clusters, since a replay has only the recorded facts"
-        remedy = f"{action}; `meshproof explain {example}` says what the check observes"
-        yield _Field("  remedy", [remedy], None, priority)
+        example = compliance.requirement(next(iter(reasons.values()))[0])
+        yield _Field("  remedy", [_investigation(compliance, example)], None, priority)
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
         yield _Field("Not observed", [first, remedy], 2, priority, "yellow")
+
+
+def _investigation(compliance: Compliance, row: RequirementEntry) -> str:
+    """Return the next step for a requirement that is inconclusive without a known cause."""
+    explain = f"`meshproof explain {row.id}` says what the check observes"
+    if compliance.run.replay_label:
+        return f"run against the clusters, since a replay has only the recorded facts; {explain}"
+    if row.inspect:
+        return f"look for a pod that is not Ready or restarts, with `{row.inspect}`; {explain}"
+    return f"search the run.log beside the report for `gap in the`, which follows the failed requests; {explain}"
 
 
 def _is_undecided(compliance: Compliance) -> bool:
@@ -383,6 +399,8 @@ def _enable_or_exclude(compliance: Compliance, ids: Sequence[str]) -> str:
     if ids[0] in _hidden_by_place(compliance):  # an exclusion would hide a violation
         return ""
     enable = compliance.requirement(ids[0]).remedy or "enable them"
+    if compliance.requirement(ids[0]).withheld:
+        return enable
     if len(ids) > SHOWN_ITEMS:
         return f"{enable}; or list them in scope.exclude"
     return f"{enable}; or set `scope.exclude: [{', '.join(ids)}]`"

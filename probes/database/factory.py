@@ -1,5 +1,7 @@
 """Select the adapter for the environment's database engine."""
 
+from collections.abc import Collection
+
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.database import list_database_pods
 from meshproof.model.facts import COCKROACHDB
@@ -10,21 +12,31 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 
-def open_database(clusters: Clusters, probe_set: ProbeSet, dialer: Dialer | None = None) -> DatabaseAdapter:
-    """Return an adapter that connects through probe pods or `database.access.addresses`."""
+def open_database(
+    clusters: Clusters, probe_set: ProbeSet, dialer: Dialer | None = None, unlisted: Collection[str] = ()
+) -> DatabaseAdapter:
+    """Return an adapter that connects through probe pods or `database.access.addresses`; see `member_cache`."""
     # Imported here, because psycopg is slow to load.
     from meshproof.probes.database.cockroachdb.adapter import CockroachDB
     from meshproof.probes.database.postgresql.adapter import PostgreSQL
 
     adapter = CockroachDB if database_of(clusters.fleet.plan).engine == COCKROACHDB else PostgreSQL
-    return adapter(clusters.fleet, dialer or Tunnels(clusters, probe_set), member_cache(clusters))
+    return adapter(clusters.fleet, dialer or Tunnels(clusters, probe_set), member_cache(clusters, unlisted))
 
 
-def member_cache(clusters: Clusters) -> MemberCache:
-    """Return a cache that lists the database's pods through the Kubernetes API."""
+def member_cache(clusters: Clusters, unlisted: Collection[str] = ()) -> MemberCache:
+    """Return a cache that lists the database's pods. Those of the `unlisted` regions keep their planned names."""
 
     def list_pods(region: str) -> list[str]:
+        if region in unlisted:
+            return []
         pods = list_database_pods(clusters.cluster(region), database_of(clusters.fleet.plan))
         return [pod["metadata"]["name"] for pod in pods]
 
     return MemberCache(clusters.fleet.plan, list_pods)
+
+
+def regions_without_client(clusters: Clusters, probe_set: ProbeSet) -> list[str]:
+    """Return the regions that lack a pod to connect from, as a lost one does, provided that another region has one."""
+    probed = {pod.region for pod in probe_set.clients() if pod.region in clusters.reachable_regions}
+    return [region.name for region in clusters.fleet.plan.regions if probed and region.name not in probed]

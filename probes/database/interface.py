@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Protocol
 
 from meshproof.analysis.formation.refusals import with_sqlstate
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, NodeLoad, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
@@ -85,8 +86,11 @@ class DatabaseAdapter(Protocol):
     def limits(self) -> EngineTimings:
         """The engine's expected timings."""
 
-    def observe(self) -> DatabaseFacts:
-        """Collect the fact family "database". Failed queries become gaps; unlisted pods raise ProbeError."""
+    def observe(self, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
+        """Collect the fact family "database"; from a degraded database only by reading.
+
+        Failed queries become gaps; unlisted pods raise ProbeError.
+        """
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> DatabaseSession:
         """Open a session for consistent reads and writes from a region; with `local`, to any node of that region.
@@ -127,6 +131,9 @@ class DatabaseAdapter(Protocol):
 
     def unhealthy_reason(self) -> str:
         """Return "" if all nodes are live and connected, and all data is replicated and served; else the reason."""
+
+    def is_degraded(self) -> bool:
+        """Return whether its status shows a fault now, as opposed to being healthy or unreadable."""
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return the load of each live node, if the engine spreads its load. Raises DatabaseError if one is unknown."""

@@ -10,6 +10,7 @@ import selectors
 import socket
 import threading
 from collections import defaultdict, deque
+from collections.abc import Collection
 from concurrent.futures import CancelledError
 from datetime import timedelta
 
@@ -18,6 +19,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.kube.errors import PodGone, ProbeError
 from meshproof.kube.exec import ExecStream, deadline_in
 from meshproof.kube.frames import DATA, END, OPEN, frame, pop_frames
+from meshproof.model.database_condition import Endpoint
 from meshproof.probes.runtime.agent_bundle import COMMAND, RELAY, agent_program
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -41,7 +43,15 @@ CONTROL = (LOOPBACK, 0)
 
 
 class Tunnels:
-    """A `Dialer` that connects through probe pods, or directly to `database.access.addresses`."""
+    """A `Dialer` that connects through probe pods, or directly to `database.access.addresses`.
+
+    Attributes:
+        silent: endpoints that have timed out. Connections to them fail at once.
+        unused: regions from which connections fail at once, which is no `failure`.
+    """
+
+    silent: frozenset[Endpoint] = frozenset()
+    unused: Collection[str] = ()
 
     def __init__(self, clusters: Clusters, probe_set: ProbeSet) -> None:
         self._clusters = clusters
@@ -58,8 +68,12 @@ class Tunnels:
         SQL connections bypass the tunnel if both the client's and the host's region have a declared address.
 
         Raises:
-            OSError: the declared address cannot be resolved.
+            OSError: the declared address cannot be resolved, the endpoint is `silent`, or the region is `unused`.
         """
+        if region in self.unused:
+            raise OSError(str(self._probe_set.absence(region)))
+        if (region, host, port) in self.silent:
+            raise OSError(f"port {port} does not answer clients in {region}")
         if port == self._sql_port and region in self._addresses:
             for host_region in (region, *self._addresses):  # a zone that regions have in common resolves locally
                 declared_host, declared_port = self._addresses[host_region]
@@ -71,9 +85,8 @@ class Tunnels:
     def start(self) -> None:
         """Start every region's relay, so that the time this takes does not count against a database request."""
         with self._lock:
-            tunnels = [
-                self._tunnel(region) for region in dict.fromkeys(pod.region for pod in self._probe_set.clients())
-            ]
+            regions = dict.fromkeys(pod.region for pod in self._probe_set.clients())
+            tunnels = [self._tunnel(region) for region in regions if region not in self.unused]
         map_concurrently(_Tunnel.check, tunnels)
 
     def use(self, probe_set: ProbeSet) -> None:

@@ -95,7 +95,7 @@ def observer(
         phase: when it starts.
         after: further families that must be finished first, if the run gathers them at all.
         network: whether it sends bulk traffic or needs a quiet path. The scheduler keeps the two apart.
-        cross_region: it sends many probes between regions, so it is not attempted during a partition.
+        cross_region: it sends many probes between regions, so it waits until the dead paths are known.
         needs_database: it waits for a database that has just been started.
         needs: capabilities without which its checks are not tested and its rules are not granted. They set its tier:
             none for read-only, "probe-pods" for probes, "cni-agents" for node-access, and "secrets".

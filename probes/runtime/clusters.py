@@ -18,6 +18,7 @@ from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.logs import ignore_errors
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.facts import CloudNetworks, Gap, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Fleet
 from meshproof.model.unreachable import UnreachableCluster
@@ -51,6 +52,7 @@ class Clusters:
         networks: fetches the cloud's VPC facts on demand.
         policies: returns the family `policies` if the run has gathered it already.
         reachability: waits for the family `reachability`, and returns it if the run gathers it.
+        database_condition: waits for the run's decision. Call it before writes, bulk transfers and full port scans.
         port_scan_width: a value of `SweepWidth`.
         deadline: the `time.monotonic` after which no server is waited for; see `RequestPolicy`.
         known_to_respond: other clients have reached the servers, so they are waited for from the first request on.
@@ -82,6 +84,7 @@ class Clusters:
         self.networks = networks
         self.policies: Callable[[], Policies | None] = lambda: None
         self.reachability: Callable[[], ReachabilityMatrix | None] = lambda: None
+        self.database_condition: Callable[[], DatabaseCondition] = lambda: HEALTHY
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self.bulk_traffic: Callable[[], AbstractContextManager[object]] = nullcontext

@@ -124,9 +124,8 @@ class Recovery:
             yield
         except OutageError as error:
             if drop_command:
-                error.remedy = (
-                    f"{error.remedy or 'fix that, and try again'}; to drop the record instead: {drop_command}"
-                )
+                remedy = error.remedy or "verify the access with `meshproof doctor FILE`"
+                error.remedy = f"{remedy}; to drop the record instead: {drop_command}"
             self.errors.append(error)
 
     def heal_journal(self, journal: Journal) -> None:

@@ -260,9 +260,10 @@ def _check_advertised_address(plan: Plan, database: Database, node: DatabaseNode
     member = advertised_member(plan, node)
     subject = ObjectRef(node.region, f"node {node.name}") if node.region else f"node {node.name}"
     found = Findings()
+    are_pods_listed = bool(database.pods) and not database.gaps_naming("pods")
     if member is None and node.live and is_external_name(plan, host):
         found.gaps.append(Finding(subject, "its pod's FQDN", f"{host}: names outside cluster DNS are not supported"))
-    elif member is None or (node.live and database.pods and (member.region, member.pod) not in database.pods):
+    elif member is None or (node.live and are_pods_listed and (member.region, member.pod) not in database.pods):
         names = [each.name for each in planned_members(plan, database.pods)]
         observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
         cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"

@@ -158,7 +158,7 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
     oversized_mss: dict[tuple[int, int, int], set[RegionPair]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
+    gaps = [*gap_findings(mtu.gaps, "paths", "database_pods"), *_unprobed_pairs(plan, pod_paths)]
     examined = 0
     for path in pod_paths:
         if path.effective_mtu is None or path.largest is None:

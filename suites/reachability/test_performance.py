@@ -79,7 +79,7 @@ def test_throughput_ratio_within_budget(plan: Plan, performance: PathPerformance
     """Verify that pod throughput reaches the planned fraction of node throughput (NET-POD-013)."""
     min_ratio = plan.budgets.throughput_ratio
     violations: list[Finding] = []
-    gaps = gap_findings(performance.gaps, "pairs") + _unmeasured(plan, performance.pairs)
+    gaps = gap_findings(performance.gaps, "pairs", "throughput ratio") + _unmeasured(plan, performance.pairs)
     ratios: list[float] = []
     for pair in performance.pairs:
         if pair.pod_throughput is None or not pair.node_throughput:

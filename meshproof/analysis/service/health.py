@@ -136,12 +136,24 @@ def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
 
 def replication_problem(plan: Plan, database: Database) -> str:
     """Return "" if the listed nodes are connected and all data is replicated; otherwise what is broken or unknown."""
-    data = _check_standbys(database) if has_primary(database) else check_ranges(plan, database)
+    data = check_standbys(database) if has_primary(database) else check_ranges(plan, database)
     findings = (*data.violations, *check_links(plan, database).findings, *data.gaps)
     return f"{findings[0].subject}: {findings[0].observed}" if findings else ""
 
 
-def _check_standbys(database: Database) -> Findings:
+def shows_degradation(plan: Plan, database: Database) -> bool:
+    """Return whether the database itself reports a fault of its members, links or data. What is unknown is none."""
+    replies = (reply for reply in database.health if reply.status is not None)
+    violations = [*missing_nodes(plan, database), *check_readiness(replies).violations]
+    violations += check_links(plan, database).violations
+    if not has_primary(database):
+        violations += check_ranges(plan, database).violations
+    elif database.nodes:
+        violations += check_standbys(database).violations
+    return any(not each.advisory for each in violations)
+
+
+def check_standbys(database: Database, *, same_timeline: bool = True) -> Findings:
     """Check the leader and the replication of an engine with a primary, as `check_ranges` does for ranges."""
     live = [node for node in database.nodes if node.live]
     roles = [node.role for node in live]
@@ -151,7 +163,7 @@ def _check_standbys(database: Database) -> Findings:
         observed = "there is no primary"
     elif needs_standby and NodeRole.SYNCHRONOUS not in roles:
         observed = "there is no synchronous standby"
-    elif len(timelines) > 1:
+    elif same_timeline and len(timelines) > 1:
         observed = f"members are on several timelines: {sorted(map(str, timelines))}"
     else:
         return Findings()

@@ -77,7 +77,7 @@ def refusal_remedy(impact: Impact, accepted: Collection[str]) -> str:
     if ALL in accepted or not (names or impact.unknown):
         return ""
     if impact.unknown:
-        return "correct that first; `meshproof doctor FILE` tries the statements and prints missing grants"
+        return "run `meshproof doctor FILE`, which tries the statements and prints missing grants"
     if UNKNOWN in names:
         return "let the user of database.access see all tables; `meshproof doctor FILE` prints missing grants"
     return "to accept that, pass " + " ".join(f"--accept-quorum-loss {shlex.quote(name)}" for name in names)

@@ -380,7 +380,7 @@ class RegionPairPerformance:
 class PathPerformance(FactFamily):
     """Latency and throughput for every ordered pair of regions, and for node pairs that cover every node."""
 
-    EXTRA_PARTS = ("latency", "throughput")
+    EXTRA_PARTS = ("latency", "throughput", "throughput ratio")
 
     pairs: tuple[RegionPairPerformance, ...]
     gaps: tuple[Gap, ...] = ()

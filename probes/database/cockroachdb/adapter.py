@@ -14,9 +14,10 @@ from meshproof.analysis.formation.connections import is_http_open, may_log_in, n
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, count_planned_nodes, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection
-from meshproof.analysis.service.health import membership_problem, replication_problem
+from meshproof.analysis.service.health import membership_problem, replication_problem, shows_degradation
 from meshproof.analysis.survival.impact import primary_regions
 from meshproof.logs import ignore_errors, log
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.facts import (
     COCKROACHDB,
     CrossRegionRead,
@@ -127,6 +128,7 @@ class CockroachDB:
         self._locator = NodeLocator(fleet.plan, self._console, members)
         self._health_sessions = ExitStack()
         self._health_query: QueryFunction | None = None
+        self._ready_regions: set[str] = set()
         self._unhealthy = ""
         self._next_health_check = 0.0
 
@@ -241,6 +243,17 @@ class CockroachDB:
             self._close_health_session()
         self._next_health_check = time.monotonic() + rebalancing.POLL_INTERVAL.total_seconds()
         return self._unhealthy
+
+    def is_degraded(self) -> bool:
+        """Return whether the nodes' gauges or, given a session, their states and connections show a fault."""
+        counts, _, gaps = self._console.metrics(self._members, console.POLL_TIMEOUT)
+        facts = DatabaseFacts(COCKROACHDB)
+        with ignore_errors("reading the node states", DatabaseError):
+            cluster = self._health_session()
+            facts = self._read_members(cluster)
+            counts, gaps = self._counts(cluster)
+            facts = replace(facts, links=statements.read_status(cluster).links)
+        return shows_degradation(self._mesh_plan, replace(facts, counts=counts, gaps=tuple(gaps)))
 
     def _health_session(self) -> QueryFunction:
         """Return the open session if its node still answers, or else a new one. Raises DatabaseError."""
@@ -367,10 +380,13 @@ class CockroachDB:
             placement, gaps = (), [Gap.of("", "placement", error, ("placement",))]
         return DatabaseFacts(COCKROACHDB, nodes=nodes, placement=placement, pods=self._members.pods, gaps=tuple(gaps))
 
-    def observe(self) -> DatabaseFacts:
+    def observe(self, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
         """Collect the database facts."""
         self._members.refresh()
         health = self._console.health(self._members, console.HEALTH, console.READY)
+        self._ready_regions = {
+            each.region for each in health if (each.path, each.status) == (console.READY, console.OK)
+        }
         counts, metrics, gaps = self._console.metrics(self._members)
         offsets = {node: x[console.CLOCK_OFFSET] / 1e9 for node, x in metrics.items() if console.CLOCK_OFFSET in x}
         expiry = min((x[console.LICENCE] for x in metrics.values() if console.LICENCE in x), default=None)
@@ -415,8 +431,12 @@ class CockroachDB:
                 maximum_offset=status.maximum_offset,
             )
             facts = replace(facts, gaps=(*gaps, *self._closed_gateways()))
-            facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
-        return self._probe_reads_and_writes(replace(facts, canaries=run_canaries(self._mesh_plan, self)))
+            if not condition.explained:  # otherwise the symptoms will not pass
+                facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
+        facts = replace(facts, canaries=run_canaries(self._mesh_plan, self))
+        if condition.degraded:
+            return replace(facts, gaps=(*facts.gaps, condition.withheld("writes", *WRITE_PARTS)))
+        return self._probe_reads_and_writes(facts)
 
     def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
         """Try each login, endpoint and read-only statement. Return the results and `read_grants`. Raises ProbeError."""
@@ -558,8 +578,9 @@ class CockroachDB:
         return session
 
     def _any_session(self, database: str, **options: str) -> SqlSession:
+        """Prefer a region with a ready node. An isolated one takes the majority for dead."""
         errors: list[SessionError] = []
-        for region in self._open_regions:
+        for region in sorted(self._open_regions, key=lambda each: each not in self._ready_regions):
             try:
                 return self._session(region, self._service_hosts[region], database, CONNECT_TIMEOUT, **options)
             except SessionError as error:

@@ -7,8 +7,9 @@ from datetime import timedelta
 
 from meshproof.analysis.formation.connections import is_http_open, stand_in_remark
 from meshproof.analysis.formation.members import PlannedMember
-from meshproof.analysis.service.health import membership_problem, replication_problem
+from meshproof.analysis.service.health import membership_problem, replication_problem, shows_degradation
 from meshproof.logs import ignore_errors
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.facts import POSTGRESQL, NodeLoad, NodeRole, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
@@ -35,12 +36,12 @@ class PostgreSQL(PatroniClient):
         failover = timedelta(seconds=2 * self.settings().ttl + ELECTION_S)
         return EngineTimings(failover, failover + timedelta(seconds=SETTLE_S))
 
-    def observe(self) -> DatabaseFacts:
+    def observe(self, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
         """Collect the database facts."""
         self.members.refresh()
         self.timeout_factor = 4  # a busy runner delays the tunnels, which is no fault of the database
         try:
-            return replace(observe(self), canaries=run_canaries(self.fleet.plan, self))
+            return replace(observe(self, condition), canaries=run_canaries(self.fleet.plan, self))
         finally:
             self.timeout_factor = 1
 
@@ -67,6 +68,12 @@ class PostgreSQL(PatroniClient):
         except DatabaseError as error:
             return str(error)
         return membership_problem(self.fleet.plan, facts) or replication_problem(self.fleet.plan, facts)
+
+    def is_degraded(self) -> bool:
+        """Return whether Patroni reports a member that is missing, is not ready or does not replicate."""
+        with ignore_errors("reading the members' states", DatabaseError):
+            return shows_degradation(self.fleet.plan, read_health(self))
+        return False
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return nothing: the primary serves all clients."""

@@ -1,7 +1,7 @@
 """A client of a PostgreSQL cluster that Patroni manages: SQL sessions and REST requests."""
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -235,15 +235,19 @@ class PatroniClient:
         """GET a path from several members concurrently."""
         return map_concurrently(lambda member: self.request(member, path), tuple(members))
 
-    def list_members(self) -> tuple[patroni.PatroniMember, ...]:
-        """Return the member list. Raises DatabaseError."""
-        members = self._request_members() if self.has_api else sql_status.list_members(self.read_reports())
+    def list_members(self, preferred: Collection[str] = ()) -> tuple[patroni.PatroniMember, ...]:
+        """Return the member list, if possible that of a `preferred` host: an isolated member has a stale one.
+
+        Raises:
+            DatabaseError: no member returned it.
+        """
+        members = self._request_members(preferred) if self.has_api else sql_status.list_members(self.read_reports())
         self._names = {entry.host: entry.name for entry in members}
         return members
 
-    def _request_members(self) -> tuple[patroni.PatroniMember, ...]:
+    def _request_members(self, preferred: Collection[str]) -> tuple[patroni.PatroniMember, ...]:
         errors = []
-        for member in self.members:
+        for member in sorted(self.members, key=lambda each: each.name not in preferred):
             try:
                 return patroni.parse_cluster(self.request(member, patroni.CLUSTER))
             except (ValueError, KeyError) as error:

@@ -16,6 +16,7 @@ from meshproof.analysis.formation.connections import is_http_open, login_databas
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.facts import (
     POSTGRESQL,
     CrossRegionRead,
@@ -65,7 +66,7 @@ class _ServerInfo:
     offset: float | None
 
 
-def observe(database: PatroniClient) -> DatabaseFacts:
+def observe(database: PatroniClient, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
     """Collect the database facts. Failed queries become gaps."""
     gaps: list[Gap] = []
     # Every step takes several round trips through a tunnel, so independent ones run concurrently.
@@ -74,7 +75,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     with ThreadPoolExecutor(thread_name_prefix="database") as pool, ExitStack() as finish:
         finish.callback(status_read.set)
         health = pool.submit(probe_health, database.request, with_api, (patroni.LIVENESS, patroni.READINESS))
-        writes = pool.submit(_probe_writes, database, health, status_read)
+        writes = None if condition.degraded else pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         answers = pool.map(partial(_probe_gateway, database), database.regions)
         statuses = _read_statuses(database)
@@ -83,13 +84,17 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
         gateways = tuple(_with_node(gateway, nodes, servers) for gateway in answers)
         synchronous, responses = durability.result(), health.result()
-    written = writes.result()
+    if writes:
+        written = writes.result()
+        gateways = tuple(map(written.apply, gateways))
+    else:
+        written = _Writes((), (), {}, (condition.withheld("writes", "cross_region_reads", "large_rows"),))
     return DatabaseFacts(
         POSTGRESQL,
         version=next((node.version for node in nodes if node.version), ""),
         regions=tuple(dict.fromkeys(node.region for node in nodes if node.region)),
         nodes=nodes,
-        gateways=tuple(map(written.apply, gateways)),
+        gateways=gateways,
         links=_links(nodes, statuses, names, gaps),
         placement=_placement(nodes),
         goals=_goals(nodes, synchronous),
@@ -164,8 +169,9 @@ def _nodes(
     database: PatroniClient, statuses: dict[str, tuple[patroni.MemberStatus, float | None]], gaps: list[Gap]
 ) -> tuple[tuple[DatabaseNode, ...], dict[str, str]]:
     """Return the nodes that Patroni lists, and their names by host."""
+    primaries = [host for host, (status, _) in statuses.items() if status.role is NodeRole.PRIMARY]
     try:
-        members = database.list_members()
+        members = database.list_members(primaries)
     except DatabaseError as error:
         gaps.append(Gap.of("", "the list of members", error, ("nodes", "regions", "links", "placement", "goals")))
         return (), {}

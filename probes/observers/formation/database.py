@@ -1,15 +1,17 @@
 """Collect the fact family "database" through the engine's adapter."""
 
 import time
+from collections.abc import Collection
 from concurrent.futures import CancelledError
 from contextlib import closing
 from dataclasses import replace
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
+from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap, ReplicationCount
 from meshproof.model.network_use import NetworkUse
-from meshproof.probes.database.factory import member_cache, open_database
+from meshproof.probes.database.factory import member_cache, open_database, regions_without_client
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
@@ -34,24 +36,44 @@ def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
         ProbeError: a tunnel failed in every attempt.
         CancelledError: the run was stopped before an attempt.
     """
+    condition = clusters.database_condition()
+    unprobed = regions_without_client(clusters, probe_set)
+    if unprobed and not condition.degraded:  # a region was lost after the decision
+        condition = DatabaseCondition(str(probe_set.absence(unprobed[0])), degraded=True)
 
     def attempt() -> Database:
         if clusters.cancelled:  # the run might end before it has dropped another temporary database
             raise CancelledError
         with closing(Tunnels(clusters, probe_set)) as tunnels:
+            tunnels.silent, tunnels.unused = condition.silent, unprobed
             tunnels.start()
             facts = (
-                open_database(clusters, probe_set, tunnels).observe()
+                open_database(clusters, probe_set, tunnels, unprobed).observe(condition)
                 if clusters.fleet.database
-                else observe_without_login(clusters, tunnels)
+                else observe_without_login(clusters, tunnels, unprobed)
             )
             if failure := tunnels.failure():
                 raise ExecFailed(failure)
+        for region in unprobed:
+            facts = without_clients(facts, region, probe_set.absence(region))
         return replace(
             facts, large_rows=tuple(check_own_throughput(clusters, probe_set, row) for row in facts.large_rows)
         )
 
-    return clusters.cluster(clusters.regions[0]).policy.call(attempt)
+    reachable = next(region for region in clusters.regions if region not in unprobed)
+    return clusters.cluster(reachable).policy.call(attempt)
+
+
+def without_clients(facts: Database, region: str, error: Exception) -> Database:
+    """Replace the results of a region without a probe pod by a gap: its requests were never sent."""
+    gap = Gap.of(region, "the database's clients", error, ("gateways", "health", "canaries", "pods"))
+    return replace(
+        facts,
+        gateways=tuple(each for each in facts.gateways if each.region != region),
+        health=tuple(each for each in facts.health if each.region != region),
+        canaries=tuple(each for each in facts.canaries if each.region != region),
+        gaps=(*facts.gaps, gap),
+    )
 
 
 def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
@@ -77,12 +99,12 @@ def check_own_throughput(clusters: Clusters, probe_set: ProbeSet, row: CrossRegi
     return row
 
 
-def observe_without_login(clusters: Clusters, tunnels: Tunnels) -> Database:
+def observe_without_login(clusters: Clusters, tunnels: Tunnels, unlisted: Collection[str] = ()) -> Database:
     """Collect health and range counts from the HTTP port. Raises ProbeError."""
     from meshproof.probes.database.cockroachdb import adapter, console, rebalancing
     from meshproof.probes.database.postgresql import patroni
 
-    plan, members = database_of(clusters.fleet.plan), member_cache(clusters)
+    plan, members = database_of(clusters.fleet.plan), member_cache(clusters, unlisted)
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
     facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))

@@ -11,6 +11,7 @@ from meshproof.model.changes import Dependency
 from meshproof.model.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from meshproof.model.formatting import grouped
 from meshproof.model.network_use import NetworkUse
+from meshproof.model.plan import Plan
 from meshproof.model.sampling import (
     NodeSample,
     choose_sample,
@@ -34,6 +35,9 @@ SEARCH_TIMEOUT = timedelta(seconds=20)
 MAX_TARGETS = 24
 """Peers per node and remote region, below `probes.full_mesh_limit`."""
 
+SHORT_TRANSFER_BYTES = 640 << 10
+"""Sent instead of a bulk transfer if the database is degraded for no known reason, which may be a path that stalls."""
+
 MIN_TRANSFER_TIMEOUT = timedelta(seconds=8)
 STALL_MARGIN = 1.25
 """A transfer is aborted once it stalls for this multiple of the budget."""
@@ -41,10 +45,15 @@ STALL_MARGIN = 1.25
 
 @dataclass(frozen=True)
 class TransferSpec:
-    """The endpoints of a planned bulk transfer."""
+    """The endpoints of a planned bulk transfer. A short one can show a fault, but not rule it out."""
 
     source: ProbePod
     target: ProbePod
+    is_short: bool = False
+
+    def size(self, plan: Plan) -> int:
+        """Return the bytes to send."""
+        return min(plan.bulk_bytes, SHORT_TRANSFER_BYTES) if self.is_short else plan.bulk_bytes
 
 
 # It lets `loss` go first, for which the port scans wait.
@@ -65,7 +74,11 @@ def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     paths = _search_paths(clusters, pairs, gaps)
     # A region's last node is usually not a route reflector.
     pods = {pod.region: pod for pod in first_on_each_node(probe_set)}.values()
-    transfers = _run_transfers(clusters, [TransferSpec(a, b) for a in pods for b in pods if a.region != b.region])
+    condition = clusters.database_condition()
+    if condition.degraded:
+        gaps.append(condition.withheld("bulk transfers", "transfers"))
+    specs = [TransferSpec(a, b, is_short=condition.degraded) for a in pods for b in pods if a.region != b.region]
+    transfers = [] if condition.explained else _run_transfers(clusters, specs)
     database_pods, unmeasured = observe_database_pods(clusters, probe_set)
     return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
 
@@ -91,7 +104,7 @@ def _search_paths(clusters: Clusters, pairs: Sequence[tuple[ProbePod, ProbePod]]
 
 def _run_transfers(clusters: Clusters, specs: Sequence[TransferSpec]) -> list[BulkTransfer]:
     batch: Batch[TransferSpec, TransferRound] = clusters.measurements.begin(
-        specs, describe=lambda spec: Measurement.between(spec.source, spec.target, "transfer")
+        specs, describe=lambda spec: Measurement.between(spec.source, spec.target, ("transfer", spec.is_short))
     )
     results = clusters.each(
         batch.pending, lambda spec: spec.source.region, lambda cluster, spec: _transfer(clusters, cluster, spec)
@@ -116,7 +129,7 @@ def _transfer(clusters: Clusters, cluster: Cluster, spec: TransferSpec) -> Trans
     seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), 2 * plan.bulk_bytes / plan.budgets.throughput)
     operation = ops.transfer(
         target=(str(spec.target.address), spec.target.sink_port, spec.target.identity),
-        bytes=plan.bulk_bytes,
+        bytes=spec.size(plan),
         max_rate=plan.budgets.throughput,
         seconds=seconds,
         rounds=1,
@@ -148,7 +161,7 @@ def read_path(source: ProbePod, target: ProbePod, result: PathMtuResult) -> Path
 
 def read_transfer(clusters: Clusters, spec: TransferSpec, response: TransferRound | ProbeError) -> BulkTransfer:
     """Parse the result of a `transfer` operation. An error becomes a transfer of zero duration."""
-    requested = clusters.fleet.plan.bulk_bytes
+    requested = spec.size(clusters.fleet.plan)
     if isinstance(response, ProbeError):
         return BulkTransfer(spec.source.endpoint, spec.target.endpoint, requested, 0, 0.0, 0.0, detail=str(response))
     return BulkTransfer(

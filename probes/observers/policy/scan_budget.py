@@ -32,6 +32,7 @@ class ScanBudget:
         logging_regions: those with a policy that logs packets.
         rounds: how often the run may have scanned, including this time. Cilium's count can predate the earlier scans.
         gaps: failed requests, which may have narrowed a scan.
+        degraded: the database is degraded, so no scan is full.
     """
 
     width: SweepWidth
@@ -40,13 +41,14 @@ class ScanBudget:
     logging_regions: Collection[str] = ()
     rounds: int = 1
     gaps: tuple[Gap, ...] = ()
+    degraded: bool = False
     _reserved: Counter[ConntrackTable] = field(default_factory=Counter, init=False)
     _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
 
     @property
     def is_known(self) -> bool:
-        """Whether every request succeeded. Otherwise a repetition may allow a wider scan."""
-        return not (self.gaps or self.conntrack.gaps)
+        """Whether it is final. After a failed request or a degradation, a repetition may allow a wider scan."""
+        return not (self.gaps or self.conntrack.gaps or self.degraded)
 
     def local_objection(self, node: NodeKey, *, rate: int) -> str:
         """Return what `reserve` would for two pods of a node, without reserving."""
@@ -63,6 +65,8 @@ class ScanBudget:
     def _objection(self, source: NodeKey, target: NodeKey, rate: int) -> str:
         if self.width in (SweepWidth.NONE, SweepWidth.SAMPLE):
             return f"the run has --port-scan {self.width.value}"
+        if self.degraded:
+            return "a full scan is withheld to spare the database"
         if self.width is SweepWidth.AUTO and target[0] in self.logging_regions:
             return "a policy logs packets, so a full scan needs --port-scan ingress"
         if self._is_untracked(source, target):
@@ -109,6 +113,8 @@ def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies
     width = SweepWidth(clusters.port_scan_width)
     if width in (SweepWidth.NONE, SweepWidth.SAMPLE):
         return ScanBudget(width)
+    if clusters.database_condition().degraded:
+        return ScanBudget(width, degraded=True)
     gaps: list[Gap] = []
     planes = clusters.observe_regions(read_data_planes, gaps, "the nodes' data planes", (INGRESS_SCANS,))
     return ScanBudget(

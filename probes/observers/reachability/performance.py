@@ -9,6 +9,7 @@ from statistics import median
 
 from meshproof.analysis.reachability.performance import delayed_pairs, throughput_limits
 from meshproof.model.changes import Dependency
+from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import (
     Gap,
     NodePair,
@@ -95,8 +96,8 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     pings = _round_trips(prober, [pair for pair in (*baseline, *hosts) if not handshakes.get(pair)], "icmp")
     round_trips = handshakes | {sample.pair: sample.microseconds for sample in pings}
     transfers = Transfers(prober, {pair: min(values, default=None) for pair, values in handshakes.items()})
-    samples = _measure_nodes(transfers, budgets)  # first, because it finds the pods' MSS
-    throughputs = _compare_with_nodes(transfers, [pairs[-1] for pairs in compared.values()], budgets.throughput_ratio)
+    last_pairs = [pairs[-1] for pairs in compared.values()]
+    samples, throughputs = _measure_throughput(transfers, last_pairs, budgets, clusters.database_condition())
     errors = {pair: gap.error for gap in prober.gaps for pair in (*baseline, *hosts) if gap.region == pair.source[0]}
     summaries = (summarize(pairs, round_trips, throughputs, errors | transfers.errors) for pairs in compared.values())
     sent = (len(rtts) + len(repeated)) * handshake_bytes + round(transfers.sent * OVERHEAD)
@@ -106,6 +107,21 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     gaps += (Gap.of(region, "latency and throughput", probe_set.absence(region)) for region in sorted(absent))
     payloads = tuple(PayloadComparison(pair, n, transfers.changed[pair]) for pair, n in transfers.compared.items())
     return PathPerformance(tuple(summaries), tuple(gaps), tuple(rtts), tuple(samples), sent, payloads)
+
+
+def _measure_throughput(
+    transfers: "Transfers", compared: list[NodePair], budgets: Budgets, condition: DatabaseCondition
+) -> tuple[list[ThroughputSample], dict[NodePair, ThroughputSample]]:
+    """Return the samples of every node, and those that compare pods with their nodes.
+
+    The former are short. They are also taken if the database is degraded for no known reason, such as a slow path.
+    """
+    samples = [] if condition.explained else _measure_nodes(transfers, budgets)  # first: it finds the pods' MSS
+    if not condition.degraded:
+        return samples, _compare_with_nodes(transfers, compared, budgets.throughput_ratio)
+    parts = ("throughput ratio", "throughput") if condition.explained else ("throughput ratio",)
+    transfers.prober.gaps.append(condition.withheld("bulk transfers", *parts))
+    return samples, {}
 
 
 def suspected_delays(

@@ -154,4 +154,4 @@ def test_an_expired_session_is_not_blamed_on_the_kubeconfig(capsys, monkeypatch,
     message = capsys.readouterr().err
     assert "log in again, as with `aws sso login`" in message
     assert "kubectl --context a version" in message
-    assert "correct that setting" not in message
+    assert "edit the kubeconfig" not in message

@@ -1,13 +1,14 @@
-"""The wait for the database ends on full replication, a stall, a timeout or a partition."""
+"""The run waits for a database that may recover, and then decides once whether it is degraded."""
 
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
 from meshproof.gathering.database_readiness import settle, wait_for_replication
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.database import factory
 from meshproof.storage.run_folder import Run
@@ -15,7 +16,7 @@ from tests.topologies import aws_calico
 
 PLAN = aws_calico("unit").plan
 EAST, CENTRE, WEST = (region.name for region in PLAN.regions)
-WEST_ISOLATED = Partitions(frozenset({frozenset((EAST, WEST)), frozenset((CENTRE, WEST))}))
+NOW = datetime.now(UTC)
 
 
 class FakeDatabase:
@@ -32,11 +33,16 @@ class FakeDatabase:
         self.polls += 1
         return self.missing.pop(0) if len(self.missing) > 1 else self.missing[0]
 
+    __call__ = unhealthy_reason
+
+    def is_degraded(self):
+        return self.missing != ["login refused"]
+
 
 @pytest.fixture(autouse=True)
 def short_timeouts(monkeypatch):
     monkeypatch.setattr(database_readiness, "POLL_INTERVAL", 0.01)
-    monkeypatch.setattr(database_readiness, "PARTITION_CHECK_DELAY", timedelta(seconds=0.05))
+    monkeypatch.setattr(database_readiness, "ABORT_DELAY", timedelta(seconds=0.05))
     monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(seconds=0.2))
 
 
@@ -65,7 +71,7 @@ def test_stops_on_abort(monkeypatch):
 
 
 def test_abort_check_is_delayed(monkeypatch):
-    for limit in ("PARTITION_CHECK_DELAY", "STALL_TIMEOUT"):
+    for limit in ("ABORT_DELAY", "STALL_TIMEOUT"):
         monkeypatch.setattr(database_readiness, limit, timedelta(hours=1))
 
     def should_abort():
@@ -74,67 +80,101 @@ def test_abort_check_is_delayed(monkeypatch):
     assert wait_for_replication(FakeDatabase("no standby", ""), should_abort) == ""
 
 
+def pod(state=None, age_s=600, node="member"):
+    since = (NOW - timedelta(seconds=age_s)).isoformat()
+    status = {
+        "conditions": [{"type": "Ready", "status": str(state is None), "lastTransitionTime": since}],
+        "containerStatuses": [{"name": "db", "state": state}],
+    }
+    return {"metadata": {"name": "db-0"}, "spec": {"nodeName": node}, "status": status}
+
+
+RUNNING, NO_IMAGE = {"running": {}}, {"waiting": {"reason": "ImagePullBackOff"}}
+
+
 @pytest.fixture
-def wait(tmp_path, monkeypatch):
-    """Call `settle` with the given statuses and partitions; return its result and the number of polls."""
-    run = Run("run", tmp_path, datetime.now(UTC))
+def decide(tmp_path, monkeypatch):
+    """Return the condition and the number of polls. `listings` are the successive lists of the pods of WEST."""
+    run = Run("run", tmp_path, NOW)
     run.facts.mkdir()
+    monkeypatch.setattr(database_readiness, "Tunnels", Mock())
+    monkeypatch.setattr(database_readiness, "_find_silent", lambda *_: frozenset())
+    monkeypatch.setattr(database_readiness, "ABORT_DELAY", timedelta(0))
 
-    def wait(missing, partitions, capabilities=frozenset({Capability.DATABASE})):
-        database = FakeDatabase(*missing)
+    def decide(statuses, listings=(), *, path="", lost="", capabilities=(Capability.DATABASE,)):
+        database, remaining, regions = FakeDatabase(*statuses), iter(listings), (EAST, CENTRE, WEST)
+
+        def list_pods(cluster, plan):
+            last = next(remaining, [pod()]) if cluster.region == WEST else [pod()]
+            return [pod()] * (plan.replicas_in(cluster.region) - 1) + last
+
         monkeypatch.setattr(factory, "open_database", lambda *_: database)
-        mesh = SimpleNamespace(fleet=Fleet(PLAN, "double", (), capabilities), cancelled=False)
-        return settle(run, mesh, SimpleNamespace(clients=tuple), lambda: partitions), database.polls
+        monkeypatch.setattr(database_readiness, "list_database_pods", list_pods)
+        mesh = SimpleNamespace(
+            fleet=Fleet(PLAN, "attach", (), frozenset(capabilities)),
+            cancelled=False,
+            created=NOW,
+            regions=regions,
+            reachable_regions=set(regions) - {lost},
+            cluster=lambda region: Mock(region=region, items=lambda _: [{"metadata": {"name": "dead"}, "status": {}}]),
+            observe_regions=lambda *_: {region: [SimpleNamespace(node="member")] for region in regions},
+        )
+        clients = [SimpleNamespace(region=region, node_key=(region, "client")) for region in regions]
+        dead_paths = frozenset({tuple(zip((EAST, WEST), path.split(), strict=True))} if path else ())
+        return settle(run, mesh, SimpleNamespace(clients=lambda: clients), lambda: dead_paths), database.polls
 
-    return wait
-
-
-def test_reports_partition(wait):
-    reason, _ = wait(["no primary"], WEST_ISOLATED)
-    assert f"({EAST} and {CENTRE}; {WEST})" in reason
-    assert reason.endswith("cannot be fully replicated: no primary")
-
-
-def test_result_is_shared_between_processes(wait):
-    reason, _ = wait(["no primary"], WEST_ISOLATED)
-    assert wait(["no primary"], WEST_ISOLATED) == (reason, 0)
-
-
-@pytest.mark.parametrize(
-    ("missing", "partitions"),
-    [
-        ([""], WEST_ISOLATED),  # policy may block the probes but allow database traffic
-        (["no standby", ""], Partitions()),
-        (["no standby"], Partitions()),
-        (["no standby"], Partitions(frozenset({frozenset((EAST, WEST))}))),  # still connected through the third region
-    ],
-    ids=["healthy", "starting", "stuck", "one pair"],
-)
-def test_no_error_unless_partition_blocks_replication(wait, missing, partitions):
-    reason, polls = wait(missing, partitions)
-    assert reason == ""
-    assert polls >= len(missing)
+    return decide
 
 
-def test_no_wait_without_credentials(wait):
-    assert wait(["no primary"], WEST_ISOLATED, frozenset()) == ("", 0)
+def test_result_is_shared_between_processes(decide):
+    condition, _ = decide(["no primary"], path="member member")
+    assert decide([""]) == (condition, 0)
 
 
 @pytest.mark.parametrize(
-    ("path", "ends_wait", "is_queried"),
+    ("statuses", "path", "expected"),
     [
-        ("member member", True, True),
-        ("client member", True, False),
-        ("other member", False, True),
-        ("member other", False, True),
+        ([""], "member member", HEALTHY),  # policy may block the probes but allow database traffic
+        (["no standby", ""], "", HEALTHY),
+        (["no standby", ""], "other member", HEALTHY),
+        (["no standby", ""], "member other", HEALTHY),
+        (["no standby", ""], "member member", DatabaseCondition("no standby", degraded=True, explained=True)),
+        (["no standby", ""], "client member", DatabaseCondition("no standby", degraded=True, explained=True)),
+        (["no standby"], "", DatabaseCondition("no standby", degraded=True)),
+        (["login refused"], "", DatabaseCondition("login refused")),
     ],
 )
-def test_dead_path_to_a_degraded_database(monkeypatch, path, ends_wait, is_queried):
-    aborted = []
-    monkeypatch.setattr(database_readiness, "wait_for_replication", lambda _, abort: aborted.append(abort()) or "down")
-    members = {region: [SimpleNamespace(node="member")] for region in (EAST, WEST)}
-    mesh = SimpleNamespace(fleet=SimpleNamespace(plan=PLAN), cancelled=False, observe_regions=lambda *_: members)
-    probe_set = SimpleNamespace(clients=lambda: [SimpleNamespace(region=EAST, node_key=(EAST, "client"))])
-    dead_paths = frozenset({tuple(zip((EAST, WEST), path.split(), strict=True))})
-    reason = database_readiness._wait(None, mesh, probe_set, Partitions, lambda: dead_paths)
-    assert (aborted, reason == "") == ([ends_wait], is_queried)
+def test_only_a_dead_path_to_a_member_ends_the_wait(decide, statuses, path, expected):
+    assert decide(statuses, path=path)[0] == expected
+
+
+@pytest.mark.parametrize(
+    ("pods", "problem", "explained"),
+    [
+        ([], "database pods", True),
+        ([pod(NO_IMAGE, age_s=5)], "db-0 cannot pull its image", True),
+        ([pod(RUNNING, age_s=5, node="dead")], "the node of us-west-1/db-0 is not Ready", True),
+        ([pod(RUNNING)], "db-0 fails its readiness probe", False),  # as before `cockroach init`
+    ],
+)
+def test_an_old_state_is_neither_waited_for_nor_queried(decide, pods, problem, explained):
+    condition, polls = decide([""], [pods] * 5)
+    assert condition.problem.endswith(problem)
+    assert (condition.degraded, condition.explained, polls) == (True, explained, 0)
+
+
+@pytest.mark.parametrize("state", [RUNNING, {"waiting": {}}, {"terminated": {"exitCode": 1}}])
+def test_a_restart_is_waited_out(decide, monkeypatch, state):
+    monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(hours=1))
+    assert decide([""], [[pod(state, age_s=5)]] * 5) == (HEALTHY, 1)
+
+
+def test_an_unreachable_cluster_is_not_waited_for(decide):
+    expected = DatabaseCondition(f"its members in {EAST} cannot be observed", degraded=True, explained=True)
+    assert decide([""], lost=EAST) == (expected, 0)
+
+
+@pytest.mark.parametrize(("capabilities", "degraded"), [((), False), ((Capability.DATABASE_WORKLOAD,), True)])
+def test_no_wait_without_credentials(decide, capabilities, degraded):
+    condition, polls = decide(["no primary"], [[pod(RUNNING)]], capabilities=capabilities)
+    assert (condition.degraded, polls) == (degraded, 0)

@@ -11,16 +11,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.analysis.diagnosis.partition import Partitions
 from meshproof.gathering import database_readiness
+from meshproof.gathering.leftovers import leftover_databases
 from meshproof.gathering.live import LiveSource
 from meshproof.kube.errors import ProbeError
 from meshproof.model.bugs import Bug
+from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
+from meshproof.model.resources import ResourceEvent
 from meshproof.probes import preflight
 from meshproof.probes.database import temporary
+from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.preflight import MissingPermissions
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
@@ -110,7 +113,8 @@ def test_setup_and_teardown_order(run, calls):
     assert calls[5:] == ["remove", "down"]
 
 
-def test_a_database_that_was_not_dropped_is_left_behind(run, calls):
+def test_a_database_that_was_not_dropped_is_left_behind(run, calls, monkeypatch):
+    monkeypatch.setattr("meshproof.gathering.live.open_database", Mock(side_effect=DatabaseError("refused")))
     live = source(calls)
     live.open(run, NoProgress())
     with log_to_run(run, "gw0"), temporary.creating("meshproof_tmp_1"):
@@ -141,17 +145,38 @@ def test_records_retry_count(run, calls, monkeypatch):
     assert count_retries(run) == 3
 
 
-def test_partition_blocks_only_database_family(run, calls, monkeypatch):
-    waited = []
-    monkeypatch.setattr(database_readiness, "settle", lambda *_: waited.append("database") or "a region is isolated")
+def test_a_degraded_database_is_queried_unless_a_policy_denies_the_clients(run, calls, monkeypatch):
+    settle = Mock(return_value=DatabaseCondition("no primary", degraded=True, silent=frozenset({("east", "db", 1)})))
+    monkeypatch.setattr(database_readiness, "settle", settle)
     live = source(calls)
     live.open(run, NoProgress())
-    for family in ("inventory", "workloads", "tls"):
-        live.settle(family, run, FLEET, Partitions)
-    assert waited == ["database"] * 2
-    with pytest.raises(RequirementInconclusive, match="a region is isolated"):
-        live.settle("database", run, FLEET, Partitions)
+    monkeypatch.setattr(live, "probe_denial", Mock(side_effect=["", "a policy denies"]))
+    for family in ("inventory", "workloads", "tls", "database"):
+        live.settle(family, run, FLEET)
+    assert settle.call_count == 3
+    with pytest.raises(RequirementInconclusive, match="a policy denies"):
+        live.settle("database", run, FLEET)
     live.close(run)
+
+
+@pytest.mark.parametrize(("timeouts", "remains"), [(2, False), (3, True)])
+def test_the_teardown_drops_a_temporary_database_on_a_slow_path(run, calls, monkeypatch, timeouts, remains):
+    def drop(name):
+        calls.append("drop")
+        if calls.count("drop") <= timeouts:
+            raise DatabaseError("timed out")
+        temporary.dropped(name)
+
+    monkeypatch.setattr("meshproof.gathering.live.open_database", lambda *_: Mock(drop=drop))
+    monkeypatch.setattr(deploy, "remove", lambda *_: calls.append("remove"))
+    live = source(calls)
+    with log_to_run(run):
+        live.open(run, NoProgress())
+        with temporary.creating(temporary.unique_name()):
+            pass
+        live.close(run)
+    assert calls[-5:] == ["drop", "drop", "drop", "remove", "down"]
+    assert any(leftover_databases(read_events(run, ResourceEvent))) == remains
 
 
 def test_teardown_continues_after_probe_removal_error(run, calls, monkeypatch):

@@ -104,7 +104,7 @@ def test_bulk_traffic_and_a_measurement_never_overlap(run, monkeypatch, first, s
         arrived.set()
 
     monkeypatch.setattr(scheduler, "_try_to_reserve", notice_waiting)
-    monkeypatch.setattr("meshproof.gathering.cache.require_connected_underlay", Mock())
+    monkeypatch.setattr(FactCache, "_await_dead_paths", Mock())
     other = Thread(target=FactCache(Source(during), run, FLEET).gather, args=[second])
     FactCache(Source(during), run, FLEET).gather(first)
     other.join(TIMEOUT_S)
@@ -119,7 +119,7 @@ def test_loss_is_measured_first(family):
 
 @pytest.mark.parametrize("families", [BULK[:2], QUIET[:3], ("loss", "tls"), ("enforcement", "dns")])
 def test_families_that_do_not_disturb_each_other_run_together(run, monkeypatch, families):
-    monkeypatch.setattr("meshproof.gathering.cache.require_connected_underlay", Mock())
+    monkeypatch.setattr(FactCache, "_await_dead_paths", Mock())
     together = Barrier(len(families), timeout=TIMEOUT_S)
     _, worker = start(run, families, lambda _family: together.wait())
     assert [worker.read(family) for family in families] == [EMPTY] * len(families)

@@ -143,7 +143,7 @@ def test_an_undecided_run_shows_only_what_fails_the_gate(tmp_path):
     ]
 
 
-@pytest.mark.parametrize(("label", "remedy"), [("", "correct that"), ("REPLAY", "run against the clusters")])
+@pytest.mark.parametrize(("label", "remedy"), [("", "search the run.log"), ("REPLAY", "run against the clusters")])
 def test_a_replay_cannot_be_corrected(tmp_path, label, remedy):
     failed = with_untested(finished_run(tmp_path).compliance, 1, result="FAILED")
     rows = [row.model_copy(update={"verdict": Outcome.INCONCLUSIVE}) for row in failed.requirements]

@@ -11,6 +11,8 @@ import pytest
 
 from meshproof.kube.errors import ApiError, ExecFailed, PodGone
 from meshproof.model.changes import Dependency
+from meshproof.model.database_condition import DatabaseCondition
+from meshproof.model.decision import state_missing_access
 from meshproof.model.facts import (
     Components,
     Gap,
@@ -23,7 +25,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.plan import Cni, EgressTarget
 from meshproof.model.quantity import pod_requests
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import GapReason, Outcome, conclude
 from meshproof.probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
 from meshproof.probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
 from meshproof.probes.observers.calico.forwarding import observe_forwarding, read_sets
@@ -31,7 +33,7 @@ from meshproof.probes.observers.calico.routing import observe_routing, unsynchro
 from meshproof.probes.observers.control_plane.workloads import read_workload
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
 from meshproof.probes.observers.inventory import observe_inventory, read_service
-from meshproof.probes.observers.mtu.path_mtu import observe_mtu, read_path
+from meshproof.probes.observers.mtu.path_mtu import SHORT_TRANSFER_BYTES, observe_mtu, read_path
 from meshproof.probes.observers.observer import observe
 from meshproof.probes.observers.reachability.idle import observe_idle
 from meshproof.probes.observers.reachability.loss import observe_loss
@@ -692,3 +694,17 @@ def test_reads_the_bgp_filters_in_use_if_it_can(served, make_mesh, make_cluster)
 def test_an_unused_manual_pool_counts_as_disabled(setting, block, disabled):
     pool = {"metadata": {"name": "remote"}, "spec": {"cidr": "10.9.0.0/16", **setting}}
     assert read_pool("east", pool, read_blocks("east", [{"spec": {"cidr": block}}], None)).disabled is disabled
+
+
+@pytest.mark.parametrize("explained", [True, False])
+def test_a_degraded_database_is_spared_bulk_transfers(deployed, monkeypatch, explained):
+    condition = DatabaseCondition("no standby", degraded=True, explained=explained)
+    monkeypatch.setattr(deployed[0], "database_condition", lambda: condition)
+    mtu, performance = observe_mtu(*deployed), observe_performance(*deployed)
+    assert bool(mtu.transfers) == bool(performance.transfers) == (not explained)
+    assert all(each.sent == each.requested <= SHORT_TRANSFER_BYTES for each in mtu.transfers)
+    gaps = (*mtu.gaps_naming("transfers"), *performance.gaps_naming("throughput ratio"))
+    assert [gap.reason for gap in gaps] == [GapReason.WITHHELD] * 2
+    assert mtu.paths
+    verdict = state_missing_access(conclude(expected="", examined=1, gaps=gaps))
+    assert (verdict.outcome, verdict.opt_in) == (Outcome.NOT_TESTED, False)

@@ -91,7 +91,7 @@ def test_take_counters_is_not_retried(api, cluster):
 @pytest.mark.parametrize("second", ["", "the relay ended"])
 @pytest.mark.usefixtures("no_backoff")
 def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
-    facts, mesh = [Database(str(number)) for number in range(ATTEMPTS)], MagicMock(cancelled=False)
+    facts, mesh = [Database(str(number)) for number in range(ATTEMPTS)], MagicMock(cancelled=False, regions=("a",))
     mesh.cluster().policy = RequestPolicy()
     monkeypatch.setattr(
         database, "open_database", Mock(side_effect=[Mock(observe=Mock(return_value=f)) for f in facts])

@@ -151,7 +151,7 @@ class ClusterDouble:
 
     def admit(self, region: str) -> None:
         """Accept or reject a login. Reading the user table needs quorum."""
-        if region in self.rejecting_regions or not self.initialised:
+        if region in self.rejecting_regions:
             raise SqlError("57P01", "server is shutting down")
         if self.login_error:
             raise SqlError(*self.login_error)

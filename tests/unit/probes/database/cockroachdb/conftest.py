@@ -121,7 +121,12 @@ def served(cluster, certificates, *, https=True, console_context=None):
     contexts, *_ = certificates
     ports, running = {}, []
     for region in REGIONS:
-        sql = WireDouble(contexts[region], partial(cluster.execute, region), admit=partial(cluster.admit, region))
+        sql = WireDouble(
+            contexts[region],
+            partial(cluster.execute, region),
+            admit=partial(cluster.admit, region),
+            serves=lambda: cluster.initialised,
+        )
         running.append(sql)
         ports[f"cockroachdb-public.{region}.svc.cluster.local", 26257] = sql.port
         for ordinal in range(3):

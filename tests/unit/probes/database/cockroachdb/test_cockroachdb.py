@@ -387,7 +387,7 @@ def tls_servers(cluster, certificates):
 def test_randomly_named_pods_without_login(cluster, tls_servers, certificates, plan, monkeypatch):
     pods = [f"cockroachdb-x7k{number}" for number in range(3)]
     dialer = LocalDialer({(host.replace("db-", "db-x7k"), port): local for (host, port), local in tls_servers.items()})
-    monkeypatch.setattr(observer, "member_cache", lambda _: MemberCache(plan, lambda _: pods))
+    monkeypatch.setattr(observer, "member_cache", lambda *_: MemberCache(plan, lambda _: pods))
     for outcome in (Outcome.MET, Outcome.VIOLATED):
         facts = observer.observe_without_login(SimpleNamespace(fleet=SimpleNamespace(plan=plan)), dialer)
         decided = {name: each for name, each in outcomes(plan, facts).items() if each is not Outcome.INCONCLUSIVE}

@@ -2,17 +2,24 @@
 
 from contextlib import closing
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
 from meshproof.analysis.service.health import check_ranges
+from meshproof.analysis.service.state import database_state
+from meshproof.model.database_condition import DatabaseCondition
+from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
 from meshproof.model.verdict import Outcome
+from meshproof.probes.database import endpoints
 from meshproof.probes.database.interface import DatabaseError
+from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import SqlSession
+from meshproof.probes.observers.formation.database import without_clients
 from meshproof.scenarios.preconditions import failing_canary
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, ClusterDouble, Node
-from tests.unit.probes.database.cockroachdb.conftest import adapter
+from tests.unit.probes.database.cockroachdb.conftest import LocalDialer, adapter
 from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES, outcomes
 from tests.unit.probes.database.cockroachdb.wire_double import SqlError
 
@@ -51,6 +58,8 @@ def test_state_from_before_the_run(cluster, database, plan, change, expected):
     with closing(database):
         assert unmet(plan, database.observe()) == expected
         assert bool(database.unhealthy_reason()) == bool(expected)
+        is_only_a_risk = change == {"tripped": 1}
+        assert database.is_degraded() == ("violated" in expected.values() and not is_only_a_risk)
 
 
 @pytest.mark.parametrize("gauge", ["slow_raft", "broken_links"])
@@ -144,3 +153,55 @@ def test_a_tripped_breaker_fails_a_run_only_with_a_second_symptom(cluster, datab
     cluster.nodes[0].tripped = 1
     vars(cluster.nodes[1]).update(second)
     assert {bool(each.advisory) for each in check_ranges(plan, database.observe()).violations} == {advisory}
+
+
+DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
+
+
+@pytest.mark.parametrize(
+    ("dead", "unavailable", "summary", "next_loss"),
+    [
+        ((), 0, "a quorum in us-east-1, us-east-2 and us-west-1: 9 of 9 members are live", "tolerate one more loss"),
+        (
+            (7,),
+            0,
+            "8 of 9 members are live, not us-west-1/cockroachdb-0",
+            "member in us-east-1 or us-east-2 would stop",
+        ),
+        ((1, 2, 3), 0, "a quorum in us-east-2 and us-west-1: 6 of 9", "in us-east-2 or us-west-1 would stop it"),
+        ((1, 4), 3, "no quorum for 3 ranges: 7 of 9", ""),
+        (range(1, 10), 0, "has no quorum: 0 of 9", ""),
+    ],
+)
+def test_a_degraded_database_is_only_read(cluster, database, plan, dead, unavailable, summary, next_loss):
+    for number in dead:
+        vars(cluster.nodes[number - 1]).update(live=False, ready=503, unavailable=1000)
+    cluster.nodes[-1].unavailable = unavailable
+    facts = database.observe(DEGRADED)
+    state = database_state(plan, facts)
+    assert summary in state.summary
+    assert next_loss in state.next_loss
+    assert bool(next_loss) == bool(state.next_loss) == state.has_quorum
+    assert {text.split()[0] for text in cluster.executed} <= {"SELECT", "SHOW", "SET", "WITH"}
+    assert unmet(plan, facts)["DB-FORM-011"] == "inconclusive"
+
+
+def test_a_region_without_clients_is_unknown_and_not_broken(cluster, plan, servers, certificates):
+    plan = replace(plan, database=replace(plan.database, canaries=(Canary("shop", QUERY, "orders"),)))
+    others = {endpoint: port for endpoint, port in servers.items() if "us-east-1" not in endpoint[0]}
+    facts = without_clients(adapter(plan, others, certificates).observe(DEGRADED), "us-east-1", OSError("no pod"))
+    state = database_state(plan, facts)
+    assert set(unmet(plan, facts).values()) == {"inconclusive"}
+    assert (state.has_quorum, state.canaries) == (True, "the canaries answer in us-east-2 and us-west-1")
+
+
+def test_before_init_the_sql_ports_are_silent(cluster, plan, servers, monkeypatch):
+    def silent_hosts():
+        fleet = Fleet(plan, "attach", (), frozenset())
+        found = endpoints.find_silent(fleet, LocalDialer(servers), list(MemberCache(plan)), ["us-east-1"])
+        return {host for _, host, port in found if port == plan.database.sql_port}
+
+    assert not silent_hosts()
+    cluster.initialised = False
+    monkeypatch.setattr(endpoints, "TIMEOUT", timedelta(milliseconds=50))
+    assert silent_hosts() >= {member.name for member in MemberCache(plan).of("us-east-1")}

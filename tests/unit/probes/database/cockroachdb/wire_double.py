@@ -63,6 +63,7 @@ class WireDouble(socketserver.ThreadingTCPServer):
         context: the server certificate and client CA.
         execute: runs a statement; raises SqlError.
         admit: called after authentication; raises SqlError to reject the session.
+        serves: whether it answers. Before `cockroach init`, a node only accepts the connection.
         logins: passwords by user, for clients without a certificate.
         secure: whether to reject plaintext connections.
     """
@@ -70,10 +71,12 @@ class WireDouble(socketserver.ThreadingTCPServer):
     daemon_threads = True
     allow_reuse_address = True
 
-    def __init__(self, context, execute: Executor, *, admit=lambda: None, logins=None, secure=True) -> None:
+    def __init__(
+        self, context, execute: Executor, *, admit=lambda: None, serves=lambda: True, logins=None, secure=True
+    ) -> None:
         super().__init__(("127.0.0.1", 0), _SessionHandler)
         self.context, self.execute, self.logins, self.secure = context, execute, logins or {}, secure
-        self.admit = admit
+        self.admit, self.serves = admit, serves
         start_server(self)
 
     @property
@@ -112,6 +115,8 @@ class _SessionHandler(socketserver.BaseRequestHandler):
     def handle(self) -> None:
         self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # each message is a separate write
         with suppress(ConnectionError, ssl.SSLError, EOFError):
+            while not self.server.serves():
+                self._read_exactly(1)
             self._run_session()
 
     def _run_session(self) -> None:

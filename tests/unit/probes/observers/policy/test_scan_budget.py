@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.kube.errors import ApiError
+from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import Conntrack, ConntrackTable, Gap, Participant, PeerKind, Policies
 from meshproof.model.facts.policy import SweepWidth
 from meshproof.model.facts.quality import DataPlane
@@ -98,3 +99,9 @@ def test_requested_scans_of_four_pods_share_the_known_room_of_their_node(plane, 
 def test_room_for_one_scan_is_used_only_on_request_and_once(width, rounds):
     budget = ScanBudget(width, {NODE: DataPlane.CILIUM}, Conntrack((table(0, 262_144),)), rounds=rounds)
     assert budget.reserve(POD, POD, rate=5000)
+
+
+@pytest.mark.parametrize("width", sorted(set(SweepWidth) - {SweepWidth.NONE, SweepWidth.SAMPLE}))
+def test_a_degraded_database_gets_no_full_scan(width):
+    mesh = Mock(port_scan_width=width.value, database_condition=lambda: DatabaseCondition("down", degraded=True))
+    assert "withheld" in read_scan_budget(mesh, None, Policies((), ())).reserve(POD, POD, rate=5000)

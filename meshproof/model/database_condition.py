@@ -1,0 +1,34 @@
+"""The one decision of a run on what it may ask of the database (docs/reference/service.md)."""
+
+from dataclasses import dataclass
+
+from meshproof.model.facts import Gap
+from meshproof.model.verdict import GapReason
+
+Endpoint = tuple[str, str, int]
+"""(the client's region, host, port)."""
+
+
+@dataclass(frozen=True)
+class DatabaseCondition:
+    """The state of the database before the run's first write, bulk transfer or port scan.
+
+    Attributes:
+        problem: why it is not known to be healthy, or "".
+        degraded: it gets no DDL, writes or full port scan, and its network gets no bulk transfers. A refused login or a
+            missing metric is a problem, but no degradation.
+        explained: something is down or unreachable, so no transfer is needed to find the cause.
+        silent: the endpoints that did not answer, and are not waited for again.
+    """
+
+    problem: str = ""
+    degraded: bool = False
+    explained: bool = False
+    silent: frozenset[Endpoint] = frozenset()
+
+    def withheld(self, subject: str, *parts: str) -> Gap:
+        """Return the gap for parts of a fact family that are not gathered from a degraded database."""
+        return Gap("", subject, f"withheld to spare the database: {self.problem}", parts, GapReason.WITHHELD)
+
+
+HEALTHY = DatabaseCondition()

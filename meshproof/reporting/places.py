@@ -1,0 +1,117 @@
+"""Put the locations of findings into the words of an answer. No I/O."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import permutations
+
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.subjects import Location, NodeRef, Place, PodRef
+
+RegionPair = tuple[str, str]
+
+MAX_PLACES = 2
+
+
+def describe_locations(locations: Iterable[Location]) -> str:
+    """Return a phrase like "from us-east-1 to us-west-1" or "on us-east-1/node-2"; "" if none has a place."""
+    located = [each for each in locations if each.places or each.targets]
+    paths = [each for each in located if each.has_both_ends]
+    phrases = list(dict.fromkeys(map(_describe_path, paths)))
+    if len(phrases) > MAX_PLACES:
+        phrases = [_summarize_paths(paths)]
+    if points := [place for each in located if not each.has_both_ends for place in _ends(each)]:
+        phrases.append(_describe_points(points))
+    return ", and ".join(phrases)
+
+
+def name_places(places: Iterable[Place]) -> str:
+    """List regions, nodes and pods by their names."""
+    return format_list(dict.fromkeys(map(_name, places)))
+
+
+def _name(place: Place) -> str:
+    if place.pod:
+        return PodRef(place.region, place.pod)
+    return NodeRef(place.region, place.node) if place.node else place.region
+
+
+def _ends(location: Location) -> tuple[Place, ...]:
+    return *location.places, *location.targets
+
+
+def _condense(places: Iterable[Place]) -> list[Place]:
+    """Replace several places of one region by that region, and all places if they are many."""
+    by_region = grouped((place.region, place) for place in dict.fromkeys(places))
+    are_few = len(by_region) <= MAX_PLACES
+    return [own[0] if are_few and len(own) == 1 else Place(region) for region, own in sorted(by_region.items())]
+
+
+def _describe_points(places: Iterable[Place]) -> str:
+    condensed = _condense(places)
+    preposition = "on" if all(place.node or place.pod for place in condensed) else "in"
+    return f"{preposition} {name_places(condensed)}"
+
+
+def _describe_path(path: Location) -> str:
+    sources, targets = _condense(path.places), _condense(path.targets)
+    if path.is_link or sources == targets:
+        return f"between {name_places(sources)}" if len(sources) > 1 else f"within {name_places(sources)}"
+    return f"from {name_places(sources)} to {name_places(targets)}"
+
+
+def _summarize_paths(paths: Sequence[Location]) -> str:
+    if common := common_place(paths):
+        return f"on paths of {_name(common)}"
+    return f"on paths of {name_places(Place(place.region) for path in paths for place in _ends(path))}"
+
+
+def involves(location: Location, places: Collection[Place]) -> bool:
+    """Return whether one whole end of a location lies within these places."""
+
+    def is_within(place: Place) -> bool:
+        return place in places or Place(place.region) in places
+
+    if location.is_link:
+        return any(map(is_within, location.places))
+    return any(end and all(map(is_within, end)) for end in (location.places, location.targets))
+
+
+def common_place(locations: Sequence[Location]) -> Place | None:
+    """Return the only node or pod, or else the only region, that all locations involve."""
+    ends = {place for each in locations[:1] for place in _ends(each)}
+    regions = {Place(place.region) for place in ends}
+    for candidates in (ends - regions, regions):
+        common = [place for place in candidates if all(involves(each, [place]) for each in locations)]
+        if len(common) == 1:
+            return common[0]
+    return None
+
+
+def describe_partition(regions: Sequence[str], results: Mapping[RegionPair, Collection[bool]]) -> str:
+    """Return the sentence for the pairs of regions between which all probes failed; "" if there is none.
+
+    `results` has the distinct results of the conclusive probes of each ordered pair.
+    """
+    pairs = list(permutations(regions, 2))
+    cut = [pair for pair in pairs if set(results.get(pair, ())) == {False}]
+    if not cut:
+        return ""
+    if cut == pairs:
+        return f"No pod of {' or '.join(regions)} reaches another cluster"
+    others = [results.get(pair, ()) for pair in pairs if pair not in cut]
+    sentence = _describe_cut(regions, cut)
+    if not all(map(all, others)):
+        return f"{sentence}; some other probes fail too"
+    if all(others):
+        return f"{sentence}; the other pairs work"
+    return f"{sentence}; the other probed pairs work" if any(others) else sentence
+
+
+def _describe_cut(regions: Sequence[str], cut: Sequence[RegionPair]) -> str:
+    for region in regions:
+        targets = [target for source, target in cut if source == region]
+        sentence = f"No pod of {region} reaches {' or '.join(targets)}"
+        if len(targets) == len(cut):
+            return sentence
+        if {pair for pair in cut if pair[0] != region} == {(target, region) for target in targets}:
+            return f"{sentence}, nor the reverse"
+    return "No pod connects " + format_list(f"from {source} to {target}" for source, target in cut)

@@ -1,0 +1,66 @@
+"""Find the database's endpoints that do not answer, so that their timeouts overlap and are spent only once."""
+
+import socket
+import struct
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
+
+from meshproof.analysis.dns.zones import zone_of
+from meshproof.analysis.formation.connections import is_http_open, may_log_in
+from meshproof.analysis.formation.members import PlannedMember, database_of
+from meshproof.concurrency import map_concurrently
+from meshproof.logs import ignore_errors
+from meshproof.model.database_condition import Endpoint
+from meshproof.model.fleet import Fleet
+from meshproof.probes.database.https import https_get
+from meshproof.probes.database.interface import Dialer
+
+TIMEOUT = timedelta(seconds=5)
+"""Allows for two retransmissions of a SYN."""
+
+SSL_REQUEST = struct.pack("!II", 8, 80877103)
+"""The first message of PostgreSQL's wire protocol. Its answer needs neither a login nor a quorum."""
+
+
+def find_silent(
+    fleet: Fleet, dialer: Dialer, members: Sequence[PlannedMember], regions: Iterable[str]
+) -> frozenset[Endpoint]:
+    """Return the endpoints at which clients of these regions time out.
+
+    A member can be powered off, hung or behind a partition. A CockroachDB node that waits for `cockroach init` also
+    accepts SQL connections without answering them (CockroachDB pull request 22663).
+    """
+
+    def times_out(endpoint: Endpoint) -> bool:
+        start = time.monotonic()
+        if endpoint[2] == database_of(fleet.plan).sql_port:
+            answered = _answers_sql(dialer, endpoint)
+        else:
+            answered = https_get(dialer, *endpoint, "/health", None, within=TIMEOUT).status is not None
+        return not answered and time.monotonic() - start >= TIMEOUT.total_seconds()
+
+    endpoints = [each for region in regions for each in _endpoints(fleet, members, region)]
+    return frozenset(endpoint for endpoint, is_silent in map_concurrently(times_out, endpoints) if is_silent)
+
+
+def _endpoints(fleet: Fleet, members: Sequence[PlannedMember], region: str) -> Iterator[Endpoint]:
+    """Yield those that the adapters connect to from a region, as far as the file opens them."""
+    database = database_of(fleet.plan)
+    if may_log_in(fleet, region, region):
+        yield region, f"{database.public_service_in(region)}.{zone_of(fleet.plan, region)}", database.sql_port
+    for member in members:
+        if may_log_in(fleet, region, member.region):
+            yield region, member.name, database.sql_port
+        if member.region == region and is_http_open(fleet.plan, region):
+            yield region, member.name, database.console_port
+
+
+def _answers_sql(dialer: Dialer, endpoint: Endpoint) -> bool:
+    with (
+        ignore_errors(f"connecting to {endpoint[1]} from {endpoint[0]}", OSError),
+        socket.create_connection(dialer.forward(*endpoint), TIMEOUT.total_seconds()) as connection,
+    ):
+        connection.sendall(SSL_REQUEST)
+        return bool(connection.recv(1))
+    return False

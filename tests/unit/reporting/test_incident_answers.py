@@ -1,0 +1,94 @@
+"""If something is broken, the answers name the place, what holds elsewhere, and whether the database works."""
+
+from dataclasses import replace
+from itertools import permutations
+
+import pytest
+
+from meshproof.analysis.service.state import database_state
+from meshproof.model.facts import Database, NodeRole
+from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef
+from meshproof.model.verdict import Finding, Outcome, conclude
+from meshproof.reporting.aggregation import CheckResult, RequirementResult
+from meshproof.reporting.answers import answer_questions
+from meshproof.reporting.model import Answer
+from meshproof.reporting.places import describe_partition
+from meshproof.storage.facts import facts_file, read_facts
+from tests.unit.reporting.html_samples import PLAN, RECORDINGS
+from tests.unit.reporting.test_answers import CATALOGUE, answer, results, row
+
+EAST, OHIO, WEST = (RegionRef(region.name) for region in PLAN.regions)
+NODE = NodeRef(EAST, "n1")
+
+
+def concluded(identifier, examined=4, **subjects):
+    findings = {kind: [Finding(each, "", "") for each in found] for kind, found in subjects.items()}
+    verdict = conclude(expected="", examined=examined, **{"gaps": ()} | findings)
+    return RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult.of("", identifier, verdict),))
+
+
+@pytest.mark.parametrize(
+    ("subjects", "where"),
+    [
+        ([NODE], ", on us-east-1/n1"),
+        ([WEST, NODE, NodeRef(EAST, "n2")], ", in us-east-1 and us-west-1"),
+        ([PathRef(NODE, WEST)], ", from us-east-1/n1 to us-west-1"),
+        ([LinkRef(EAST, WEST)], ", between us-east-1 and us-west-1"),
+        ([PathRef(NODE, WEST), PathRef(NODE, OHIO), PathRef(WEST, NODE)], ", on paths of us-east-1/n1"),
+        (["a text about us-east-1"], ""),
+    ],
+)
+def test_a_no_has_its_place(subjects, where):
+    found = answer("pods", concluded("NET-POD-015", violations=subjects))
+    assert found.figure == f"Packets between pods are lost{where}"
+
+
+@pytest.mark.parametrize(
+    ("changed", "sentence"),
+    [
+        ({"ab": [False]}, "No pod of a reaches b; the other pairs work"),
+        ({"ab": [False], "ba": [False]}, "No pod of a reaches b, nor the reverse; the other pairs work"),
+        ({"ab": [False], "bc": []}, "No pod of a reaches b; the other probed pairs work"),
+        ({"ab": [False], "bc": [True, False]}, "No pod of a reaches b; some other probes fail too"),
+        ({"ab": [False], "cb": [False]}, "No pod connects from a to b and from c to b; the other pairs work"),
+        ({"ab": [True, False]}, ""),
+    ],
+)
+def test_other_pairs_work_only_if_all_their_probes_passed(changed, sentence):
+    probes = {pair: changed.get("".join(pair), [True]) for pair in permutations("abc", 2)}
+    assert describe_partition("abc", probes) == sentence
+
+
+@pytest.mark.parametrize(
+    ("facts", "sentence"),
+    [
+        ({"gaps": [EAST, PathRef(WEST, EAST)]}, "Apart from us-east-1, both clusters resolve every database pod"),
+        ({"gaps": [NODE]}, "Apart from us-east-1/n1, all 3 clusters resolve every database pod"),
+        ({"gaps": [EAST, WEST]}, ""),
+        ({"gaps": [EAST, "no place"]}, ""),
+        ({"gaps": [EAST], "examined": 0}, ""),
+        ({"reference_gaps": [EAST], "violations": [WEST]}, ""),
+    ],
+)
+def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
+    found = answer("dns", concluded("NET-DNS-006", **facts), row("NET-DNS-005", Outcome.INCONCLUSIVE))
+    assert (found.answer, found.figure) == (Answer.PARTLY if sentence else Answer.NOT_TESTED, sentence)
+
+
+@pytest.mark.parametrize(
+    ("lost", "synchronous", "word", "pattern"),
+    [
+        (NodeRole.REPLICA, True, Answer.PARTLY, "*a quorum in * and *: 2 of 3 members are live, not *would stop it*"),
+        (NodeRole.REPLICA, None, Answer.PARTLY, "*quorum is unknown: 2 of 3*"),
+        (NodeRole.SYNCHRONOUS, True, Answer.NO, "*cannot commit, since there is no synchronous standby: 2 of 3*"),
+        (NodeRole.PRIMARY, None, Answer.NO, "*cannot commit, since there is no primary: 2 of 3*"),
+    ],
+)
+def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, pattern):
+    facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
+    assert not database_state(PLAN, facts).degraded
+    facts = replace(facts, nodes=tuple(node for node in facts.nodes if node.role is not lost), synchronous=synchronous)
+    run = results(row("DB-FORM-001", Outcome.VIOLATED))
+    found = answer_questions(run, PLAN, database=database_state(PLAN, facts))[4]
+    assert found.answer is word
+    pytest.LineMatcher([found.figure]).fnmatch_lines([pattern])
