@@ -281,6 +281,7 @@ class Prefetch:
             self._await_observers()
             changes = ChangeLog(self._run)
             while changes.read().changes and (names := self._families_to_retry()):
+                names |= self._observations.keys() & {"inventory"}  # it reports the nodes that have lost their pods
                 self._repeat(names | {name for name in self._observations if families()[name].covers_run})
 
     def _families_to_retry(self) -> set[str]:

@@ -4,6 +4,7 @@ A pod that merely stops being Ready has not changed in this sense, nor has one i
 Source: "Pod Lifecycle" and "Node Status" in the Kubernetes manual.
 """
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from enum import Enum
 from ipaddress import IPv4Network
@@ -13,6 +14,7 @@ from meshproof.kube.database import STATEFUL_SET, STATELESS_CONTROLLERS, control
 from meshproof.kube.labels import OWNED, ROLE, RUN, churn_prefix
 from meshproof.kube.nodes import is_leaving, is_unreachable
 from meshproof.kube.objects import is_ready
+from meshproof.kube.pod_status import pod_problem
 from meshproof.kube.pods import has_terminated, pull_failure
 from meshproof.model.changes import Dependency
 from meshproof.model.disruption import TIGERA_OPERATOR
@@ -163,9 +165,6 @@ def event_in_progress(item: KubeObject, now: datetime, *, is_node: bool) -> tupl
         since = item["metadata"]["deletionTimestamp"]  # the end of the grace period
     elif is_node and is_ready(item):
         return Event.LEAVING, now + PROGRESS_DEADLINE  # the taint does not say since when
-    elif is_node:
-        conditions = item.get("status", {}).get("conditions") or ()
-        since = next((each.get("lastTransitionTime") for each in conditions if each["type"] == "Ready"), since)
     return (event, datetime.fromisoformat(since) + PROGRESS_DEADLINE) if since else None
 
 
@@ -181,6 +180,12 @@ def is_failing(pod: KubeObject) -> bool:
     status = pod.get("status", {})
     containers = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
     return not is_terminating(pod) and (bool(pull_failure(pod)) or any(map(_is_in_crash_loop, containers)))
+
+
+def is_stuck(pod: KubeObject, events: Sequence[KubeObject]) -> bool:
+    """Return whether a pod is in a state that is no step of a normal start, such as the wait for a missing volume."""
+    problem = pod_problem(pod, events)
+    return problem is not None and not problem.state.is_transitional
 
 
 def resumes_crash_loop(before: KubeObject | None, after: KubeObject | None, now: datetime) -> bool:

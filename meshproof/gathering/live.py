@@ -28,6 +28,7 @@ from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import CloudNetworks, PodSample, Policies, ReachabilityMatrix
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.resources import ResourceEvent
 from meshproof.polling import poll
@@ -40,7 +41,7 @@ from meshproof.probes.observers.reachability.idle import open_idle_connections
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import MeasurementCache
-from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet
+from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet, UnprobedNode
 from meshproof.probes.runtime.replacement import replace_lost_pods
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
@@ -321,7 +322,13 @@ class LiveSource:
         if reconnect or after.pods != before.pods:
             after = replace(after, generation=after.generation + 1)
             self._open_idle_connections(run, fleet, after)
-        write_text(run.probes, to_json(after))
+        self._store_probe_set(run, fleet, after)
+
+    def _store_probe_set(self, run: Run, fleet: Fleet, probe_set: ProbeSet) -> None:
+        write_text(run.probes, to_json(probe_set))
+        probed = {pod.region for pod in probe_set.pods}
+        for region in probed.union(node.region for node in probe_set.unprobed):
+            self.clusters(run, fleet).cluster(region).silent_nodes = probe_set.silent_nodes(region)
 
     def _flush_changes(self) -> None:
         if self._monitor is not None:
@@ -365,11 +372,22 @@ class LiveSource:
                     journal.path.unlink()
 
             self._undo.append(remove)
-            write_text(run.probes, to_json(deploy.wait_ready(clusters, deployed)))
+            _announce(deployed.unprobed, progress)
+            started = deploy.wait_ready(clusters, deployed)
+            _announce([node for node in started.unprobed if node not in deployed.unprobed], progress)
+            self._store_probe_set(run, fleet, started)
+            if self._monitor is not None:
+                self._monitor.end_setup(started)
         except ProbeError as error:
             # If the environment itself failed, report that instead of the resulting API error.
             environment_error = environment_ready.exception() if environment_ready.done() else None
             raise environment_error or ProvisionError(str(error), where=self.environment) from error
+
+
+def _announce(nodes: Collection[UnprobedNode], progress: Progress) -> None:
+    """Print one line for each region and state."""
+    for alike in grouped(((node.region, node.problem.state), node) for node in nodes).values():
+        progress.stage(format_list(alike, limit=1))
 
 
 def _is_deleted(fleet: Fleet) -> bool:

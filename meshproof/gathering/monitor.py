@@ -3,18 +3,24 @@
 import math
 import threading
 import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import cache, partial
 from ipaddress import IPv4Network
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.gathering import lifecycle
 from meshproof.gathering.lifecycle import PROGRESS_DEADLINE, Event
+from meshproof.kube.absence import list_unfiltered, read_unavailable_nodes, unavailable_nodes
 from meshproof.kube.cluster import KubeObject
+from meshproof.kube.database import controller_of
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
-from meshproof.kube.nodes import excluding_label
+from meshproof.kube.nodes import excluding_label, is_unreachable
 from meshproof.kube.objects import is_ready
+from meshproof.kube.pod_status import warning_events
 from meshproof.kube.view import NODES, PODS, ClusterView
 from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import RESUME_TIME, ClusterChange, Dependency
@@ -23,6 +29,7 @@ from meshproof.probes.observers.crashes import last_crashes, purpose_of
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import run_label
+from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.changes import ChangeLog
 
 POLL_INTERVAL = timedelta(milliseconds=250)
@@ -35,9 +42,29 @@ RELIST_INTERVAL = timedelta(seconds=30)
 
 
 class ChangeTracker:
-    """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe. `kind` is PODS or NODES."""
+    """Turns the updates of one cluster's pods and nodes into `changes`. Not thread-safe. `kind` is PODS or NODES.
 
-    def __init__(self, plan: Plan, region: str, run: str, change_log: ChangeLog) -> None:
+    A node that is down or a pod that is stuck when the run begins is no change, and is not waited for. If it recovers,
+    it was a restart after all, and counts as a change since the run began.
+
+    Attributes:
+        lost_in_setup: the nodes that were down when the probe pods had started, as in `unavailable_nodes`.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        region: str,
+        run: str,
+        change_log: ChangeLog,
+        events_of: Callable[[str], Sequence[KubeObject]] = lambda _namespace: (),
+    ) -> None:
+        self.lost_in_setup: Mapping[str, str] = {}
+        self._events_of = events_of
+        self._recovered: set[str] = set()  # the nodes that have become Ready again
+        self._old_states: dict[str, datetime] = {}  # when the run first saw them, by subject
+        self._down_nodes: dict[str, str] = {}  # why they are needed, by name
+        self._evictions: Counter[tuple[str, ...]] = Counter()  # from needed nodes that are down, by controller
         self._changes: list[ClusterChange] = []
         self._disconnection: ClusterChange | None = None
         self._plan = plan
@@ -52,7 +79,25 @@ class ChangeTracker:
     @property
     def changes(self) -> list[ClusterChange]:
         """The changes so far."""
-        return [*self._changes, *filter(None, [self._disconnection])]
+        return list(filter(None, [*map(self._discount_lost_node, self._changes), self._disconnection]))
+
+    def _discount_lost_node(self, change: ClusterChange) -> ClusterChange | None:
+        """Do not wait for a node that was down before the first observation. If it is needed, no retry can pass."""
+        if change.completed or change.node not in self.lost_in_setup or change.node in self._recovered:
+            return change
+        if self.lost_in_setup[change.node]:
+            return None
+        return replace(change, end=min(change.end, change.start + Event.UNREACHABLE.delay))
+
+    def add_cluster(self, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], now: datetime) -> None:
+        """Note the state of all nodes and pods when the run begins."""
+        for node in nodes:  # first, because they say which pods are route reflectors
+            self.add_existing(NODES, node, now)
+        unavailable = unavailable_nodes(self._plan, self._region, nodes, pods)
+        joining = {change.node for change in self._changes}
+        self._down_nodes = {name: reason for name, reason in unavailable.items() if name not in joining}
+        for pod in sorted(pods, key=lifecycle.is_terminating, reverse=True):  # an eviction precedes its replacement
+            self.add_existing(PODS, pod, now)
 
     def add_existing(self, kind: str, item: KubeObject, now: datetime) -> None:
         """Note the change that an object is undergoing when the run begins."""
@@ -60,13 +105,37 @@ class ChangeTracker:
             self._blocks.add(block)
         if kind == NODES:
             self._note_reflector(item)
-        found = lifecycle.event_in_progress(item, now, is_node=kind == NODES)
-        if found is None or _is_own(item):
+        if lifecycle.is_complete(item) or _is_own(item) or not (dependency := self._dependency(kind, item)):
             return
-        event, deadline = found
-        if deadline > now and (dependency := self._dependency(kind, item)):
+        event, deadline = lifecycle.event_in_progress(item, now, is_node=kind == NODES) or (None, now)
+        is_recent = deadline > now
+        if kind == NODES:
+            is_old_state = is_unreachable(item) or not is_recent
+        elif not is_recent or self._follows_from_down_node(event, item):
+            return
+        else:
+            events = self._events_of(item["metadata"]["namespace"]) if dependency < Dependency.WORKLOADS else ()
+            is_old_state = lifecycle.is_stuck(item, events)
+        if is_old_state:
+            self._old_states[_subject(kind, item)] = now
+        elif event:
             self._begin(_subject(kind, item), event, dependency, now, deadline)
             self._place(kind, item)
+
+    def _follows_from_down_node(self, event: Event | None, pod: KubeObject) -> bool:
+        """Return whether a pod is on a node that was down from the start, or replaces one there. Counts evictions.
+
+        If the node is not needed, a replacement remains a change: its start must not fail a run that can pass.
+        """
+        node, controller = pod["spec"].get("nodeName"), (pod["metadata"]["namespace"], *controller_of(pod))
+        if node in self._down_nodes and node not in self._recovered:
+            if event is Event.DELETED and self._down_nodes[node] and controller_of(pod)[0] == "ReplicaSet":
+                self._evictions[controller] += 1
+            return True
+        if event is Event.CREATED and self._evictions[controller]:
+            self._evictions[controller] -= 1
+            return True
+        return False
 
     def update(self, kind: str, before: KubeObject | None, after: KubeObject | None, now: datetime) -> None:
         """Note the change that an update begins or ends."""
@@ -80,7 +149,13 @@ class ChangeTracker:
             return
         subject = _subject(kind, item)
         event = lifecycle.node_event(before, after) if kind == NODES else lifecycle.pod_event(before, after)
-        if event and not (self._is_intended(event, item) or self._is_crash(event, item)):
+        if kind == NODES and event is Event.READY:
+            self._recovered.add(item["metadata"]["name"])
+        if kind == PODS and self._follows_from_down_node(event, item):
+            return
+        if subject in self._old_states and lifecycle.is_complete(after) and not lifecycle.is_failing(item):
+            self._begin(subject, event or Event.READY, dependency, self._old_states.pop(subject), now)
+        elif event and not (self._is_intended(event, item) or self._is_crash(event, item)):
             grace = timedelta(seconds=item["metadata"].get("deletionGracePeriodSeconds", 0))
             self._begin(subject, event, dependency, now, now + grace + PROGRESS_DEADLINE)
         self._place(kind, item)
@@ -192,6 +267,7 @@ class ChangeMonitor:
         self._lock = threading.Lock()  # for the fields below
         self._trackers: dict[ClusterView, ChangeTracker] = {}
         self._read_until: dict[tuple[ClusterView, str], float] = {}
+        self._lost_in_setup: dict[ClusterView, Mapping[str, str]] = {}
         self._written: tuple[ClusterChange, ...] = ()
 
     def start(self) -> None:
@@ -199,6 +275,16 @@ class ChangeMonitor:
         threading.Thread(target=self._keep_flushing, name="changes", daemon=True).start()
         for region in self._clusters.regions:
             threading.Thread(target=self._follow, args=(region,), name=f"changes-{region}", daemon=True).start()
+
+    def end_setup(self, probe_set: ProbeSet) -> None:
+        """Note the nodes that are down by now. Kubernetes may have noticed that only during the setup, or not yet."""
+        for region in {node.region for node in probe_set.unprobed}:
+            cluster = self._clusters.cluster(region)
+            down = read_unavailable_nodes(cluster, self._clusters.fleet.plan, probe_set.silent_nodes(region))
+            with self._lock:
+                self._lost_in_setup[cluster.view] = {
+                    name: down[name] for name in probe_set.problems(region) if name in down
+                }
 
     def stop(self) -> None:
         """Write nothing more."""
@@ -212,6 +298,7 @@ class ChangeMonitor:
                 return
             changes: list[ClusterChange] = []
             for view, tracker in self._trackers.items():
+                tracker.lost_in_setup = self._lost_in_setup.get(view, {})
                 self._read_updates(view, tracker)
                 changes += tracker.changes
             current = tuple(sorted(changes, key=lambda change: change.start))
@@ -248,10 +335,9 @@ class ChangeMonitor:
         cluster = self._clusters.cluster(region)
         since = cluster.view.mark(PODS, NODES)
         if cluster.view not in self._trackers:
-            tracker = ChangeTracker(self._clusters.fleet.plan, region, run_label(self._clusters.run_id), self._log)
-            for kind in (NODES, PODS):  # the nodes say which pods are route reflectors
-                for item in cluster.items(kind):
-                    tracker.add_existing(kind, item, datetime.now(UTC))
+            plan, run = self._clusters.fleet.plan, run_label(self._clusters.run_id)
+            tracker = ChangeTracker(plan, region, run, self._log, cache(partial(warning_events, cluster)))
+            tracker.add_cluster(cluster.items(NODES), list_unfiltered(cluster, PODS), datetime.now(UTC))
             with self._lock:
                 self._read_until |= {(cluster.view, kind): since for kind in (PODS, NODES)}
                 self._trackers[cluster.view] = tracker

@@ -1,16 +1,18 @@
-"""Decide which nodes are absent: not Ready or deleted, and needed by neither the database nor the mesh.
+"""Decide which nodes are down, and whether the database or the mesh needs them.
 
-A run reports an absent node once, and verifies neither the node nor its pods. See docs/reference/changes.md.
+A run reports such a node once, and asks nothing of it. See docs/reference/changes.md.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.scope import component_of
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import controller_of, may_be_member
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import ApiError, NotRunning
+from meshproof.kube.nodes import is_unreachable
 from meshproof.kube.objects import is_ready
+from meshproof.kube.pod_status import pod_problem
 from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import NODES, PODS
 from meshproof.logs import ignore_errors
@@ -22,59 +24,126 @@ CONTROL_PLANE_LABELS = frozenset(f"node-role.kubernetes.io/{role}" for role in (
 
 
 def unavailable_nodes(
-    plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject]
+    plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], also: Collection[str] = ()
 ) -> dict[str, str]:
-    """Map each node that is not Ready, or that only pods still name, to why it is needed; to "" if it is absent.
+    """Map each node that is not Ready, that only pods still name, or that is in `also`, to why it is needed, or "".
 
     `nodes` and `pods` are all those of the region's cluster. A reason completes a sentence about the node.
     """
-    ready = _ready_names(nodes)
-    bound = [pod for pod in filter(_node_of, pods) if not has_terminated(pod)]
+    available = _ready_names(nodes).difference(also)
     labels = {node["metadata"]["name"]: _labels(node) for node in nodes}
-    names = sorted({*labels, *map(_node_of, bound)} - ready)
-    if not (ready and names):
-        return dict.fromkeys(names, "leaves its cluster without a Ready node")
+    names = sorted({*labels, *map(_node_of, _bound(pods))} - available)
+    if not (available and names):
+        return dict.fromkeys(names, "leaves its cluster without a usable node")
     reasons = {name: _role(plan, Node(region, name, None, ready=False, labels=labels.get(name, ()))) for name in names}
-    on_ready_nodes = [pod for pod in bound if _node_of(pod) in ready]
-    running = (pod for pod in on_ready_nodes if pod.get("status", {}).get("phase") == "Running")
-    elsewhere = set(map(_shared_component, running))
-    for pod in (pod for pod in bound if _node_of(pod) not in ready):
-        if plan.database and may_be_member(pod, plan.database, region):
-            reasons[_node_of(pod)] = f"runs pod {pod['metadata']['name']} of the database"
-        elif (component := _shared_component(pod)) and component not in elsewhere:
-            reasons[_node_of(pod)] = reasons[_node_of(pod)] or f"runs {component}, which no Ready node does"
+    for pod in _last_replicas(pods, available):
+        reasons[_node_of(pod)] = reasons[_node_of(pod)] or f"runs the last replica of {_shared_component(pod)}"
+    for pod in reversed(_members(plan, region, pods, available)):
+        reasons[_node_of(pod)] = f"runs pod {pod['metadata']['name']} of the database"
     return reasons
 
 
-def absent_nodes(cluster: Cluster, plan: Plan) -> set[str]:
-    """Return the names of a cluster's absent nodes; none if its nodes or pods cannot be listed."""
-    with ignore_errors(f"looking for absent nodes in {cluster.region}", ApiError):
-        reasons = unavailable_nodes(plan, cluster.region, cluster.items(NODES), list_unfiltered(cluster, PODS))
-        return {name for name, needed in reasons.items() if not needed}
-    return set()
+def observed_pods(
+    plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Sequence[KubeObject], silent: Collection[str] = ()
+) -> list[KubeObject]:
+    """Omit the pods on nodes that are down, except the database's and the last replicas, whose loss checks must see.
+
+    `silent` names the nodes that are down although they are Ready. If all nodes are down, no pod is omitted.
+    """
+    up = _ready_names(nodes).difference(silent)
+    if not up:
+        return list(pods)
+    needed = {_name(pod) for pod in (*_members(plan, region, pods, up), *_last_replicas(pods, up))}
+    return [pod for pod in pods if not _node_of(pod) or _node_of(pod) in up or _name(pod) in needed]
+
+
+def read_unavailable_nodes(cluster: Cluster, plan: Plan, also: Collection[str] = ()) -> dict[str, str]:
+    """Return a cluster's `unavailable_nodes`; none if its nodes or pods cannot be listed."""
+    with ignore_errors(f"looking for unavailable nodes in {cluster.region}", ApiError):
+        return unavailable_nodes(plan, cluster.region, cluster.items(NODES), list_unfiltered(cluster, PODS), also)
+    return {}
 
 
 class ObservedCluster(Cluster):
-    """The client of observers. Its lists of the pods of all namespaces omit those on absent nodes."""
+    """The client of observers. Its lists of the pods of all namespaces have only the `observed_pods`.
+
+    A request for a log or a read-only command raises NotRunning at once, if the view shows that it can only fail.
+
+    Attributes:
+        silent_nodes: the Ready nodes whose kubelets have ignored a probe pod. They count as down.
+    """
 
     def __init__(self, handle: ClusterHandle, mesh_namespaces: Collection[str], plan: Plan) -> None:
         super().__init__(handle, mesh_namespaces)
         self.plan = plan
+        self.silent_nodes: Collection[str] = ()
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
         """Like `Cluster.items`. If the nodes cannot be listed, no pod is omitted."""
         items = super().items(path, **query)
         if path == PODS and (hosts := set(filter(None, map(_node_of, items)))):
             with ignore_errors(f"listing the nodes of {self.region}", ApiError):
-                if hosts - _ready_names(super().items(NODES)):
-                    absent = absent_nodes(self, self.plan)
-                    return [pod for pod in items if _node_of(pod) not in absent]
+                nodes = super().items(NODES)
+                if down := hosts - _ready_names(nodes).difference(self.silent_nodes):
+                    pods = observed_pods(self.plan, self.region, nodes, super().items(PODS), self.silent_nodes)
+                    names = set(map(_name, pods))
+                    return [pod for pod in items if _node_of(pod) not in down or _name(pod) in names]
         return items
+
+    def text(self, path: str, **query: str) -> str:
+        """Like `Cluster.text`. A container that has crashed still has a log."""
+        *_, namespace, _, pod, _ = path.split("/")
+        self._require_kubelet(namespace, pod)
+        return super().text(path, **query)
+
+    def _require_kubelet(self, namespace: str, pod: str) -> None:
+        if found := self.view.peek(PODS, pod, namespace):
+            node = _node_of(found)
+            if node in self.silent_nodes or is_unreachable(self.view.peek(NODES, node) or {}):
+                raise NotRunning(f"{self.region}/{pod} is on node {node}, whose kubelet does not respond")
+
+    def _require_container(self, namespace: str, pod: str, container: str | None) -> None:
+        found = self.view.peek(PODS, pod, namespace)
+        if found is None or _is_running(found, container):
+            return
+        problem = pod_problem(found)
+        if problem and not problem.state.is_transitional:  # the view may be a moment behind a pod that starts
+            raise NotRunning(f"{self.region}/{pod} {problem}")
 
 
 def list_unfiltered(cluster: Cluster, path: str) -> list[KubeObject]:
-    """List a collection, including the pods on absent nodes. Raises ApiError."""
+    """List a collection, including the pods on nodes that are down. Raises ApiError."""
     return Cluster.items(cluster, path) if isinstance(cluster, ObservedCluster) else cluster.items(path)
+
+
+def _is_running(pod: KubeObject, container: str | None) -> bool:
+    statuses = pod.get("status", {}).get("containerStatuses") or ()
+    return any("running" in each.get("state", {}) for each in statuses if container in (None, each["name"]))
+
+
+def _bound(pods: Iterable[KubeObject]) -> Iterator[KubeObject]:
+    return (pod for pod in pods if _node_of(pod) and not has_terminated(pod))
+
+
+def _members(plan: Plan, region: str, pods: Iterable[KubeObject], available: set[str]) -> list[KubeObject]:
+    """Return the database's pods on other nodes than the available ones."""
+    stranded = (pod for pod in _bound(pods) if _node_of(pod) not in available)
+    return [pod for pod in stranded if plan.database and may_be_member(pod, plan.database, region)]
+
+
+def _last_replicas(pods: Sequence[KubeObject], available: set[str]) -> list[KubeObject]:
+    """Return the pods, on other nodes, of the shared components that no available node runs."""
+    stranded = [pod for pod in _bound(pods) if _node_of(pod) not in available and _shared_component(pod)]
+    if not stranded:
+        return []
+    running = (pod for pod in pods if _node_of(pod) in available and pod.get("status", {}).get("phase") == "Running")
+    elsewhere = set(map(_shared_component, running))
+    return [pod for pod in stranded if _shared_component(pod) not in elsewhere]
+
+
+def _name(pod: KubeObject) -> tuple[str, ...]:
+    """A pod of a StatefulSet can return with its name, on another node."""
+    return pod["metadata"]["namespace"], pod["metadata"]["name"], _node_of(pod)
 
 
 def _role(plan: Plan, node: Node) -> str:

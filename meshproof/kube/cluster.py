@@ -134,6 +134,12 @@ class Cluster:
         if self._cancelled:
             raise CancelledError
 
+    def _require_kubelet(self, namespace: str, pod: str) -> None:
+        """A subclass that follows the nodes may raise NotRunning."""
+
+    def _require_container(self, namespace: str, pod: str, container: str | None) -> None:
+        """A subclass that follows the pods may raise NotRunning."""
+
     def get(self, path: str, **query: str) -> KubeObject:
         """Return the object at an API path."""
         return self._request("GET", path, query)
@@ -369,6 +375,9 @@ class Cluster:
             DeadlineExceeded: it did not finish in time.
             ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
         """
+        if read_only:  # a rollback is always attempted
+            self._require_kubelet(namespace, pod)
+            self._require_container(namespace, pod, container)
         run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, on_stdout=on_stdout)
         attempt = partial(run_to_completion, f"{self.region}/{pod}", command, run)
         with timed(f"{self.region} exec {namespace}/{pod} {describe_command(command)}", change=not read_only) as entry:
@@ -412,6 +421,7 @@ class Cluster:
         The caller applies the policy, because only it can tell whether the response is complete.
         """
         self._raise_if_cancelled()
+        self._require_kubelet(namespace, pod)
         with self._exec_errors(namespace, pod, within) as (path, deadline):
 
             def connect() -> ExecStream:

@@ -88,8 +88,8 @@ class AdmissionError(ProbeError):
     """Admission control refused a pod. The message names the keys of the environment file to set."""
 
 
-class NodeFull(ProbeError):  # noqa: N818
-    """The kubelet rejected a pod, because its node has no room for it."""
+class NotRunning(ProbeError):  # noqa: N818
+    """A request was not sent, because its kubelet or container is known to be down."""
 
 
 class PodGone(ProbeError):  # noqa: N818

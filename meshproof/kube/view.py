@@ -92,6 +92,10 @@ class ClusterView:
             return self._select_pods(query["labelSelector"])
         return None
 
+    def peek(self, path: str, name: str, namespace: str = "") -> KubeObject | None:
+        """Return one object without a request; None if there is none, or if its kind is not being watched."""
+        return self._informers[path].peek(f"{namespace}/{name}")
+
     def mark(self, *paths: str) -> float:
         """Start following these kinds, and return the `since` of later `changes`. Raises ApiError."""
         for path in paths:
@@ -155,6 +159,11 @@ class Informer:
         self.synchronize()
         with self._lock:
             return [self._objects[key] for key in sorted(self._objects)]
+
+    def peek(self, key: str) -> KubeObject | None:
+        """Return the object NAMESPACE/NAME, if the objects are current."""
+        with self._lock:
+            return self._objects.get(key) if self.is_current else None
 
     def changes(self, since: float) -> list[Change]:
         """Return the changes that were seen after a time."""

@@ -25,6 +25,7 @@ class State(str, Enum):
     UNINITIALIZED = "waits for the initialization of the database"
     NO_ROUTING_DAEMON = "gets no answer from its BIRD"
     STARTING = "has not started"
+    KUBELET_SILENT = "gets no status from the kubelet"
     TERMINATING = "is terminating"
 
     @property

@@ -22,7 +22,7 @@ from meshproof.analysis.routing.convergence import (
     build_timeline,
 )
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import DeadlineExceeded
+from meshproof.kube.errors import DeadlineExceeded, ProbeError
 from meshproof.kube.labels import RUN, churn_prefix
 from meshproof.model.facts import Addressing, Gap
 from meshproof.model.formatting import format_list
@@ -151,8 +151,11 @@ class PodChurn:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
         deploy.PodBatch(self._clusters, self._probe_set).create_test_pod(self._clusters.cluster(region), manifest)
-        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), gaps=())
-        self._started[name] = deploy.wait_ready(self._clusters, probe_set).pods[0]
+        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), gaps=(), unprobed=())
+        started = deploy.wait_ready(self._clusters, probe_set)
+        if started.unprobed:
+            raise ProbeError(str(started.unprobed[0]))
+        self._started[name] = started.pods[0]
         return self._started[name]
 
     def reuse_or_start(self, region: str, node: str) -> ProbePod:

@@ -8,15 +8,18 @@ from ipaddress import IPv4Address
 
 from meshproof.analysis.scope import component_of, restrict_inventory
 from meshproof.analysis.underlay.nodes import CLUSTERMESH_SERVICE
-from meshproof.kube.absence import list_unfiltered, unavailable_nodes
+from meshproof.kube.absence import list_unfiltered, observed_pods, unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import is_member
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.nodes import excluding_label, is_cordoned, is_leaving, is_new
 from meshproof.kube.objects import is_ready
+from meshproof.kube.pod_status import node_problem
 from meshproof.model.changes import Dependency
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
+from meshproof.model.facts.availability import Problem, State
+from meshproof.model.facts.inventory import describe_node_problem
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
@@ -29,7 +32,7 @@ TERMINAL_PHASES = ("Succeeded", "Failed")
 KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io/", "io.cilium.")
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
-NO_ROOM, CORDONED, AUTOSCALING = "no room for a probe pod", "cordoned", "autoscaling"
+CORDONED, AUTOSCALING, DELETED = "cordoned", "autoscaling", "deleted"
 
 _RULES = [RbacRule("list", "", kind, None, "for the inventory") for kind in ("nodes", "pods", "services")]
 
@@ -50,17 +53,20 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
             response = []
         objects[region, collection] = response
     nodes: list[Node | ExcludedNode] = []
+    pods: list[Pod] = []
+    plan = clusters.fleet.plan
     for region in clusters.regions:
         listed = objects[region, "nodes"], objects[region, "pods"]
         is_complete = not any(gap.region == region for gap in gaps)
-        unavailable = unavailable_nodes(clusters.fleet.plan, region, *listed) if is_complete else {}
-        nodes += _select_nodes(clusters.fleet.plan, region, *listed, unavailable=unavailable, probe_set=probe_set)
-    excluded = {(each.node.region, each.node.name): each for each in nodes if isinstance(each, ExcludedNode)}
-    pods = (read_pod(region, pod) for region in clusters.regions for pod in objects[region, "pods"])
+        unavailable = unavailable_nodes(plan, region, *listed, probe_set.problems(region)) if is_complete else {}
+        nodes += _select_nodes(plan, region, *listed, unavailable=unavailable, probe_set=probe_set)
+        pods += (read_pod(region, pod) for pod in observed_pods(plan, region, *listed, probe_set.silent_nodes(region)))
+    excluded = tuple(each for each in nodes if isinstance(each, ExcludedNode))
+    unplanned = {(each.node.region, each.node.name) for each in excluded if not (each.planned or each.problem)}
     inventory = Inventory(
         nodes=tuple(node for node in nodes if isinstance(node, Node)),
-        excluded_nodes=tuple(excluded.values()),
-        pods=tuple(pod for pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded),
+        excluded_nodes=excluded,
+        pods=tuple(pod for pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in unplanned),
         services=tuple(
             read_service(region, item, resolve=item["metadata"]["name"] == CLUSTERMESH_SERVICE)
             for region in clusters.regions
@@ -83,38 +89,44 @@ def _select_nodes(
 ) -> Iterator[Node | ExcludedNode]:
     """Yield a cluster's nodes, and the deleted ones whose pods remain. `unavailable` is from `unavailable_nodes`."""
     hosts = {pod["spec"].get("nodeName") for pod in pods if plan.database and is_member(pod, plan.database, region)}
-    absent = {name for name, needed in unavailable.items() if not needed}
+    problems = probe_set.problems(region)
+
+    def exclude(node: Node, reason: str, problem: Problem | None = None, *, planned: bool = False) -> ExcludedNode:
+        excluded = ExcludedNode(node, reason, runs_database=node.name in hosts, planned=planned, problem=problem)
+        return replace(excluded, unready_components=_unready_components(node, pods)) if excluded.is_down else excluded
+
     for item in nodes:
         node = replace(read_node(region, item), needed_because=unavailable.get(item["metadata"]["name"], ""))
         reason = exclusion_reason(plan.region(region), item, probe_set)
-        is_full = reason in (NO_ROOM, CORDONED)
-        if node.name in absent:
-            yield _absent_node(node, pods, explanation=None if is_full else reason)
-        elif not reason or (reason == AUTOSCALING and node.needed_because):
-            yield node
+        problem = node_problem(item) or problems.get(node.name)
+        if problem and not _is_accounted_for(node, reason):
+            yield exclude(node, describe_node_problem(problem), problem, planned=True)
+        elif reason:
+            yield exclude(node, reason, planned=reason == CORDONED)
         else:
-            yield ExcludedNode(node, reason, runs_database=node.name in hosts, full=is_full)
-    for name in sorted(absent.difference(item["metadata"]["name"] for item in nodes)):
-        yield _absent_node(Node(region, name, None, ready=False), pods, explanation="deleted")
+            yield node
+    for name in sorted(unavailable.keys() - {item["metadata"]["name"] for item in nodes}):
+        node = Node(region, name, None, ready=False, needed_because=unavailable[name])
+        problem = Problem(State.NODE_NOT_READY, message="the Node was deleted") if node.needed_because else None
+        yield exclude(node, DELETED, problem)
 
 
-def _absent_node(node: Node, pods: Sequence[KubeObject], *, explanation: str | None) -> ExcludedNode:
+def _is_accounted_for(node: Node, reason: str | None) -> bool:
+    """Return whether the `exclusion_reason` of a node makes its problem no fault."""
+    if reason == AUTOSCALING:
+        return not (node.ready or node.needed_because)
+    return reason not in (None, CORDONED)
+
+
+def _unready_components(node: Node, pods: Sequence[KubeObject]) -> tuple[str, ...]:
     own = (read_pod(node.region, pod) for pod in pods if pod["spec"].get("nodeName") == node.name)
     unready = (pod for pod in own if not (pod.ready or pod.terminating or pod.phase in TERMINAL_PHASES))
-    return ExcludedNode(
-        node,
-        explanation or ("not Ready, and being removed" if node.leaving else "not Ready"),
-        absent=True,
-        unexpected=not explanation,
-        unready_components=tuple(filter(None, (component_of(pod.labels) for pod in unready))),
-    )
+    return tuple(filter(None, (component_of(pod.labels) for pod in unready)))
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
-    """Return why a node is not verified: a label, lack of room, a cordon, or "autoscaling" if it joins or leaves."""
+    """Return why a node is left out on purpose: a label, a cordon, or "autoscaling" if it joins or leaves."""
     key = region.name, node["metadata"]["name"]
-    if key in probe_set.full_nodes:
-        return NO_ROOM
     if label := excluding_label(node, region.exclude_nodes):
         return label
     if any(pod.node_key == key for pod in probe_set.pods):

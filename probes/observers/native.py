@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network
 
-from meshproof.kube.absence import absent_nodes
+from meshproof.kube.absence import read_unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.nodes import list_nodes
 from meshproof.model.facts import (
@@ -39,7 +39,8 @@ def observe_addressing(clusters: Clusters, _probe_set: ProbeSet) -> Addressing:
 
     def read(cluster: Cluster) -> Addressing:
         region = clusters.fleet.plan.region(cluster.region)
-        nodes, absent = list_nodes(cluster, region.exclude_nodes), absent_nodes(cluster, clusters.fleet.plan)
+        nodes = list_nodes(cluster, region.exclude_nodes)
+        absent = read_unavailable_nodes(cluster, clusters.fleet.plan)
         present = (node for node in nodes if node["metadata"]["name"] not in absent)
         return read_addressing(region, present, cluster.items("/api/v1/pods"))
 

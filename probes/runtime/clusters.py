@@ -88,7 +88,7 @@ class Clusters:
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self.bulk_traffic: Callable[[], AbstractContextManager[object]] = nullcontext
-        self._clients: dict[str, Cluster] = {}
+        self._clients: dict[str, ObservedCluster] = {}
         self._lock = threading.Lock()
         self._cancelled = threading.Event()
 
@@ -129,7 +129,7 @@ class Clusters:
         """The number of retried requests and execs in all clusters."""
         return sum(cluster.policy.retries for cluster in self._clients.values())
 
-    def cluster(self, region: str) -> Cluster:
+    def cluster(self, region: str) -> ObservedCluster:
         """Return the client for a region.
 
         Raises:

@@ -6,7 +6,7 @@ they expire, Kubernetes deletes them with their owner. Pods without the ownershi
 
 import hashlib
 import re
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -14,25 +14,26 @@ from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from http import HTTPStatus
 from ipaddress import IPv4Address, IPv6Address
-from itertools import chain
+from itertools import chain, pairwise
 from threading import Lock
 from typing import TypeVar
 
 from meshproof.concurrency import map_concurrently
-from meshproof.kube.absence import absent_nodes
+from meshproof.kube.absence import read_unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.database import list_database_pods
-from meshproof.kube.errors import ApiError, NodeFull, PodGone, ProbeError, suppress_status
+from meshproof.kube.errors import ApiError, PodGone, ProbeError, suppress_status
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
 from meshproof.kube.nodes import became_unschedulable, is_cordoned, is_leaving, is_new, list_nodes
 from meshproof.kube.objects import is_ready
 from meshproof.kube.owners import delete_owner, ensure_owner
+from meshproof.kube.pod_status import node_problem, pod_problem, warning_events
 from meshproof.kube.pods import PROBE_RESOURCES, explained_refusal, pull_failure, with_settings
 from meshproof.kube.transport import IDLE_CONNECTIONS
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import Gap
+from meshproof.model.facts.availability import Problem, State
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import NodeKey
 from meshproof.model.verdict import GapReason
@@ -43,7 +44,7 @@ from meshproof.probes.runtime.clusters import Clusters, region_pool
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
 from meshproof.probes.runtime.permissions import own_priority_class
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
-from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, UnprobedNode
 from meshproof.probes.runtime.workloads import (
     client_namespace,
     client_role,
@@ -63,6 +64,18 @@ EVICTION_TIMEOUT = timedelta(seconds=30)
 """How long after its cordon a drain may take to evict a probe pod. kubectl limits the rate of its requests."""
 
 POD_READY_TIMEOUT = timedelta(seconds=90)
+STALL_TIMEOUTS = {
+    State.KUBELET_SILENT: timedelta(seconds=20),
+    State.NO_SANDBOX: timedelta(seconds=30),
+    State.CANNOT_START: timedelta(seconds=30),
+    State.CRASHING: timedelta(seconds=30),
+}
+"""The shorter waits for a pod in these states. A kubelet posts a status before it pulls an image, and tries a sandbox
+again every 10 to 15 s."""
+
+NODE_FAULTS = (State.KUBELET_SILENT, State.NO_SANDBOX)
+"""The states of a probe pod that no key of the section `probes` can cause."""
+
 SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
 GRACE_SECONDS = 1
 UNPRIVILEGED_USER = 65532
@@ -80,14 +93,22 @@ INIT_SCRIPT = (
 )
 
 
+class PodNotStarted(ProbeError):  # noqa: N818
+    """Kubernetes reports that a pod has not started, for the reason in `problem`."""
+
+    def __init__(self, message: str, problem: Problem) -> None:
+        super().__init__(message)
+        self.problem = problem
+
+
 def deploy(clusters: Clusters, per_node: int = 1) -> ProbeSet:
-    """Create probe pods on every Ready node and wait for their listeners. A node where this fails becomes a gap.
+    """Create probe pods on every Ready node and wait for their listeners. See `start_pods` for failures.
 
     Each node gets `per_node` pods, a hostNetwork pod if node probes are enabled, and a client pod if the client role
     names another namespace.
 
     Raises:
-        ProbeError: no pod became ready; the created objects are deleted first.
+        ProbeError: as `wait_ready`; the created objects are deleted first.
     """
     probe_set = create_probe_pods(clusters, per_node)
     try:
@@ -109,12 +130,13 @@ def create_probe_pods(
     expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
+    unprobed: list[UnprobedNode] = []
     for region, prepared in clusters.observe_regions(
-        lambda cluster: prepare_cluster(clusters.fleet, cluster, partial(_database_nodes, clusters.fleet, cluster)),
+        lambda cluster: prepare_cluster(clusters.fleet, cluster, partial(_needed_nodes, clusters.fleet, cluster)),
         gaps,
         "probe pods",
     ).items():
-        gaps += prepared.gaps
+        unprobed += prepared.unready
         for node in prepared.nodes:
             if only is None or (region, node) in only or ((region, "") in only and node == prepared.nodes[0]):
                 planned += pods_for(clusters.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
@@ -125,9 +147,11 @@ def create_probe_pods(
         pods=tuple(planned),
         gaps=tuple(gaps),
         ttl=ttl,
+        unprobed=tuple(unprobed),
     )
     probe_set = create_pods(clusters, probe_set, ttl)
-    if not probe_set.pods and only is None:
+    all_nodes_are_down = unprobed and not planned
+    if not (probe_set.pods or all_nodes_are_down) and only is None:
         with ignore_errors("deleting the probe pods", ProbeError):
             remove(clusters, probe_set)
         reason = probe_set.gaps[0].error if probe_set.gaps else "there is no node"
@@ -153,21 +177,22 @@ def wait_ready(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_
     """Like `start_pods`. A set that is already ready is returned unchanged.
 
     Raises:
-        ProbeError: no pod became ready in time.
+        ProbeError: no pod became ready in time, and the state of the nodes does not account for that.
     """
     if all(pod.ready for pod in probe_set.pods):
-        return probe_set
+        return _with_region_gaps(probe_set)
     started = start_pods(clusters, probe_set, within)
-    if not started.pods:
-        gap = started.gaps[-1] if started.gaps else Gap("", "probe pods", "none was created")
+    if not started.pods and any(pod.node not in started.problems(pod.region) for pod in probe_set.pods):
+        none = Gap("", "probe pods", "none was created")
+        gap = max(reversed(started.gaps), key=lambda each: bool(each.node), default=none)
         raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {gap.error}", gap.reason)
     return started
 
 
 def start_pods(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
-    """Wait for the pods that are not ready to run, and start their listeners. One that fails becomes a gap.
+    """Wait for the pods that are not ready to run, and start their listeners.
 
-    A node that has no room for its pods is added to `full_nodes` instead, if another node can represent its region.
+    A node on which a pod does not start becomes `unprobed`. A failed request or a wrong setting becomes a gap.
     """
     gaps = list(probe_set.gaps)
     ready = {pod.identity: pod for pod in probe_set.pods if pod.ready}
@@ -178,12 +203,30 @@ def start_pods(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_
             ready[pod.identity] = outcome
         else:
             failed[pod] = outcome
-    full = {pod.node_key for pod, error in failed.items() if isinstance(error, NodeFull)}
-    represented = {pod.region for pod in ready.values() if pod.node_key not in full}
-    full = {(region, node) for region, node in full if region in represented}
-    gaps += (_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in full)
-    pods = tuple(ready[pod.identity] for pod in probe_set.pods if pod.identity in ready and pod.node_key not in full)
-    return replace(probe_set, pods=pods, gaps=tuple(gaps), full_nodes=(*probe_set.full_nodes, *sorted(full)))
+    faulty = _faulty_nodes(failed, ready.values())
+    gaps += (_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in faulty)
+    pods = tuple(ready[pod.identity] for pod in probe_set.pods if pod.identity in ready and pod.node_key not in faulty)
+    unprobed = (*probe_set.unprobed, *faulty.values())
+    return _with_region_gaps(replace(probe_set, pods=pods, gaps=tuple(gaps), unprobed=unprobed))
+
+
+def _faulty_nodes(failed: Mapping[ProbePod, ProbeError], ready: Iterable[ProbePod]) -> dict[NodeKey, UnprobedNode]:
+    """Attribute a failure to its node, unless no pod of the same kind runs anywhere and a setting can be the cause."""
+    working_kinds = {(pod.on_host, pod.client_only) for pod in ready}
+    nodes: dict[NodeKey, UnprobedNode] = {}
+    for pod, error in failed.items():
+        works_elsewhere = (pod.on_host, pod.client_only) in working_kinds
+        if isinstance(error, PodNotStarted) and (works_elsewhere or error.problem.state in NODE_FAULTS):
+            nodes.setdefault(pod.node_key, UnprobedNode(pod.region, pod.node, error.problem))
+    return nodes
+
+
+def _with_region_gaps(probe_set: ProbeSet) -> ProbeSet:
+    """Add a gap for each region that has only unprobed nodes, because no other node answers for them."""
+    covered = {pod.region for pod in probe_set.pods} | {gap.region for gap in probe_set.gaps}
+    first = {each.region: each for each in reversed(probe_set.unprobed) if each.region not in covered}
+    gaps = tuple(Gap(region, "probe pods", str(node)) for region, node in first.items())
+    return replace(probe_set, gaps=probe_set.gaps + gaps) if gaps else probe_set
 
 
 def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
@@ -194,13 +237,13 @@ def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
 def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
     """Refresh the pods' addresses and restart their listeners after a node reboot.
 
-    A pod that does not recover becomes a gap. Raises ProbeError as `wait_ready`.
+    A pod that does not recover is left out. Raises ProbeError as `wait_ready`.
     """
     pending = replace(probe_set, pods=tuple(replace(pod, address=None) for pod in probe_set.pods))
     # Until its kubelet reports again, the API shows a pod as ready at its old address.
     return poll(
         lambda: wait_ready(clusters, pending),
-        until=lambda restored: restored.gaps == probe_set.gaps,
+        until=lambda restored: len(restored.pods) == len(probe_set.pods),
         within=POD_READY_TIMEOUT,
     )
 
@@ -217,8 +260,7 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
         # List by label: a create request whose response was lost may still have succeeded.
         for namespace in namespaces(clusters.fleet, cluster.region):
             pods = cluster.items(_pods_path(namespace), labelSelector=selector)
-            paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
-            map_concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths, limit=IDLE_CONNECTIONS)
+            map_concurrently(partial(_delete_pod, cluster, namespace), pods, limit=IDLE_CONNECTIONS)
             delete_owner(cluster, namespace, probe_set.run)
         if not keep_namespace:
             release_namespace(cluster, probe_set.namespace)
@@ -226,6 +268,11 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
     failures = [error for _region, error in clusters.each_region(clear) if isinstance(error, ProbeError)]
     if failures:
         raise failures[0]
+
+
+def _delete_pod(cluster: Cluster, namespace: str, pod: KubeObject) -> None:
+    """Only a kubelet ends a grace period. One that is down would leave the pod, and its namespace, terminating."""
+    cluster.delete(_pod_path(namespace, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS if is_ready(pod) else 0)
 
 
 def delete_expired(clusters: Clusters) -> tuple[str, ...]:
@@ -359,10 +406,10 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
 
 @dataclass(frozen=True)
 class PreparedCluster:
-    """The nodes that get probe pods, a gap for each that is needed but not Ready, and `nodes_to_enter`."""
+    """The nodes that get probe pods, those that are not Ready, and `nodes_to_enter`."""
 
     nodes: tuple[str, ...]
-    gaps: tuple[Gap, ...]
+    unready: tuple[UnprobedNode, ...]
     to_enter: set[str]
 
 
@@ -373,39 +420,35 @@ def prepare_cluster(fleet: Fleet, cluster: Cluster, needed: Callable[[], Collect
     """
     nodes: list[str] = []
     cordoned: set[str] = set()
-    unready: list[str] = []
+    unready: list[UnprobedNode] = []
     region = fleet.plan.region(cluster.region)
     for node in list_nodes(cluster, region.exclude_nodes):
         is_joining = is_new(node, datetime.now(UTC)) and not is_ready(node)
         if not region.has_fixed_size and (is_joining or is_leaving(node)):
             continue
-        (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
+        if problem := node_problem(node):
+            unready.append(UnprobedNode(region.name, node["metadata"]["name"], problem))
+            continue
+        nodes.append(node["metadata"]["name"])
         if is_cordoned(node):
             cordoned.add(node["metadata"]["name"])
     if cordoned and not cordoned.issuperset(nodes):
         vacated = cordoned.difference(needed())
         nodes = [name for name in nodes if name not in vacated]
     to_enter = nodes_to_enter(fleet, cluster)
-    absent = absent_nodes(cluster, fleet.plan) if unready else ()
-    gaps = (unready_node_gap(region.name, name) for name in sorted(unready) if name not in absent)
     ensure_namespace(fleet, cluster)
-    return PreparedCluster(tuple(sorted(nodes)), tuple(gaps), to_enter)
+    return PreparedCluster(tuple(sorted(nodes)), tuple(unready), to_enter)
 
 
-def _database_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:
-    pods = list_database_pods(cluster, fleet.plan.database) if fleet.plan.database else []
-    return {pod["spec"].get("nodeName", "") for pod in pods if not pod["metadata"].get("deletionTimestamp")}
+def _needed_nodes(fleet: Fleet, cluster: Cluster) -> set[str]:
+    cordoned = [node["metadata"]["name"] for node in list_nodes(cluster) if is_cordoned(node)]
+    return {name for name, reason in read_unavailable_nodes(cluster, fleet.plan, cordoned).items() if reason}
 
 
 def _cordoned_node(cluster: Cluster, name: str) -> KubeObject | None:
     """Return the node if it is cordoned. The selector bypasses the view, which may not have the cordon yet."""
     nodes = cluster.items("/api/v1/nodes", fieldSelector=f"metadata.name={name}")
     return next((node for node in nodes if node["metadata"]["name"] == name and is_cordoned(node)), None)
-
-
-def unready_node_gap(region: str, node: str) -> Gap:
-    """Return the gap of a node that gets no probe pod, because it is not Ready."""
-    return Gap(region, f"probe pods on node {node}", "the node is not Ready", node=node)
 
 
 def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, may_enter: bool) -> Iterable[ProbePod]:
@@ -520,13 +563,12 @@ def _start_region(
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region and not pod.ready]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
     start = partial(_start_listeners, ttl=ttl)
-    return [
-        outcome
-        for namespace in dict.fromkeys(pod.namespace for pod in pods)
-        for outcome in start_when_ready(
-            cluster, [pod for pod in pods if pod.namespace == namespace], probe_set.run, within, start
-        )
-    ]
+    outcomes: list[tuple[ProbePod, ProbePod | ProbeError]] = []
+    for namespace in dict.fromkeys(pod.namespace for pod in pods):
+        faulty = _faulty_nodes({pod: each for pod, each in outcomes if isinstance(each, ProbeError)}, ready=())
+        awaited = [pod for pod in pods if pod.namespace == namespace and pod.node_key not in faulty]
+        outcomes += start_when_ready(cluster, awaited, probe_set.run, within, start)
+    return outcomes
 
 
 def start_when_ready(
@@ -538,8 +580,8 @@ def start_when_ready(
 ) -> list[tuple[ProbePod, T | ProbeError]]:
     """Call `start` for each pod as soon as it is ready and has an address.
 
-    The pods share one namespace and the run label `run`. Returns each pod with the result of `start`, or with a string:
-    the error, or the pod's state if it was not ready after `within`.
+    The pods share one namespace and the run label `run`. Returns each pod with the result of `start`, or with an error.
+    That is PodNotStarted if the pod has failed, or was not ready after `within` or its entry in `STALL_TIMEOUTS`.
     """
     waiting = {pod.name: pod for pod in pods}
     if not waiting:
@@ -548,16 +590,10 @@ def start_when_ready(
     starting: list[tuple[ProbePod, Future[T]]] = []
     selector = f"{OWNED}=true,{RUN}={run}"
     pool = region_pool()
-    for kind, resource in _watch_pods(cluster, pods[0].namespace, selector, within):
+    for resource, state in _follow_pods(cluster, pods[0].namespace, selector, within):
         name = resource["metadata"]["name"]
         if name in waiting:
-            state = (
-                PodState("the pod was deleted by another client", final=True, error=PodGone)
-                if kind == "DELETED" or resource["metadata"].get("deletionTimestamp")
-                else pod_state(resource)
-            )
-            # Older kubelets omit the cause of a back-off, so keep the pull error that preceded it.
-            if "ImagePullBackOff" not in state.waiting or "ErrImagePull" not in states[name].waiting:
+            if not state.omits_cause_of(states[name]):
                 states[name] = state
             if state.address is not None:
                 pod = replace(waiting.pop(name), address=state.address, ipv6_address=ipv6_of(resource))
@@ -565,15 +601,39 @@ def start_when_ready(
         if all(states[name].final for name in waiting):
             break
     pool.shutdown()
-    outcomes: list[tuple[ProbePod, T | ProbeError]] = [
-        (pod, states[name].error(states[name].text)) for name, pod in waiting.items()
-    ]
+    outcomes: list[tuple[ProbePod, T | ProbeError]] = [(pod, states[name].as_error()) for name, pod in waiting.items()]
     for pod, future in starting:
         try:
             outcomes.append((pod, future.result()))
         except ProbeError as error:
             outcomes.append((pod, error))
     return outcomes
+
+
+def _follow_pods(
+    cluster: Cluster, namespace: str, selector: str, within: timedelta
+) -> Iterator[tuple[KubeObject, "PodState"]]:
+    """Yield pods with their states: at each update, and at each timeout, since a pod that is stuck has no updates."""
+    timeouts = sorted({within, *(each for each in STALL_TIMEOUTS.values() if each < within)})
+    for start, end in pairwise((timedelta(0), *timeouts)):
+        for kind, resource in _watch_pods(cluster, namespace, selector, end - start):
+            yield resource, _DELETED if kind == "DELETED" else pod_state(resource)
+        events = warning_events(cluster, namespace)
+        for resource in cluster.items(_pods_path(namespace), labelSelector=selector):
+            yield resource, _state_after(resource, events, waited=end, within=within)
+
+
+def _state_after(
+    resource: KubeObject, events: Sequence[KubeObject], *, waited: timedelta, within: timedelta
+) -> "PodState":
+    state, problem = pod_state(resource), pod_problem(resource, events)
+    if state.address or problem is None or state is _DELETED:
+        return state
+    if problem.state is State.STARTING and not resource.get("status", {}).get("containerStatuses"):
+        problem = replace(problem, state=State.KUBELET_SILENT)
+    if waited < min(within, STALL_TIMEOUTS.get(problem.state, within)):
+        return state
+    return PodState(state.text if state.final else f"the pod {problem}", final=True, problem=problem)
 
 
 def _watch_pods(cluster: Cluster, namespace: str, selector: str, within: timedelta) -> Iterator[tuple[str, KubeObject]]:
@@ -610,16 +670,31 @@ class PodState:
     waiting: tuple[str, ...] = ()
     """The kubelet's `reason` for each container that waits."""
     error: type[ProbeError] = ProbeError
+    problem: Problem | None = None
+    """Kubernetes' reason for a final state."""
+
+    def omits_cause_of(self, earlier: "PodState") -> bool:
+        """Return whether this is the back-off after a failed pull, whose error older kubelets do not repeat."""
+        return "ImagePullBackOff" in self.waiting and "ErrImagePull" in earlier.waiting
+
+    def as_error(self) -> ProbeError:
+        """Return the error of a pod that has stayed in this state."""
+        return PodNotStarted(self.text, self.problem) if self.problem else self.error(self.text)
+
+
+_DELETED = PodState("the pod was deleted by another client", final=True, error=PodGone)
 
 
 def pod_state(resource: KubeObject) -> PodState:
     """Summarize a Pod's status."""
+    if resource["metadata"].get("deletionTimestamp"):
+        return _DELETED
     status = resource.get("status", {})
     phase = status.get("phase", "Pending")
     containers = status.get("containerStatuses") or []
     waiting = tuple((each.get("state") or {}).get("waiting", {}).get("reason", "") for each in containers)
     if failure := pull_failure(resource):
-        return PodState(failure, final=True, waiting=waiting)
+        return PodState(failure, final=True, waiting=waiting, problem=pod_problem(resource))
     unscheduled = [
         f"{condition.get('reason')}: {condition.get('message')}"
         for condition in status.get("conditions") or []
@@ -636,10 +711,10 @@ def pod_state(resource: KubeObject) -> PodState:
         return PodState("ready", address=address) if address else PodState("the pod has no IPv4 address yet")
     if phase in ("Failed", "Succeeded"):
         reason = "; ".join(reasons) or status.get("message") or status.get("reason") or "no reason given"
-        if status.get("reason", "").startswith("OutOf"):  # the kubelet's admission: OutOfcpu, OutOfpods, ...
-            reason = f"{status.get('message')}; reduce probes.resources, or set regions[].exclude_nodes"
-            return PodState(f"the pod terminated ({phase}): {reason}", final=True, error=NodeFull)
-        return PodState(f"the pod terminated ({phase}): {reason}", final=True)
+        problem = pod_problem(resource)
+        if problem and problem.state is State.REJECTED:
+            reason = f"{problem.message}; reduce probes.resources, or set regions[].exclude_nodes"
+        return PodState(f"the pod terminated ({phase}): {reason}", final=True, problem=problem)
     return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""), waiting=waiting)
 
 

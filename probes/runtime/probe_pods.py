@@ -10,8 +10,11 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import IpAddress
 from meshproof.model.errors import ObservationError
 from meshproof.model.facts import Gap, ProbeEndpoint
+from meshproof.model.facts.availability import Problem, State
+from meshproof.model.facts.inventory import describe_node_problem
 from meshproof.model.formatting import NodeKey
 from meshproof.model.plan import Plan
+from meshproof.model.subjects import NodeRef
 
 POD_TTL = timedelta(hours=1)
 
@@ -114,6 +117,18 @@ class ProbePod:
 
 
 @dataclass(frozen=True)
+class UnprobedNode:
+    """A node without probe pods. `problem` is its own, or that of a probe pod which did not start on it."""
+
+    region: str
+    name: str
+    problem: Problem
+
+    def __str__(self) -> str:
+        return f"node {NodeRef(self.region, self.name)} {describe_node_problem(self.problem)}"
+
+
+@dataclass(frozen=True)
 class ProbeSet:
     """The probe pods of a run.
 
@@ -121,9 +136,9 @@ class ProbeSet:
         run: value of the run label.
         expires: when the pods exit (RFC 3339).
         pods: the ready pods; before `wait_ready`, the created ones.
-        gaps: nodes that have no probe, and why.
+        gaps: the pods that are missing because of a request or a setting of the run, and the regions that have none.
         ttl: the pods' lifetime.
-        full_nodes: nodes that have no room for probe pods. They are excluded from the run, and are not in `gaps`.
+        unprobed: the nodes that can run no probe pod. NET-ADDR-013 reports them, so they are not in `gaps`.
         generation: increases when the probes that last through the run have to start again.
         checked: when lost pods were last replaced.
     """
@@ -134,7 +149,7 @@ class ProbeSet:
     pods: tuple[ProbePod, ...]
     gaps: tuple[Gap, ...] = ()
     ttl: timedelta = POD_TTL
-    full_nodes: tuple[NodeKey, ...] = ()
+    unprobed: tuple[UnprobedNode, ...] = ()
     generation: int = 0
     checked: datetime | None = None
 
@@ -153,6 +168,14 @@ class ProbeSet:
     def entering(self, region: str, node: str) -> ProbePod | None:
         """Return the probe that may enter the network namespaces of a node's pods, if there is one."""
         return next((pod for pod in self.pods if pod.may_enter and (pod.region, pod.node) == (region, node)), None)
+
+    def problems(self, region: str) -> dict[str, Problem]:
+        """Return the problems of a region's unprobed nodes, by name."""
+        return {each.name: each.problem for each in self.unprobed if each.region == region}
+
+    def silent_nodes(self, region: str) -> set[str]:
+        """Return the names of a region's nodes whose kubelets have ignored a probe pod."""
+        return {name for name, problem in self.problems(region).items() if problem.state is State.KUBELET_SILENT}
 
     def absence(self, region: str) -> ObservationError:
         """Explain why a region has no probe pod, with the first error of the deployment."""

@@ -1,7 +1,7 @@
 """Replace the probe pods that were evicted, preempted or restarted, and follow the nodes as they come and go."""
 
 import secrets
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -10,12 +10,13 @@ from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED, ROLE, RUN
 from meshproof.model.facts import Gap
+from meshproof.model.facts.availability import State
 from meshproof.model.fleet import Fleet
 from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, UnprobedNode
 
 DELETE_TIMEOUT = timedelta(seconds=10)
 
@@ -26,6 +27,7 @@ class _Placement:
 
     pods: list[ProbePod] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
+    unprobed: list[UnprobedNode] = field(default_factory=list)
 
 
 def replace_lost_pods(
@@ -33,7 +35,8 @@ def replace_lost_pods(
 ) -> ProbeSet:
     """Return the set with a successor for each lost pod, and without the nodes that are gone or drained.
 
-    A successor that does not start becomes a gap. A cluster that cannot be read keeps its pods.
+    A node that becomes unprobed also leaves a gap until the next `redeploy`, because the inventory still has it.
+    A cluster that cannot be read keeps its pods.
 
     Args:
         clusters: the clusters.
@@ -44,18 +47,31 @@ def replace_lost_pods(
     """
     pods: list[ProbePod] = []
     gaps: list[Gap] = []
+    unprobed: list[UnprobedNode] = []
     for region, placement in clusters.each_region(
         partial(_place, clusters.fleet, probe_set, redeploy=redeploy, avoid=avoid)
     ):
         if isinstance(placement, ProbeError):
             pods += (pod for pod in probe_set.pods if pod.region == region)
             gaps += (gap for gap in probe_set.gaps if gap.region == region)
+            unprobed += (node for node in probe_set.unprobed if node.region == region)
         else:
+            unprobed += placement.unprobed
             pods += placement.pods
             gaps += placement.gaps
-    planned = replace(probe_set, pods=tuple(pods), gaps=tuple(gaps))
+    planned = replace(probe_set, pods=tuple(pods), gaps=tuple(gaps), unprobed=tuple(unprobed))
     ttl = datetime.fromisoformat(probe_set.expires) - datetime.now(UTC)
-    return deploy.start_pods(clusters, deploy.create_pods(clusters, planned, ttl))
+    started = deploy.start_pods(clusters, deploy.create_pods(clusters, planned, ttl))
+    if redeploy:
+        return started
+    return replace(started, gaps=tuple(dict.fromkeys((*started.gaps, *_unreported_nodes(probe_set, started)))))
+
+
+def _unreported_nodes(before: ProbeSet, after: ProbeSet) -> Iterator[Gap]:
+    expected = {pod.node_key for pod in before.pods} | {(gap.region, gap.node) for gap in before.gaps}
+    for node in after.unprobed:
+        if (node.region, node.name) in expected:
+            yield Gap(node.region, "probe pods", str(node), node=node.name)
 
 
 def intact_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[ProbePod]:
@@ -71,13 +87,17 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
     lost = {pod.node for pod in probe_set.pods if pod.region == region and pod not in intact}
     # A cordoned node keeps its pods until the first is evicted, and gets no successor.
     prepared = deploy.prepare_cluster(fleet, cluster, needed=lambda: {pod.node for pod in intact} - lost)
-    placement = _Placement(gaps=list(prepared.gaps))
-    for node in prepared.nodes:
-        if (region, node) in probe_set.full_nodes or node in avoid:
+    faulty = _still_faulty(probe_set, region, listed.values(), redeploy=redeploy)
+    placement = _Placement(unprobed=[*prepared.unready, *(faulty[node] for node in prepared.nodes if node in faulty)])
+    usable = [node for node in prepared.nodes if node not in faulty]
+    for node in usable:
+        if node in avoid:
             continue
         existing = [pod for pod in intact if pod.node == node]
         failures = [gap for gap in probe_set.gaps if gap.region == region and gap.node == node]
-        if not redeploy and any(map(_would_recur, failures)):
+        has_recovered = node in probe_set.problems(region)
+        would_recur = any(gap.reason is not GapReason.UNOBSERVED for gap in failures)
+        if would_recur and not (redeploy or has_recovered):
             placement.pods += existing
             placement.gaps += failures
             continue
@@ -87,7 +107,7 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
         # A new name keeps a successor apart from its predecessor, in the facts and in the replies of its listeners.
         wanted = deploy.pods_for(fleet, region, node, secrets.token_hex(3), fleet.probes_per_node, may_enter=may_enter)
         placement.pods += _prefer_existing(wanted, existing)
-    on_ready_nodes = {name for name, pod in listed.items() if pod["spec"]["nodeName"] in prepared.nodes}
+    on_ready_nodes = {name for name, pod in listed.items() if pod["spec"]["nodeName"] in usable}
     if obsolete := on_ready_nodes - {pod.name for pod in placement.pods}:
         for name in obsolete:
             path = "/api/v1/namespaces/{namespace}/pods/{name}".format_map(listed[name]["metadata"])
@@ -97,9 +117,14 @@ def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: boo
     return placement
 
 
-def _would_recur(gap: Gap) -> bool:
-    """Return whether another pod on the node, which is now Ready, would probably fail in the same way."""
-    return gap.reason is not GapReason.UNOBSERVED and gap != deploy.unready_node_gap(gap.region, gap.node)
+def _still_faulty(
+    probe_set: ProbeSet, region: str, listed: Iterable[KubeObject], *, redeploy: bool
+) -> dict[str, UnprobedNode]:
+    """Return the nodes not to try again. The pods that did not start are kept, and show when a node has recovered."""
+    stuck = {pod["spec"]["nodeName"] for pod in listed if not deploy.pod_state(pod).address}
+    local = (each for each in probe_set.unprobed if each.region == region)
+    tried = (each for each in local if each.problem.state is not State.NODE_NOT_READY)
+    return {each.name: each for each in tried if each.name in stuck or not redeploy}
 
 
 def _list_probe_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> dict[str, KubeObject]:

@@ -165,19 +165,19 @@ requirements:
       observation: >-
         Lists the nodes of every cluster, control plane included, and reads their Ready condition. Windows, Fargate and
         virtual-kubelet nodes, `regions[].exclude_nodes`, and nodes that an autoscaler is adding or removing are not
-        counted; a remark lists them.
+        counted; a remark lists them. Of a probe pod that does not start, it reads the status and the events.
       met: >-
         All nodes are Ready, and every cluster has from `regions[].node_count` to `max_node_count` of them. Without
         `max_node_count`, an attached cluster has no limits, and a changed count is a remark.
       violated: >-
-        A cluster is outside its limits, or a node is not Ready. That node is an advisory if enough others
-        remain, neither the database nor the mesh needs it, and at most one node or 20% of the cluster is absent.
+        A cluster is outside its limits, or a node is not Ready or starts no probe pod. That node is an advisory, or a
+        remark if it only rejects the pod, if enough others remain, neither the database nor the mesh needs it, and at
+        most one node or 20% of the cluster is affected.
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
         database pod.
     remedy: >-
-      Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes, and inspect
-      those that are not Ready with `kubectl describe node`.
+      Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes.
     layer: addressing
     # Each mode is named, because the probes between the other nodes would rule out those that are only implied.
     causes:

@@ -17,6 +17,8 @@ from meshproof.model.facts import (
     Node,
     Pod,
 )
+from meshproof.model.facts.availability import Problem, State
+from meshproof.model.facts.inventory import describe_node_problem
 from meshproof.model.formatting import (
     format_list,
     group_by_location,
@@ -25,6 +27,7 @@ from meshproof.model.formatting import (
     pluralize,
     qualify_name,
 )
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Encapsulation, RegionPlan
 from meshproof.model.verdict import Findings
@@ -32,6 +35,17 @@ from meshproof.suites import skips
 
 DNS_SERVICE = ("kube-system", "kube-dns")
 """(namespace, name) of the cluster DNS Service."""
+
+NODE_REMEDIES = {
+    State.NODE_NOT_READY: "Check the node's machine, kubelet and container runtime. Restart or replace the node.",
+    State.KUBELET_SILENT: "The node is still Ready, but its kubelet does not act. Restart the kubelet or the machine.",
+    State.NO_SANDBOX: "No new pod gets a network there. Check the node's CNI agent, CNI plugin and free pod addresses.",
+    State.IMAGE_NOT_PULLED: "Other nodes have `probes.image`. Check this node's access to the registry, and its disk.",
+    State.REJECTED: "Free the resource that the kubelet names on this node.",
+}
+"""By the state of the node or of its probe pod."""
+
+RUNTIME_REMEDY = "Other nodes start the same pod. Read the logs of this node's kubelet and container runtime."
 
 OVERLAP_EFFECTS = {
     "pod CIDR": "both clusters can allocate the same pod IP",
@@ -376,7 +390,9 @@ def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
 @requirement("NET-ADDR-013")
 def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has the planned number of nodes, all Ready (NET-ADDR-013)."""
-    violations = [finding for region in plan.regions for finding in _node_findings(region, inventory)]
+    found = Findings()
+    for region in plan.regions:
+        found.add(_check_nodes(region, inventory))
     return conclude(
         expected="the planned nodes are registered and Ready: "
         + format_list((f"{_planned_nodes(region)} in {region.name}" for region in plan.regions), limit=8),
@@ -388,11 +404,12 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
             for names, reasons in group_by_location(
                 ((each.node.region, each.node.name), each.reason)
                 for each in inventory.excluded_nodes
-                if not each.unexpected
+                if not each.problem
             )
         ]
+        + found.warnings
         + list(_changed_counts(plan, inventory)),
-        violations=violations,
+        violations=found.violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
     )
 
@@ -405,36 +422,60 @@ def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:
             yield f"{region.name} has {pluralize(count, 'node')}, and node_count is {region.node_count}"
 
 
-def _node_findings(region: RegionPlan, inventory: Inventory) -> Iterator[Finding]:
+def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
     """Report each node once. A region has a finding only if those of its nodes do not account for their number."""
-    nodes = [node for node in inventory.counted_nodes if node.region == region.name]
-    unexpected = [each for each in inventory.absent_nodes if each.unexpected]
-    absent = [each for each in unexpected if each.node.region == region.name]
-    registered = len(nodes) + len(absent)
-    staying = sum(node.ready and not node.leaving for node in nodes)
-    has_wrong_count = registered < region.node_count or staying > region.node_counts[-1]
-    if nodes and region.max_node_count and has_wrong_count:
-        yield Finding(RegionRef(region.name), _planned_nodes(region), f"{pluralize(registered, 'node')} registered")
-    for node in nodes:
-        if not node.ready:
-            observed = f"not Ready, and {node.needed_because}" if node.needed_because else "not Ready"
-            yield Finding("node " + NodeRef(node.region, node.name), "Ready", observed)
-    is_surplus = len(nodes) >= region.min_node_count
-    remaining = f"{region.name} has {pluralize(len(nodes), 'other node')}"
-    if region.max_node_count:
-        remaining += f", and node_count is {region.node_count}"
-    if len(absent) > max(1, MAX_ABSENT_SHARE * registered):
-        is_surplus = False
-        remaining = f"{len(absent)} of the {registered} nodes of {region.name} are absent, over {MAX_ABSENT_SHARE:.0%}"
-    for each in absent:
-        subject = "node " + NodeRef(region.name, each.node.name)
-        # No other check looks at this node, so it explains none of their findings.
-        yield Finding(subject, "Ready", f"{each.reason}; {remaining}", effects=(), advisory=is_surplus)
+    verified = [node for node in inventory.nodes if node.region == region.name]
+    excluded = [each for each in inventory.excluded_nodes if each.node.region == region.name]
+    registered = [*verified, *(each.node for each in excluded if each.planned)]
+    problems = {node: Problem(State.NODE_NOT_READY) for node in verified if not node.ready}  # in older recordings
+    problems |= {each.node: each.problem for each in excluded if each.problem}
+    found = Findings(violations=list(_wrong_count(region, registered)))
+    shortage = _shortage(region, registered, len(problems))
+    for node, problem in problems.items():
+        consequence = f"it {node.needed_because}" if node.needed_because else shortage
+        if problem.state is State.REJECTED and not consequence:  # the node works, so it need not prevent outages
+            found.warnings.append(f"not verified: {NodeRef(node.region, node.name)} {describe_node_problem(problem)}")
+        else:
+            found.violations.append(_unprobed_node(node, problem, consequence))
+    return found
+
+
+def _wrong_count(region: RegionPlan, registered: list[Node]) -> Iterator[Finding]:
+    staying = sum(node.ready and not node.leaving for node in registered)
+    is_outside_limits = len(registered) < region.node_count or staying > region.node_counts[-1]
+    if registered and region.max_node_count and is_outside_limits:
+        observed = f"{pluralize(len(registered), 'node')} registered"
+        yield Finding(RegionRef(region.name), _planned_nodes(region), observed)
+
+
+def _shortage(region: RegionPlan, registered: list[Node], unprobed: int) -> str:
+    """Say why a region cannot do without its unprobed nodes, or return ""."""
+    if unprobed > max(1, MAX_ABSENT_SHARE * len(registered)):
+        return f"{unprobed} of the {len(registered)} nodes of {region.name} are affected, over {MAX_ABSENT_SHARE:.0%}"
+    ready = sum(node.ready for node in registered)
+    if ready < region.min_node_count:
+        return f"{region.name} has {pluralize(ready, 'Ready node')}, and needs {region.min_node_count}"
+    return ""
+
+
+def _unprobed_node(node: Node, problem: Problem, consequence: str) -> Finding:
+    """Without a consequence it is an advisory. A node that fails only the probe pod explains no other finding."""
+    affects_other_pods = problem.state in (State.NODE_NOT_READY, State.KUBELET_SILENT, State.NO_SANDBOX, State.STARTING)
+    return Finding(
+        "node " + NodeRef(node.region, node.name),
+        "Ready, and able to start a pod",
+        f"{describe_node_problem(problem)}; {consequence or 'neither the database nor the mesh needs it'}",
+        layer=Layer.AVAILABILITY if consequence else None,
+        state=problem.state if consequence and affects_other_pods else None,
+        effects=None if consequence and affects_other_pods else (),
+        advisory=not consequence,
+        remedy=NODE_REMEDIES.get(problem.state, RUNTIME_REMEDY),
+    )
 
 
 def _nodes_with_identity(inventory: Inventory) -> list[Node]:
-    """Return the verified nodes, and the absent ones that may return with their name and address."""
-    absent = [each.node for each in inventory.absent_nodes if each.unexpected]
+    """Return the verified nodes, and the faulty ones, which may return with their name and address."""
+    absent = [each.node for each in inventory.excluded_nodes if each.problem]
     return [*inventory.nodes, *(node for node in absent if node.internal_ip)]
 
 
@@ -446,7 +487,7 @@ def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
             f"runs a database pod, but is excluded ({each.reason})",
         )
         for each in inventory.excluded_nodes
-        if each.runs_database
+        if each.runs_database and not each.problem
     ]
 
 

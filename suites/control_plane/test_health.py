@@ -146,7 +146,7 @@ def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
     if item.name not in NEWEST_RELEASES:
         return item.ready + sum(each.unready_components.count(item.name) for each in absent) == item.desired
     # A DaemonSet's status can still count a deleted node, even one to which no pod was bound.
-    nodes = [node for node in inventory.counted_nodes if node.region == item.region]
+    nodes = [node for node in inventory.running_nodes if node.region == item.region]
     pods = [pod for pod in inventory.pods if pod.region == item.region]
     agents = [pod for pod in pods if ("k8s-app", item.name) in pod.labels]
     served = {pod.node for pod in agents if pod.ready}
@@ -389,7 +389,7 @@ def test_all_sessions_are_established(
     """Verify that every BGP session is declared and Established, and warn of missing passwords (MESH-CP-015)."""
     planned = {region.name for region in plan.regions}
     absent = {each.node.internal_ip for each in inventory.absent_nodes if each.node.internal_ip}
-    absent -= {node.internal_ip for node in inventory.counted_nodes}  # a successor may have the same address
+    absent -= {node.internal_ip for node in inventory.running_nodes}  # a successor may have the same address
     sessions = []
     for session in routing.sessions:
         is_down_with_absent_peer = not session.established and session.peer_address in absent

@@ -1,25 +1,31 @@
-"""A node that is down, leaving or gone is reported once, unless the database or the mesh needs it."""
+"""A node without a probe pod is reported once. It fails the gate if it is needed, or if there are too many."""
 
+import json
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import IPv4Network
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from meshproof.kube.absence import ObservedCluster, unavailable_nodes
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import ApiError, NotRunning
 from meshproof.kube.view import NODES, PODS
 from meshproof.model import disruption
 from meshproof.model.facts import Component, ExcludedNode, Node, Pod
+from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.findings import with_coverage
+from meshproof.model.layer import Layer
 from meshproof.model.plan import DatabasePlan, RouteReflectors
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import native
 from meshproof.probes.observers.calico.components import read_tigera_status
 from meshproof.probes.observers.inventory import observe_inventory
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.probes.runtime.probe_pods import ProbeSet, UnprobedNode
+from meshproof.storage.serialization import from_json, to_json
 from meshproof.suites.addressing import test_allocation as allocation
 from tests.cases import test_managed_clusters as managed
 from tests.cases.manifests.test_manifest_cases import mesh_of
@@ -96,7 +102,7 @@ def test_absent_node_is_reported_once_and_not_observed(connect, nodes, pods, rea
         bool(each.advisory) for each in allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
     ] == advisories
     assert cluster.items(PODS) == pods[1:]
-    assert deploy.prepare_cluster(SimpleNamespace(plan=PLAN, capabilities=()), cluster, set).gaps == ()
+    assert "old" not in deploy.prepare_cluster(SimpleNamespace(plan=PLAN, capabilities=()), cluster, set).nodes
     assert native.observe_addressing(mesh, None).gaps == ()
     addresses = with_coverage(allocation.test_node_ips_are_in_node_subnet(PLAN, inventory), inventory)
     assert "conform, not covering r1/old (" in addresses.observed
@@ -120,21 +126,94 @@ def test_only_a_small_share_may_be_absent(connect, ready, down, advisory):
         (old(), [pod("kube-dns", "ReplicaSet")], 3, "kube-dns"),
         (old("reflector"), [AGENT], 3, "route reflector"),
         (old("node-role.kubernetes.io/control-plane"), [AGENT], 3, "control plane"),
-        (LEAVING, [AGENT], 0, "without a Ready node"),
+        (LEAVING, [AGENT], 0, "without a usable node"),
     ],
 )
 def test_needed_node_fails_the_gate(connect, node, pods, ready, reason, maximum):
     plan = replace(PLAN, regions=tuple(replace(each, max_node_count=maximum) for each in PLAN.regions))
     mesh = connect([node], pods, ready, plan)
     finding = allocation.test_planned_nodes_are_ready(plan, inventory_of(mesh)).violations[-1]
-    assert (reason in finding.observed, bool(finding.advisory)) == (True, False)
-    assert mesh.cluster("r1").items(PODS) == pods
+    assert (reason in finding.observed, bool(finding.advisory), finding.layer) == (True, False, Layer.AVAILABILITY)
+    assert "old" not in {each.name for each in inventory_of(mesh).nodes}
+    assert mesh.cluster("r1").items(PODS) == [each for each in pods if each is not AGENT or not ready]
 
 
-@pytest.mark.parametrize(("nodes", "pods"), [(ApiError("r1", "GET", 500, "down"), [AGENT]), ([], [MEMBER])])
-def test_pods_stay_if_the_nodes_are_unknown_or_the_deleted_one_had_a_member(connect, nodes, pods):
-    mesh = connect(nodes, pods)
-    assert (mesh.cluster("r1").items(PODS), inventory_of(mesh).absent_nodes) == (pods, ())
+def test_pods_stay_if_the_nodes_are_unknown(connect):
+    mesh = connect(ApiError("r1", "GET", 500, "down"), [AGENT])
+    assert (mesh.cluster("r1").items(PODS), inventory_of(mesh).absent_nodes) == ([AGENT], ())
+
+
+def test_database_pod_of_a_deleted_node_stays_and_fails_the_gate(connect):
+    mesh = connect([], [MEMBER, AGENT])
+    inventory = inventory_of(mesh)
+    (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
+    assert finding.observed == "is not Ready (the Node was deleted); it runs pod cockroachdb-0 of the database"
+    assert (mesh.cluster("r1").items(PODS), [each.name for each in inventory.pods]) == ([MEMBER], ["cockroachdb-0"])
+
+
+def test_finding_quotes_the_condition(connect):
+    ready = {"type": "Ready", "status": "Unknown", "reason": "Why", "message": "how", "lastTransitionTime": "noon"}
+    inventory = inventory_of(connect([old() | {"status": {"conditions": [ready]}}], [MEMBER]))
+    (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
+    assert finding.observed.startswith("is not Ready since noon (Why: how); it runs pod cockroachdb-0")
+    assert "kubelet" in finding.remedy
+
+
+@pytest.mark.parametrize("state", [State.REJECTED, State.NO_SANDBOX, State.IMAGE_NOT_PULLED, State.KUBELET_SILENT])
+@pytest.mark.parametrize(
+    ("unprobed", "member", "failing"),
+    [(1, "r1-2", 0), (1, "r1-0", 1), (2, "r1-2", 2), (3, "r1-2", 3)],
+    ids=["spare", "needed", "too many", "all"],
+)
+def test_ready_node_that_starts_no_probe_pod(connect, state, unprobed, member, failing):
+    nodes = tuple(UnprobedNode("r1", f"r1-{index}", Problem(state, "Why")) for index in range(unprobed))
+    mesh = connect([], [pod("cockroachdb", "StatefulSet", member, "sql")])
+    inventory = observe_inventory(mesh, ProbeSet("run", "meshproof", "", (), unprobed=nodes))
+    verdict = allocation.test_planned_nodes_are_ready(PLAN, inventory)
+    assert [each.layer for each in verdict.violations if not each.advisory] == [Layer.AVAILABILITY] * failing
+    texts = [*verdict.warnings, *(each.observed for each in verdict.findings)]
+    assert sum(f"{state.value} (Why)" in text for text in texts) == unprobed
+    assert (len(inventory.nodes), [each.name for each in inventory.pods]) == (6 - unprobed, ["cockroachdb-0"])
+
+
+@pytest.mark.parametrize(
+    ("flags", "planned", "faulty"),
+    [({"full": True}, True, False), ({"absent": True}, False, False), ({"unexpected": True}, True, True)],
+)
+def test_older_recording_is_readable(flags, planned, faulty):
+    node = {"region": "r1", "name": "old", "internal_ip": "10.0.0.1", "ready": False, "labels": [["a", "b"]]}
+    excluded = from_json(ExcludedNode, json.dumps({"node": node, "reason": "any", **flags}))
+    assert (excluded.planned, bool(excluded.problem)) == (planned, faulty)
+    assert from_json(ExcludedNode, to_json(excluded)) == excluded
+
+
+@pytest.mark.parametrize(
+    ("reason", "silent", "waiting", "sent"),
+    [
+        ("NodeStatusUnknown", (), "", []),
+        ("KubeletReady", ["old"], "", []),
+        ("KubeletNotReady", (), "", ["log", "exec"]),
+        ("KubeletReady", (), "CrashLoopBackOff", ["log"]),
+        ("KubeletReady", (), "ContainerCreating", ["log", "exec"]),
+    ],
+)
+def test_nothing_is_asked_of_what_is_down(connect, reason, silent, waiting, sent):
+    state = {"waiting": {"reason": waiting}} if waiting else {"running": {}}
+    objects = {
+        NODES: {"status": {"conditions": [{"type": "Ready", "reason": reason}]}},
+        PODS: MEMBER | {"status": {"containerStatuses": [{"name": "db", "state": state}]}},
+    }
+    cluster, found = connect([], []).cluster("r1"), []
+    cluster.view, cluster.policy = Mock(peek=lambda kind, *_: objects[kind]), Mock()
+    cluster.silent_nodes = silent
+    with suppress(NotRunning):
+        cluster.text("/api/v1/namespaces/sql/pods/cockroachdb-0/log")
+        found.append("log")
+    with suppress(NotRunning):
+        cluster.exec("sql", "cockroachdb-0", ["true"])
+        found.append("exec")
+    cluster.exec("sql", "cockroachdb-0", ["rollback"], read_only=False)
+    assert (found, cluster.policy.call.call_count) == (sent, len(sent) + 1)
 
 
 def test_absent_node_prevents_the_deletion_of_pods():
@@ -142,14 +221,20 @@ def test_absent_node_prevents_the_deletion_of_pods():
     assert all("NET-ADDR-013" in each.requires for each in declared if each.requires)
 
 
-def with_last_node_absent(world, **fields):
+def with_last_node_absent(world, needed="", **fields):
     *nodes, last = world.inventory.nodes
-    absent = ExcludedNode(replace(last, ready=False), "not Ready", absent=True, unexpected=True, **fields)
+    absent = ExcludedNode(
+        replace(last, ready=False, needed_because=needed),
+        "not Ready",
+        planned=True,
+        problem=Problem(State.NODE_NOT_READY),
+        **fields,
+    )
     pods = tuple(each for each in world.inventory.pods if each.node != last.name)
     return replace(world, inventory=replace(world.inventory, nodes=tuple(nodes), pods=pods, excluded_nodes=(absent,)))
 
 
-def powered_off(world):
+def powered_off(world, needed=""):
     """Return the world after its last node's routes were withdrawn, and that node's block."""
     last = world.inventory.nodes[-1]
     block = next(each for each in world.addressing.blocks if each.node == last.name)
@@ -163,14 +248,15 @@ def powered_off(world):
         world = world.edit("federation", "health", lambda x: replace(x, reachable=False), where(name=last.name))
         for table in ("nodes", "health", "remotes", "identities", "connects"):
             world = world.edit("federation", table, remove_item, where(node=last.name))
-    return with_last_node_absent(world), block
+    return with_last_node_absent(world, needed), block
 
 
 @pytest.mark.parametrize("build", [healthy_world, perfect_cilium])
-def test_other_requirements_keep_their_verdicts(build):
+@pytest.mark.parametrize("needed", ["", "runs a pod of the database"])
+def test_other_requirements_keep_their_verdicts(build, needed):
     world = build()
     world = replace(world, plan=replace(world.plan, embedded_etcd=False))  # a server would be needed
-    before, after = verdicts(world), verdicts(powered_off(world)[0])
+    before, after = verdicts(world), verdicts(powered_off(world, needed)[0])
     assert {name for name in before if before[name].outcome is not after[name].outcome} == {"NET-ADDR-013"}
 
 

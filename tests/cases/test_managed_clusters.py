@@ -13,6 +13,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model import facts
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import OversizeFailure, PortRole, ProbeOutcome, ProbeProtocol
+from meshproof.model.facts.availability import Problem, State
 from meshproof.model.fleet import Fleet, VantageKind
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import native
@@ -78,7 +79,7 @@ def observe(plan, *extra):
         lists = {"/api/v1/nodes": nodes, "/api/v1/pods": pods}
         return SimpleNamespace(region=name, items=lambda path: lists.get(path, []))
 
-    mesh = Clusters(SimpleNamespace(plan=plan, clusters=[cluster("r1"), cluster("r2")]), "run")
+    mesh = Clusters(SimpleNamespace(plan=plan, clusters=[cluster("r1"), cluster("r2")], unreachable=()), "run")
     mesh.cluster = cluster
     probes = ProbeSet("run", "meshproof", (NOW + POD_TTL).isoformat(), ())
     observed = SimpleNamespace(
@@ -159,7 +160,7 @@ def test_excluded_node_remains_a_valid_peer(build):
 def test_node_without_room_violates_nothing(build, index):
     world = build()
     nodes = list(world.inventory.nodes)
-    full = facts.ExcludedNode(nodes.pop(index), "no room for a probe pod", full=True)
+    full = facts.ExcludedNode(nodes.pop(index), "full", planned=True, problem=Problem(State.REJECTED))
     inventory = replace(world.inventory, nodes=tuple(nodes), excluded_nodes=(full,))
     assert ids_with_outcome(Outcome.VIOLATED, verdicts(replace(world, inventory=inventory))) == set()
 

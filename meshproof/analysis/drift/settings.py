@@ -74,7 +74,7 @@ class Context:
 
 def inventory_settings(facts: Inventory, _context: Context) -> Settings:
     """Yield each node's address and readiness."""
-    for node in (*facts.nodes, *(each.node for each in facts.absent_nodes if each.unexpected)):
+    for node in (*facts.nodes, *(each.node for each in facts.excluded_nodes if each.problem)):
         state = f"Ready at {node.internal_ip}" if node.ready else DOWN
         yield Key(Category.NODES, "nodes", node.region, "", f"node {node.name}"), state
 

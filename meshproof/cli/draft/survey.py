@@ -10,6 +10,7 @@ from typing import cast
 
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.cli.draft.document import Entries
+from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import command_of
 from meshproof.kube.errors import ApiError, ProbeError
@@ -106,9 +107,9 @@ class SurveyedClusters(Clusters):
         super().__init__(fleet, "init")
         self._surveys = regions
 
-    def cluster(self, region: str) -> Cluster:
+    def cluster(self, region: str) -> ObservedCluster:
         """Return the survey's client, which does not list the pods and Services again."""
-        return cast(Cluster, _SurveyedCluster(region, self._surveys[region]))
+        return cast(ObservedCluster, _SurveyedCluster(region, self._surveys[region]))
 
 
 @dataclass(frozen=True, eq=False)

@@ -29,11 +29,12 @@ def describe_node_path(sources: Collection[NodeKey], targets: Collection[NodeKey
 
 
 def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
-    """Add the absent nodes, which it does not cover, to a met verdict."""
-    names = [NodeRef(each.node.region, each.node.name) for each in inventory.absent_nodes]
+    """Add the nodes that are down or start no probe pod, which it does not cover, to a met verdict."""
+    uncovered = (each.node for each in inventory.excluded_nodes if each.is_down or each.problem)
+    names = [NodeRef(node.region, node.name) for node in uncovered]
     if verdict.outcome is not Outcome.MET or not names:
         return verdict
-    nodes = names[0] if len(names) == 1 else f"{len(names)} absent nodes"
+    nodes = names[0] if len(names) == 1 else f"{len(names)} nodes"
     count, bracket, details = verdict.observed.partition(" (")  # narrow reports omit the details
     return replace(verdict, observed=f"{count}, not covering {nodes}{bracket}{details}")
 

@@ -2,7 +2,9 @@
 
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
+from typing import Any
 
+from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.unreachable import UnreachableCluster
 
@@ -15,7 +17,7 @@ class Node:
         internal_ip: its first IPv4 InternalIP.
         conditions: (type, status) pairs.
         external_ip: its first IPv4 ExternalIP.
-        needed_because: if it is not Ready, why it is not absent: "is a route reflector".
+        needed_because: if it can run no probe pod, why the database or the mesh needs it: "is a route reflector".
         leaving: it is being deleted, or an autoscaler is removing it.
     """
 
@@ -37,19 +39,47 @@ class Node:
 
 @dataclass(frozen=True)
 class ExcludedNode:
-    """A node that is not verified. `reason` is the excluding label, "autoscaling", its state or lack of room."""
+    """A node that is not verified.
+
+    Attributes:
+        reason: the excluding label, "autoscaling", "deleted", "cordoned", or the text of its problem.
+        planned: it counts towards `node_count`. Neither a label, autoscaling nor its deletion accounts for it.
+        problem: that of the node or of its probe pod; None if the node is left out on purpose.
+        unready_components: if it is down, the `component_of` each of its pods that is neither Ready nor terminating.
+    """
 
     node: Node
     reason: str
     runs_database: bool = False
-    full: bool = False
-    """It is one of the planned nodes, but takes no probe pod: it has no room, or is cordoned."""
-    absent: bool = False
-    """It is not Ready or was deleted, and neither the database nor the mesh needs it."""
-    unexpected: bool = False
-    """It is absent, and neither a label, declared autoscaling nor its deletion accounts for that."""
+    planned: bool = False
+    problem: Problem | None = None
     unready_components: tuple[str, ...] = ()
-    """If it is absent, the `component_of` each of its pods that is neither Ready nor terminating."""
+
+    @property
+    def is_down(self) -> bool:
+        """Whether it is not Ready, was deleted, or has a kubelet that does not respond."""
+        return not self.node.ready or (self.problem is not None and self.problem.state is State.KUBELET_SILENT)
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        from pydantic import BeforeValidator  # slow to load
+
+        return BeforeValidator(_convert_former_flags).__get_pydantic_core_schema__(source, handler)
+
+
+def _convert_former_flags(stored: Any) -> Any:
+    """Read an `ExcludedNode` of a recording that has the fields `full`, `absent` and `unexpected`."""
+    if not isinstance(stored, dict):
+        return stored
+    fields = {key: value for key, value in stored.items() if key not in ("full", "absent", "unexpected")}
+    if stored.get("unexpected"):
+        return fields | {"planned": True, "problem": Problem(State.NODE_NOT_READY)}
+    return fields | {"planned": True} if stored.get("full") else fields
+
+
+def describe_node_problem(problem: Problem) -> str:
+    """Complete a sentence about a node, given its own problem or that of its probe pod."""
+    return str(problem) if problem.state is State.NODE_NOT_READY else f"starts no probe pod: the pod {problem}"
 
 
 @dataclass(frozen=True)
@@ -109,20 +139,26 @@ class Inventory(FactFamily):
     services: tuple[Service, ...]
     gaps: tuple[Gap, ...] = ()
     excluded_nodes: tuple[ExcludedNode, ...] = ()
-    """These nodes and their pods are not in `nodes` and `pods`."""
+    """These are not in `nodes`. `pods` has the pods of the planned ones; of one that is down, only the needed pods."""
     other_pods: tuple[PodAddresses, ...] = ()
     unreachable: tuple[UnreachableCluster, ...] = ()
     """These clusters have only gaps, in every family."""
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:
-        """The nodes that `node_count` refers to: the verified ones, and those that take no probe pod."""
-        return (*self.nodes, *(each.node for each in self.excluded_nodes if each.full))
+        """The verified nodes, and the other planned ones that are up or needed."""
+        planned = (each for each in self.excluded_nodes if each.planned)
+        return (*self.nodes, *(each.node for each in planned if each.node.needed_because or not each.is_down))
+
+    @property
+    def running_nodes(self) -> tuple[Node, ...]:
+        """The verified nodes, and the other planned ones that are up."""
+        return (*self.nodes, *(each.node for each in self.excluded_nodes if each.planned and not each.is_down))
 
     @property
     def absent_nodes(self) -> tuple[ExcludedNode, ...]:
         """The nodes to which no session and no route is expected."""
-        return tuple(each for each in self.excluded_nodes if each.absent)
+        return tuple(each for each in self.excluded_nodes if each.is_down)
 
     @property
     def registered_nodes(self) -> tuple[Node, ...]:

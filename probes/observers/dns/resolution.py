@@ -155,6 +155,11 @@ class DnsObjects:
         leaving = {pod["metadata"]["name"] for pod in self.dns.pods if pod["metadata"].get("deletionTimestamp")}
         return [each for each in self.servers if each.ready and each.address and each.pod not in leaving]
 
+    @property
+    def has_no_endpoints(self) -> bool:
+        """Whether cluster DNS is a Service, none of whose pods is Ready."""
+        return bool(self.dns.address) and not any(each.ready for each in self.servers)
+
 
 def _rules(scope: RbacScope) -> list[RbacRule]:
     purpose = "to detect CoreDNS configuration errors"
@@ -177,6 +182,12 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     members = [member for objects in by_region.values() for member in objects.members]
     pods = first_on_each_node(probe_set)
     paths = service_paths(plan, by_region, [(pod.region, pod.node) for pod in pods])
+    down = _regions_without_servers(plan, by_region)
+    paths = (path for path in paths if down.isdisjoint((path.sample.source[0], path.sample.zone)))
+    gaps += (
+        Gap(region, "samples of DNS queries", "not attempted: no DNS pod is Ready", ("samples",))
+        for region in sorted(down)
+    )
     with ThreadPoolExecutor(max_workers=5, thread_name_prefix="dns") as pool:
         namespace_task = pool.submit(_find_namespaces, clusters, by_region)
         outside_task = pool.submit(_query_from_internet, clusters, by_region)
@@ -204,6 +215,12 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
         gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps, *sample_gaps, *name_gaps),
         down=down,
     )
+
+
+def _regions_without_servers(plan: Plan, by_region: Mapping[str, DnsObjects]) -> set[str]:
+    """Return the regions whose DNS is known to be down. Their queries are sent once, and are not sampled."""
+    down = (region for region, objects in by_region.items() if objects.has_no_endpoints)
+    return {region for region in down if not plan.region(region).uses_cloud_dns}
 
 
 def _follow_new_names(clusters: Clusters, probe_set: ProbeSet, by_region: Mapping[str, DnsObjects]) -> Propagation:
@@ -445,9 +462,12 @@ def _query_from_pods(
     ]
     databases = Capability.DATABASE_PODS in clusters.fleet.capabilities
     limit = plan.budgets.dns_answer.total_seconds()
+    down = _regions_without_servers(plan, by_region)
 
     def run(cluster: Cluster, pod: ProbePod) -> list[DnsResponse]:
         def is_on_dead_path(response: DnsResponse) -> bool:
+            if response.region in down or response.server_region in down:
+                return True
             return not _query_paths(by_region, pod.node_key, response.region).isdisjoint(clusters.dead_paths)
 
         return query_with_retry(

@@ -58,7 +58,7 @@ _NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/
 @observer("policies", phase=Phase.SNAPSHOT, needs=(), rbac=policy_rules)
 def observe_policies(clusters: Clusters, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
-    plan, policies = clusters.fleet.plan, read_policies(clusters)
+    plan, policies = clusters.fleet.plan, read_policies(clusters, sync_status=True)
     enabled = clusters.fleet.effective_capabilities
     may_update = Capability.POLICY_UPDATES in enabled and plan.policy is not None
     extras = [dry_run_policies(clusters, policies.objects)] if may_update else []
@@ -67,8 +67,11 @@ def observe_policies(clusters: Clusters, _probe_set: ProbeSet) -> Policies:
     return merge_facts(Policies, [policies, *extras])
 
 
-def read_policies(clusters: Clusters) -> Policies:
-    """Read the policies in scope and the objects that they select. A part that cannot be read becomes a gap."""
+def read_policies(clusters: Clusters, *, sync_status: bool = False) -> Policies:
+    """Read the policies in scope and the objects that they select. A part that cannot be read becomes a gap.
+
+    `sync_status` also reads Typha's log, which depends on a kubelet that may hang.
+    """
     plan = clusters.fleet.plan
     readers: dict[str, Callable[[Cluster], Policies]] = {
         "objects": lambda cluster: Policies(objects=tuple(_read_objects(cluster, plan.cni)), endpoints=()),
@@ -80,7 +83,9 @@ def read_policies(clusters: Clusters) -> Policies:
     }
     if plan.cni is Cni.CALICO_BGP:
         readers["remotes"] = lambda cluster: Policies(
-            (), (), remotes=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
+            (),
+            (),
+            remotes=(*read_federation(cluster, plan, sync_status=sync_status), *read_network_sets(cluster, plan)),
         )
     return restrict_policies(merge_parts(clusters, Policies, readers, "network policy"), clusters.fleet)
 

@@ -23,10 +23,10 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod, calico_group, calico_objects
 
 
-def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:
-    """Yield the sync status of each RemoteClusterConfiguration from Typha's log. Raises ApiError."""
+def read_federation(cluster: Cluster, plan: Plan, *, sync_status: bool = True) -> Iterator[RemoteEndpoints]:
+    """Yield each RemoteClusterConfiguration; if `sync_status`, with that from Typha's log. Raises ProbeError."""
     names = [item["metadata"]["name"] for item in remote_configurations(cluster, calico_group(cluster))]
-    statuses = read_typha_connections(cluster) if names else {}
+    statuses = read_typha_connections(cluster) if names and sync_status else {}
     for name in names:
         status = statuses.get(name) if statuses is not None else NO_TYPHA
         yield RemoteEndpoints(

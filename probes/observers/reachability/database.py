@@ -75,6 +75,7 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
     plan, prober = clusters.fleet.plan, PairProber(clusters, replace(probe_set, pods=clients))
     members = _members(clusters, prober)
+    prober.gaps += _unprobed_members(probe_set, members)
     targets: dict[Node, list[tuple[MemberPod, int]]] = {}
     for count in range(MAX_PODS, 0, -1):
         targets = {
@@ -98,6 +99,13 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     )
     limits = tuple((pod.region, pod.name, limit) for pod in members for limit in pod.traffic_limits)
     return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples, limits, tuple(between))
+
+
+def _unprobed_members(probe_set: ProbeSet, members: Sequence[MemberPod]) -> list[Gap]:
+    """No other node can answer for the connections of a database pod."""
+    hosts = {(pod.region, pod.node) for pod in members}
+    unprobed = (node for node in probe_set.unprobed if (node.region, node.name) in hosts)
+    return [Gap(node.region, "connections of a database pod", str(node), node=node.name) for node in unprobed]
 
 
 def _exchange_between_members(

@@ -95,7 +95,7 @@ def fake_mesh(case):
 
 
 def mesh_of(plan, clusters):
-    mesh = Clusters(SimpleNamespace(plan=plan, clusters=clusters), "cases")
+    mesh = Clusters(SimpleNamespace(plan=plan, clusters=clusters, unreachable=()), "cases")
     mesh.cluster = {each.region: each for each in clusters}.__getitem__
     return plan, mesh, clusters
 

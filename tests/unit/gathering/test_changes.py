@@ -149,6 +149,63 @@ def test_pod_that_is_unready_from_the_start_is_waited_for_only_if_it_is_new(trac
     assert len(tracker.changes) == changes
 
 
+DEAD = node("Unknown", reason="NodeStatusUnknown", creationTimestamp=START.isoformat())
+DEAD["status"]["conditions"][0]["lastTransitionTime"] = START.isoformat()
+
+
+def test_node_that_is_down_from_the_start_is_a_change_only_if_it_returns(tracker):
+    tracker.add_cluster([DEAD], [], at(1))
+    assert tracker.changes == []
+    tracker.update(NODES, DEAD, node(True), at(30))
+    assert [(each.start, each.end, each.completed) for each in tracker.changes] == [(at(1), at(30), True)]
+
+
+def replica(name, host, **fields):
+    owners = [{"kind": "ReplicaSet", "name": "coredns", "controller": True}]
+    return pod(name, ready=False, ownerReferences=owners, **fields) | {"spec": {"nodeName": host}}
+
+
+@pytest.mark.parametrize("before_run", [False, True])
+@pytest.mark.parametrize(("label", "changes"), [("node-role.kubernetes.io/control-plane", 0), ("spare", 1)])
+def test_eviction_from_a_node_that_was_down_is_no_change(tracker, before_run, label, changes):
+    nodes = [DEAD | {"metadata": {"name": "node-1", "labels": {label: ""}}}, node(True, name="node-2")]
+    old, new = replica("coredns-1", "node-1"), replica("coredns-2", "node-2")
+    evicted = replica("coredns-1", "node-1", deletionTimestamp=START.isoformat())
+    tracker.add_cluster(nodes, [new, evicted] if before_run else [old], START)
+    if not before_run:
+        tracker.update(PODS, old, evicted, at(1))
+        tracker.update(PODS, None, new, at(1))
+    assert len(tracker.changes) == changes
+    tracker.update(PODS, None, replica("coredns-3", "node-2"), at(2))
+    assert len(tracker.changes) == changes + 1
+
+
+@pytest.mark.parametrize(("needed", "ends"), [("is a route reflector", []), ("", [at(30)])])
+def test_node_that_was_lost_during_the_setup_is_not_waited_for(tracker, needed, ends):
+    tracker.lost_in_setup = {"node-1": needed}
+    tracker.update(NODES, node(True), DEAD, at(30))
+    assert [change.end for change in tracker.changes] == ends
+
+
+@pytest.mark.parametrize(
+    ("status", "event"),
+    [
+        ({"conditions": [{"type": "PodScheduled", "status": "False"}]}, ""),
+        ({}, "FailedMount"),
+        ({}, "FailedCreatePodSandBox"),
+        ({"containerStatuses": [{"state": {"waiting": {"reason": "CreateContainerConfigError"}}}]}, ""),
+        ({"containerStatuses": [{"state": {"waiting": {"reason": "CrashLoopBackOff"}}}]}, ""),
+    ],
+)
+def test_pod_that_is_stuck_from_the_start_is_a_change_only_if_it_recovers(log, status, event):
+    stuck = pod() | {"status": status}
+    tracker = ChangeTracker(PLAN, REGION, "run", log, lambda _: [{"involvedObject": {}, "reason": event}])
+    tracker.add_existing(PODS, stuck, at(5))
+    assert tracker.changes == []
+    tracker.update(PODS, stuck, pod(), at(30))
+    assert [(each.start, each.end, each.completed) for each in tracker.changes] == [(at(5), at(30), True)]
+
+
 def test_node_that_is_leaving_from_the_start_is_waited_for(tracker):
     tracker.add_existing(NODES, LEAVING, START)
     assert [change.end for change in tracker.changes] == [START + PROGRESS_DEADLINE]

@@ -167,7 +167,7 @@ def _first_match(rules: Sequence[SecurityRule], traffic: FlowSet) -> Iterator[Ru
 
 def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
     """Return `node_count`, less those of the planned nodes that are absent: their instances may be gone."""
-    present = sum(node.region == region.name for node in inventory.counted_nodes)
+    present = sum(node.region == region.name for node in inventory.running_nodes)
     if present and not region.max_node_count:  # the cluster may have shrunk
         return min(region.node_count, present)
     absent = sum(each.node.region == region.name for each in inventory.absent_nodes)

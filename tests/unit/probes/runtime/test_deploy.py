@@ -79,11 +79,11 @@ def test_restore_restarts_listeners(mesh, cluster):
         stop(cluster, restored)
 
 
-def test_unready_node_is_a_gap(mesh, cluster):
+def test_unready_node_gets_no_pod(mesh, cluster):
     cluster.collections["/api/v1/nodes"].append(node("east-3", ready="Unknown"))
     probe_set = deploy.create_probe_pods(mesh)
     assert {pod.node for pod in probe_set.pods} == {"east-1", "east-2"}
-    assert [gap.subject for gap in probe_set.gaps] == ["probe pods on node east-3"]
+    assert ([each.name for each in probe_set.unprobed], probe_set.gaps) == (["east-3"], ())
 
 
 def test_rejected_host_probe_is_a_gap(mesh, cluster, monkeypatch):

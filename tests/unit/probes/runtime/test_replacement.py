@@ -1,4 +1,4 @@
-"""Probe pods that are lost, and nodes that come, go or have no room."""
+"""Probe pods that are lost, and nodes that come, go or start no pod."""
 
 import time
 from concurrent.futures import CancelledError
@@ -8,9 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshproof.kube.errors import ApiError, PodGone
+from meshproof.kube.errors import ApiError, PodGone, ProbeError
 from meshproof.kube.nodes import UNSCHEDULABLE_TAINT
 from meshproof.model.errors import ObservationError
+from meshproof.model.facts.availability import State
 from meshproof.probes.observers.inventory import exclusion_reason
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.replacement import replace_lost_pods
@@ -85,7 +86,7 @@ def test_probe_pods_follow_the_nodes(mesh, cluster):
 def test_check_that_needs_a_pod_learns_why_a_region_has_none(mesh, cluster):
     before = deploy.deploy(mesh)
     cluster.collections[NODES] = [node("east-1", ready="Unknown")]
-    with pytest.raises(ObservationError, match="the node is not Ready"):
+    with pytest.raises(ObservationError, match="east-1 is not Ready"):
         PodChurn(mesh, replace_lost_pods(mesh, before)).probe_pods(on_host=False, inside="us-east-1")
 
 
@@ -95,24 +96,78 @@ def test_unreadable_cluster_keeps_its_pods(mesh, cluster):
     assert replace_lost_pods(mesh, before) == before
 
 
-def deploy_without_room(mesh, cluster, *nodes):
+def waiting(reason):
+    return {"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": reason}}}]}
+
+
+FULL = {"phase": "Failed", "reason": "OutOfpods", "message": "the node is full"}
+
+
+def deploy_with(status, mesh, cluster, *nodes, event="", on_host=False):
+    """Give the pods of some nodes a status and a warning; those with hostNetwork only if `on_host`."""
     created = deploy.create_probe_pods(mesh)
+    events = cluster.collections[f"{NAMESPACE}/events"] = []
     for pod in cluster.items(PODS):
-        if pod["spec"]["nodeName"] in nodes and not pod["spec"].get("hostNetwork"):
-            pod["status"] = {"phase": "Failed", "reason": "OutOfpods", "message": "the node is full"}
+        if pod["spec"]["nodeName"] in nodes and (on_host or not pod["spec"].get("hostNetwork")):
+            pod["status"] = status
+            events.append({"metadata": {}, "type": "Warning", "involvedObject": pod["metadata"], "reason": event})
     return deploy.wait_ready(mesh, created)
 
 
-def test_node_without_room_is_excluded_instead_of_leaving_gaps(mesh, cluster):
-    probe_set = deploy_without_room(mesh, cluster, "east-2")
+@pytest.mark.parametrize(
+    ("status", "event", "state", "watched_s"),
+    [
+        pytest.param(FULL, "", State.REJECTED, 20, id="full"),
+        pytest.param({"phase": "Failed", "reason": "Evicted"}, "", State.REJECTED, 20, id="DiskPressure"),
+        pytest.param(waiting("ErrImagePull"), "", State.IMAGE_NOT_PULLED, 20, id="image"),
+        pytest.param({"phase": "Pending"}, "", State.KUBELET_SILENT, 20, id="hung kubelet"),
+        pytest.param(waiting("ContainerCreating"), "FailedCreatePodSandBox", State.NO_SANDBOX, 30, id="no CNI"),
+        pytest.param(waiting("ContainerCreating"), "", State.STARTING, 90, id="slow pull, or no events"),
+    ],
+)
+def test_node_that_starts_no_pod_leaves_no_gap(mesh, cluster, status, event, state, watched_s):
+    cluster.watch = Mock(wraps=cluster.watch)
+    probe_set = deploy_with(status, mesh, cluster, "east-2", event=event)
     assert ({pod.node for pod in probe_set.pods}, probe_set.gaps) == ({"east-1"}, ())
-    assert exclusion_reason(mesh.fleet.plan.regions[0], node("east-2"), probe_set) == "no room for a probe pod"
+    assert [(each.name, each.problem.state) for each in probe_set.unprobed] == [("east-2", state)]
+    assert sum(call.kwargs["within"].seconds for call in cluster.watch.call_args_list) == watched_s
     assert replace_lost_pods(mesh, probe_set, redeploy=True) == probe_set
 
 
-def test_region_without_room_is_not_excluded(mesh, cluster):
-    probe_set = deploy_without_room(mesh, cluster, "east-1", "east-2")
-    assert ([gap.node for gap in probe_set.gaps], probe_set.full_nodes) == (["east-1", "east-2"], ())
+def test_node_is_probed_again_once_its_pod_has_started(mesh, cluster):
+    status = {"phase": "Pending"}
+    probe_set = deploy_with(status, mesh, cluster, "east-2")
+    status |= next(pod["status"] for pod in cluster.items(PODS) if pod["spec"]["nodeName"] == "east-1")
+    after = replace_lost_pods(mesh, probe_set, redeploy=True)
+    assert ({pod.node for pod in after.pods}, after.unprobed) == ({"east-1", "east-2"}, ())
+
+
+def test_pods_that_fit_nowhere_are_no_fault_of_the_nodes(mesh, cluster):
+    probe_set = deploy_with(FULL, mesh, cluster, "east-1", "east-2")
+    assert ([gap.node for gap in probe_set.gaps], probe_set.unprobed) == (["east-1", "east-2"], ())
+
+
+def test_image_that_no_node_can_pull_is_an_input_error(mesh, cluster):
+    cluster.collections[NODES].append(node("east-3", ready="Unknown"))
+    with pytest.raises(ProbeError, match=r"set probes\.image"):
+        deploy_with(waiting("ErrImagePull"), mesh, cluster, "east-1", "east-2", on_host=True)
+
+
+def test_run_goes_on_if_no_pod_gets_a_sandbox(mesh, cluster):
+    status = waiting("ContainerCreating")
+    probe_set = deploy_with(status, mesh, cluster, "east-1", "east-2", event="FailedCreatePodSandBox")
+    assert (probe_set.pods, len(probe_set.unprobed)) == ((), 2)
+    assert "has no pod sandbox" in str(probe_set.absence("us-east-1"))
+
+
+@pytest.mark.parametrize(("ready", "grace"), [("True", deploy.GRACE_SECONDS), ("False", 0)])
+def test_removal_does_not_depend_on_a_kubelet_that_is_down(mesh, cluster, ready, grace):
+    probe_set = deploy.deploy(mesh)
+    first, cluster.delete = probe_set.pods[0], Mock()
+    for pod in cluster.items(PODS):
+        pod["status"]["conditions"] = [{"type": "Ready", "status": ready}]
+    deploy.remove(mesh, probe_set)
+    cluster.delete.assert_any_call(deploy.pod_path(first), grace_seconds=grace)
 
 
 CORDONS = {
@@ -199,7 +254,7 @@ def test_node_that_is_cordoned_before_the_run(mesh, cluster, cordoned, database,
     for each in cluster.collections[NODES][:cordoned]:
         each["spec"] = CORDONS["kubectl"]
     member = {"metadata": {"name": "cockroachdb-0", "namespace": "us-east-1"}, "spec": {"nodeName": database}}
-    cluster.collections["/api/v1/namespaces/us-east-1/pods"] = [member]
+    cluster.collections["/api/v1/pods"] = [member]
     assert {pod.node for pod in deploy.deploy(mesh).pods} == probed
 
 
