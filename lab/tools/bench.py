@@ -66,6 +66,14 @@ METRICS = {
             "first_s": "the time until it prints a violation with its place",
         }.items()
     },
+    "down_healthy_s": "`meshproof run` with the file from `init` and the verifier's token, on a healthy lab",
+    "down_healthy_share": "its median divided by the baseline's",
+    "down_kubelet_s": "the same run while the kubelet of a database node hangs",
+    "down_kubelet_share": "its median divided by the baseline's",
+    "down_kubelet_first_s": "the time until it prints that the node is not Ready",
+    "down_kubelet_first_share": "its median divided by that of the baseline's whole run",
+    "down_region_s": "the same run while a region is powered off",
+    "down_region_growth": "its median divided by the healthy run's",
     "events_repeated_probes": "probes sent in repetitions, under `lab events` with the sample's number as its seed",
     "events_exit": "the exit code of that run",
     **{
@@ -141,6 +149,7 @@ class Bench:
         baseline: the commit or checkout to compare with, or "".
         commit: its abbreviated hash, once it has been measured.
         lab: the name of a running lab to use instead of new ones, or "".
+        runs: the samples that `down` takes in its one call.
     """
 
     profile: str
@@ -150,6 +159,7 @@ class Bench:
     baseline: str = ""
     commit: str = ""
     lab: str = ""
+    runs: int = 1
 
     def _trees(self) -> Iterator[tuple[Checkout, Samples]]:
         if self.baseline:
@@ -194,6 +204,15 @@ class Bench:
         for checkout, samples in self._trees():
             with self._lab(checkout) as (lab, _):
                 yield samples, bench_broken.measure(checkout, lab)
+
+    def down(self) -> Measurements:
+        """Time runs at the default tier while a node or a region is down. All samples share one lab."""
+        trees = dict(self._trees())
+        with self._lab(CURRENT) as (lab, _):
+            for checkout, sample in bench_broken.measure_down(list(trees), lab, self.runs):
+                print(f"down: {checkout.commit or 'working tree'}: {sample}", file=sys.stderr)
+                yield trees[checkout], sample
+        yield self.after, bench_broken.down_ratios(self.before, self.after)
 
     def events(self) -> Measurements:
         """Count the probes that are sent again while the lab changes. Both trees get the same seeds."""
@@ -295,6 +314,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "suites": partial(Bench.suites, name="suites"),
     "remote": partial(Bench.suites, name="remote"),
     "broken": Bench.broken,
+    "down": Bench.down,
     "events": Bench.events,
     "scale": Bench.scale,
     "gather": Bench.gather,
@@ -436,11 +456,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     # Clean up on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    bench, complete = Bench(options.profile, baseline=options.baseline, lab=options.lab), True
+    bench, complete = Bench(options.profile, baseline=options.baseline, lab=options.lab, runs=options.runs), True
     for name in options.only:
+        calls = 1 if name == "down" else options.runs
         try:
-            for run in range(1, options.runs + 1):
-                print(f"{name}: run {run} of {options.runs}", file=sys.stderr)
+            for run in range(1, calls + 1):
+                print(f"{name}: run {run} of {calls}", file=sys.stderr)
                 for samples, sample in BENCHMARKS[name](bench):
                     for key, value in sample.items():
                         samples.setdefault(key, []).append(value)

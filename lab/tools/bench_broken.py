@@ -1,22 +1,30 @@
-"""Time runs with a user's access on a Calico lab: healthy, and with faults that leave paths dead."""
+"""Time runs with a user's access on a Calico lab: healthy, with dead paths, and with something down."""
 
 import json
 import re
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
+from statistics import median
+from typing import Any
 
 from meshproof.lab.faults import catalogue
 from meshproof.lab.faults.control import LabControl, wait_for
-from meshproof.lab.faults.model import Fault, FaultError, PlantedFault
-from meshproof.lab.faults.steps.node import ip_add, node_location
+from meshproof.lab.faults.model import Control, Fault, FaultError, PlantedFault
+from meshproof.lab.faults.steps.node import hang_process, ip_add, node_is_not_ready, node_location
+from meshproof.lab.faults.steps.region import PowerOff
 from meshproof.lab.tools.bench_checkout import BenchError, Checkout
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
-from meshproof.lab.tools.prove import CONFIRM_TIMEOUT, HEAL_TIMEOUT, await_database
-from meshproof.lab.topology import LabTopology
+from meshproof.lab.tools.prove import await_database
+from meshproof.lab.topology import LabNode, LabTopology
 from meshproof.model.layer import Layer
+
+SETTLE_TIMEOUT = timedelta(minutes=5)
+"""For a fault to take effect, and for the lab to recover, which may include the boot of a region."""
 
 _WITH_TIMES = '{ echo; "$@" 2>&1; } | while IFS= read -r line; do echo "$(date +%s.%N) $line"; done'
 _FIRST_VIOLATION = re.compile(r"^(\S+) (\S+ first violation: |Root cause)", re.M)
@@ -45,6 +53,84 @@ def measure(checkout: Checkout, lab: str) -> dict[str, float]:
         raise BenchError(str(error)) from error
 
 
+def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tuple[Checkout, dict[str, float]]]:
+    """Yield `runs` samples of each tree, in turns: healthy, and with a hung kubelet. Each fault is planted once.
+
+    The last tree is the working tree. Only it also runs with a region powered off. Raises as `measure`.
+    """
+    control, current = LabControl(lab), trees[-1]
+    region = control.topology.regions[0]
+    node = region.nodes[-1]
+    cause = re.compile(rf"^(\S+) .*{node.name}.* not Ready", re.M)
+    down = partial(Fault, layer=Layer.AVAILABILITY, requirement="NET-ADDR-013")
+    steps = _PreventEvictions(node), hang_process(node, "kubelet")
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch,
+            default_access(control, Path(scratch)) as access,
+        ):
+
+            def run(tree: Checkout, exit_code: int) -> tuple[float, float]:
+                return _run(tree, access, Path(tempfile.mkdtemp(dir=scratch)), exit_code=exit_code, cause=cause)
+
+            for tree in list(trees) * runs:
+                yield tree, {"down_healthy_s": run(tree, 0)[0]}
+            with _planted(
+                down("hung-kubelet", "a kubelet hangs", steps=steps, confirm=node_is_not_ready(node)), control
+            ):
+                for tree in list(trees) * runs:
+                    _reset_transition_time(control, node)
+                    seconds, first = run(tree, 1)
+                    yield tree, {"down_kubelet_s": seconds, "down_kubelet_first_s": first}
+            with _planted(down("lost-region", "a region is powered off", steps=(PowerOff(region),)), control):
+                for _ in range(runs):
+                    yield current, {"down_region_s": run(current, 1)[0]}
+    except (FaultError, ValueError) as error:
+        raise BenchError(str(error)) from error
+
+
+def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -> dict[str, float]:
+    """Compare the medians of the samples of `measure_down`. `before` is empty without a baseline."""
+    pairs = {
+        "down_healthy_share": (after["down_healthy_s"], before.get("down_healthy_s")),
+        "down_kubelet_share": (after["down_kubelet_s"], before.get("down_kubelet_s")),
+        "down_kubelet_first_share": (after["down_kubelet_first_s"], before.get("down_kubelet_s")),
+        "down_region_growth": (after["down_region_s"], after["down_healthy_s"]),
+    }
+    return {name: median(samples) / median(base) for name, (samples, base) in pairs.items() if base}
+
+
+@dataclass(frozen=True)
+class _PreventEvictions:
+    """Keep the pods on a node that is not Ready. After five minutes, later samples would find them elsewhere."""
+
+    node: LabNode
+
+    def apply(self, control: Control) -> dict[str, Any]:
+        pods = control.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {}
+        saved = {}
+        for pod in pods["items"]:
+            path = "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"])
+            tolerations = pod["spec"].get("tolerations", [])
+            unlimited = [{key: each[key] for key in each.keys() - {"tolerationSeconds"}} for each in tolerations]
+            if unlimited != tolerations:
+                control.patch(self.node.region, path, {"spec": {"tolerations": unlimited}})
+                saved[path] = tolerations
+        return saved
+
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        for path, tolerations in saved.items():
+            control.patch(self.node.region, path, {"spec": {"tolerations": tolerations}})
+
+
+def _reset_transition_time(control: LabControl, node: LabNode) -> None:
+    """Make the node look as if it had just stopped being Ready, so that every sample starts from the same state."""
+    path = f"/api/v1/nodes/{node.name}/status"
+    now = {"lastTransitionTime": datetime.now(UTC).strftime("%FT%TZ")}
+    conditions = (control.get(node.region, path) or {})["status"]["conditions"]
+    control.patch(node.region, path, {"status": {"conditions": [each | now for each in conditions]}})
+
+
 def _faults(lab: LabTopology) -> dict[str, Fault]:
     known = {fault.name: fault for fault in catalogue(lab)}
     if "route-withheld-from-one-node" not in known:
@@ -68,20 +154,27 @@ def _planted(fault: Fault, control: LabControl) -> Iterator[None]:
     planted = PlantedFault(fault, control)
     try:
         planted.apply()
-        wait_for(partial(fault.confirm, control), CONFIRM_TIMEOUT, f"{fault.name} to take effect")
+        wait_for(partial(fault.confirm, control), SETTLE_TIMEOUT, f"{fault.name} to take effect")
         yield
     finally:
         planted.heal()
-    control.wait_healthy(HEAL_TIMEOUT)
+    control.wait_healthy(SETTLE_TIMEOUT)
     await_database(control)
 
 
-def _run(checkout: Checkout, access: DefaultAccess, reports: Path, *, exit_code: int) -> tuple[float, float]:
-    """Return the seconds until the end of the README's command, and until it printed a violation with its place."""
+def _run(
+    checkout: Checkout,
+    access: DefaultAccess,
+    reports: Path,
+    *,
+    exit_code: int,
+    cause: re.Pattern[str] = _FIRST_VIOLATION,
+) -> tuple[float, float]:
+    """Return the seconds until the end of the README's command, and until it printed the `cause`."""
     command = (checkout.python, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
     timing = checkout.run("sh", "-c", _WITH_TIMES, "sh", "env", f"KUBECONFIG={access.kubeconfig}", *command)
     report = reports / "latest/compliance.json"
     if not report.exists() or json.loads(report.read_text())["run"]["exit"] != exit_code:
         raise BenchError(f"a run in {checkout.root} did not exit with {exit_code}:\n{timing.output[-4000:]}")
-    start, first = float(timing.output.split()[0]), _FIRST_VIOLATION.search(timing.output)
+    start, first = float(timing.output.split()[0]), cause.search(timing.output)
     return timing.wall_s, float(first[1]) - start if first else timing.wall_s

@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from meshproof.lab.tools import bench
+from meshproof.lab.tools.bench_broken import down_ratios
 from meshproof.lab.tools.bench_checkout import BenchError, count_pod_creations, export_baseline
 from meshproof.lab.tools.bench_relay import delayed_environment
 from tests.unit.probes.request_counter import WRAPPERS
@@ -31,6 +32,20 @@ def test_nothing_is_compared_without_a_baseline(monkeypatch: pytest.MonkeyPatch)
     results = bench.Bench("aws-calico", after={"test_s": [5, 6]})
     assert list(results.make("test")) == [(results.after, {"test_s": 7})]
     assert bench.as_markdown(bench.as_data(results, {})).endswith("| test_s | `make test` | 5.5 | 5, 6 |\n")
+
+
+def test_runs_with_something_down_are_compared_by_their_medians() -> None:
+    before = {"down_healthy_s": [100.0], "down_kubelet_s": [300.0, 400.0, 900.0]}
+    after = {
+        "down_healthy_s": [80.0],
+        "down_kubelet_s": [100.0],
+        "down_kubelet_first_s": [4.0],
+        "down_region_s": [96.0],
+    }
+    ratios = down_ratios(before, after)
+    assert list(ratios.values()) == [0.8, 0.25, 0.01, 1.2]
+    assert ratios.keys() | after.keys() <= bench.METRICS.keys()
+    assert down_ratios({}, after) == {"down_region_growth": 1.2}
 
 
 def test_report_names_changed_verdicts() -> None:
