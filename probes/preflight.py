@@ -83,7 +83,7 @@ def database_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:
 
 
 def check(clusters: Clusters) -> None:
-    """Verify that every cluster responds and grants the required permissions, and that test pods are safe to create.
+    """Verify that every reachable cluster grants the required permissions, and that test pods are safe to create.
 
     Raises:
         MissingPermissions: lists the missing permissions and the remedy for each cluster.
@@ -91,14 +91,14 @@ def check(clusters: Clusters) -> None:
             `require_probe_traffic`.
     """
     errors = [
-        error for _, error in clusters.each_region(lambda cluster: require_permissions(clusters, cluster)) if error
+        error for _, error in clusters.each_reachable(lambda cluster: require_permissions(clusters, cluster)) if error
     ]
     for error in errors:
         if not isinstance(error, MissingPermissions):
             raise error
     if errors:
         raise MissingPermissions("\n".join(map(str, errors)))
-    results = clusters.each_region(lambda cluster: check_namespaces(clusters, cluster))
+    results = clusters.each_reachable(lambda cluster: check_namespaces(clusters, cluster))
     if conflicts := [str(error) for _, error in results if error]:
         raise ProbeError("\n".join(conflicts))
     require_probe_traffic(clusters)

@@ -23,12 +23,19 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
         remedy = 'edit the kubeconfig; "Verify existing clusters" in the manual lists the supported settings'
         raise error_type(str(error), remedy=remedy) from None
     except ApiError as error:
-        what, cause, remedy = _explain(error, handle)
-        status = f"{error.status} {responses.get(error.status, '')}: " if error.status else ""
-        observed = f"{status}{error.reason} ({error.request})"
-        raise error_type(what, where=cluster.description, observed=observed, cause=cause, remedy=remedy) from None
+        raise explain_error(error, cluster, handle, error_type) from None
     except ProbeError as error:
         raise error_type("a command in a pod failed", where=handle.region, observed=str(error)) from None
+
+
+def explain_error(
+    error: ApiError, cluster: Cluster, handle: ClusterHandle, error_type: type[ProvisionError]
+) -> ProvisionError:
+    """Return the error of a request with its likely cause and remedy."""
+    what, cause, remedy = _explain(error, handle)
+    status = f"{error.status} {responses.get(error.status, '')}: " if error.status else ""
+    observed = f"{status}{error.reason} ({error.request})"
+    return error_type(what, where=cluster.description, observed=observed, cause=cause, remedy=remedy)
 
 
 def _kubectl_version(handle: ClusterHandle) -> str:

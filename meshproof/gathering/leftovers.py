@@ -5,7 +5,7 @@ from contextlib import closing
 from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiError, ProbeError
+from meshproof.kube.errors import ApiError, ClusterUnreachable, ProbeError
 from meshproof.logs import ignore_errors, log
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.resources import KubeResource, Resource, ResourceEvent, SqlDatabase
@@ -46,6 +46,9 @@ def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Ite
         left = pending[region] if isinstance(found, ProbeError) else _without_garbage(found, created)
         for each in left:
             log.warning("not removed: %s", each)
+        if left and isinstance(found, ClusterUnreachable):
+            yield f"possibly {_describe(left)} (in {region}, which is unreachable); pods expire by themselves"
+            continue
         for remedy, resources in grouped((_remedy(each), each) for each in left).items():
             yield f"{_describe(resources)} (in {region}); {remedy}"
 

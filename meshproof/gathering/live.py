@@ -16,10 +16,12 @@ from meshproof.gathering import database_readiness
 from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import DROP_ATTEMPTS, drop_leftover_databases, leftover_databases, leftover_objects
 from meshproof.gathering.monitor import ChangeMonitor
+from meshproof.gathering.on_demand import journal_probes
 from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
 from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.stop_condition import sample_first_pods
-from meshproof.kube.errors import ProbeError
+from meshproof.gathering.unreachable import ClusterWatch, find_unreachable, responds
+from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.kube.objects import is_ready
 from meshproof.logs import ignore_errors, log
 from meshproof.model.bugs import is_bug, report_bug
@@ -31,6 +33,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.resources import ResourceEvent
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.polling import poll
 from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
@@ -46,11 +49,11 @@ from meshproof.probes.runtime.replacement import replace_lost_pods
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
-from meshproof.provision.outages.journal import Journal, journal_of, journals_of, run_journal, run_journals
-from meshproof.provision.outages.probe_pods import DeleteProbePods
+from meshproof.provision.outages.journal import Journal, journal_of, journals_of
 from meshproof.provision.outages.recovery import exclusive_disruption, recorded_outages
 from meshproof.provision.progress import Progress
 from meshproof.provision.provider import Provider, allow_disruption, provider_for
+from meshproof.provision.providers.attach import AttachProvider, planned_fleet
 from meshproof.storage.changes import ChangeLog
 from meshproof.storage.facts import facts_file, lock_path, read_facts
 from meshproof.storage.files import write_json, write_text
@@ -59,6 +62,7 @@ from meshproof.storage.run_folder import ENVIRONMENT, Run
 from meshproof.storage.run_log import read_events
 from meshproof.storage.selection import read_selection
 from meshproof.storage.serialization import from_json, to_json
+from meshproof.storage.unreachable import add_unreachable, read_unreachable
 
 F = TypeVar("F")
 
@@ -85,6 +89,7 @@ class LiveSource:
         self.environment = environment.name
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
         self.first_database_pods: list[PodSample] = []
+        self.announce: Callable[[str], None] = partial(log.warning, "%s")
         self._config = environment
         self._keep = keep
         self._closed = False
@@ -121,7 +126,8 @@ class LiveSource:
             if self._keep:
                 config = self.provider.persist(config, progress=progress, needs=needs)
             self._journals = list(journals_of(config.name))  # an outage in one of them may be why `up` fails
-            fleet = self.provider.up(config, folder=folder, progress=progress, needs=needs)
+            provider = self._provider_of_reachable(run)
+            fleet = provider.up(config, folder=folder, progress=progress, needs=needs)
             self._up = fleet
             self._undo.append(lambda: self._down(fleet))
             self._journals = [journal_of(fleet)]
@@ -132,6 +138,7 @@ class LiveSource:
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
             self._monitor = monitor = ChangeMonitor(self.clusters(run, fleet), ChangeLog(run))
             ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
+            ready.add_done_callback(lambda _: self._watch_clusters(run, fleet))
             identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             self._undo.append(partial(self._drop_databases, run, fleet))
@@ -144,6 +151,27 @@ class LiveSource:
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
 
+    def _provider_of_reachable(self, run: Run) -> Provider:
+        """A provider that creates its clusters needs all of them."""
+        if not isinstance(self.provider, AttachProvider) or self._config.provider.kind != "attach":
+            return self.provider
+        for cluster in find_unreachable(planned_fleet(self._config), self.announce):
+            self._give_up(run, cluster)
+        return AttachProvider(unreachable=read_unreachable(run))
+
+    def _give_up(self, run: Run, cluster: UnreachableCluster) -> None:
+        add_unreachable(run, cluster)
+        self.announce(f"{cluster}; going on without it")
+
+    def _watch_clusters(self, run: Run, fleet: Fleet) -> None:
+        ClusterWatch(
+            self.clusters(run, fleet),
+            probe_set=lambda: self.probe_set(run) if run.probes.exists() else None,
+            is_active=lambda: not (self._closed or ChangeLog(run).closed),
+            say=self.announce,
+            give_up=partial(self._give_up, run),
+        ).start()
+
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
         self._closed = True
@@ -155,6 +183,7 @@ class LiveSource:
         errors: list[BaseException] = []
         # Heal first, even with --keep: a crashed worker may have left an outage in effect.
         steps: list[Callable[[], object]] = [
+            self._readmit_clusters,
             self._lease.close,
             *reversed(undo),
             partial(self._find_leftovers, run, self._up),
@@ -175,6 +204,14 @@ class LiveSource:
             self._clusters = None
         if errors:
             raise errors[0]
+
+    def _readmit_clusters(self) -> None:
+        """Let the cleanup use the clusters that were given up during the run, and have returned."""
+        if self._up is None or (clusters := self._clusters) is None:
+            return
+        given_up = [each for each in clusters.unreachable if each.during_run]
+        silent = [each for each in given_up if not responds(clusters.fleet.cluster(each.region))]
+        clusters.read_unreachable = lambda: (*clusters.fleet.unreachable, *silent)
 
     def _forget_changes(self) -> None:
         """Keep only the provider's teardown: outages and probe pods have ended with the environment."""
@@ -292,6 +329,7 @@ class LiveSource:
             self._clusters.policies = lambda: _gathered(run, "policies", Policies)
             self._clusters.reachability = partial(_await_reachability, run)
             self._clusters.database_condition = partial(self._database_condition, run, fleet)
+            self._clusters.read_unreachable = partial(read_unreachable, run)
             self._clusters.before_delete = ChangeLog(run).announce_deletion
             self._clusters.pod_ip_lock = partial(hold_pod_ip_lock, fleet, exclusive=False)
             self._clusters.bulk_traffic = partial(reserve_network, run, NetworkUse.BULK)
@@ -301,8 +339,11 @@ class LiveSource:
         return self._clusters
 
     def probe_set(self, run: Run) -> ProbeSet:
-        """Return the probe pods as they were last deployed."""
-        return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
+        """Return the probe pods as they were last deployed, without those of unreachable clusters."""
+        probe_set = from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
+        for each in read_unreachable(run):
+            probe_set = probe_set.without(each.region, ClusterUnreachable(each.region, each.lost))
+        return probe_set
 
     def intact_probe_set(self, run: Run, fleet: Fleet) -> ProbeSet:
         """Like `probe_set`, but first replace the pods that were lost. All processes of the run share the result."""
@@ -341,7 +382,7 @@ class LiveSource:
 
     def _take_lease(self, run: Run, fleet: Fleet, progress: Progress) -> None:
         disrupts = any(check.disruptive for check in read_selection(run))
-        if disrupts and Capability.DISRUPTION in fleet.capabilities:
+        if disrupts and Capability.DISRUPTION in fleet.capabilities and not fleet.unreachable:
             progress.stage("Lease for disruptions")
             self._lease.enter_context(exclusive_disruption(fleet, holder=deploy.run_label(run.id)))
         elif regions := recorded_outages(fleet):
@@ -363,11 +404,14 @@ class LiveSource:
             self.first_database_pods = sample_first_pods(fleet, run)
             journal = journal_probes(fleet, deploy.run_label(run.id))
             self._journals.append(journal)
-            self._undo.append(journal.heal)  # for the pods of an interrupted deployment, and those that `remove` missed
+            # For the pods of an interrupted deployment, and those that `remove` missed.
+            self._undo.append(partial(_remove_remaining_pods, journal, clusters))
             deployed = deploy.create_probe_pods(clusters, fleet.probes_per_node, ttl)
 
             def remove() -> None:
                 deploy.remove(clusters, deployed)
+                if any(each.during_run for each in clusters.unreachable):
+                    return
                 with ignore_errors("deleting the journal of the probe pods", OSError):
                     journal.path.unlink()
 
@@ -409,21 +453,13 @@ def _await_reachability(run: Run) -> ReachabilityMatrix | None:
         return _gathered(run, "reachability", ReachabilityMatrix)
 
 
-def journal_probes(fleet: Fleet, run: str) -> Journal:
-    """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
-
-    Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
-    """
-    for earlier in run_journals(fleet):
-        with ignore_errors("deleting the probe pods of a killed run", OutageError):
-            earlier.heal_abandoned()
-    journal = run_journal(fleet, run)
-    rollbacks = tuple(
-        DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters
-    )
-    with ignore_errors("journaling the probe pods", OutageError):
-        journal.write(fleet.plan.name, f"probe pods of run {run}", rollbacks)
-    return journal
+def _remove_remaining_pods(journal: Journal, clusters: Clusters) -> None:
+    """Apply the journal of the probe pods. It keeps the clusters that still do not respond, for the next run."""
+    if not clusters.unreachable:
+        journal.heal()
+        return
+    for region in clusters.reachable_regions:
+        journal.heal(region)
 
 
 def wait_for_nodes(clusters: Clusters, environment_ready: Future[None]) -> None:

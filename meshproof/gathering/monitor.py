@@ -4,7 +4,7 @@ import math
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
@@ -21,7 +21,7 @@ from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import excluding_label, is_unreachable
 from meshproof.kube.objects import is_ready
 from meshproof.kube.pod_status import warning_events
-from meshproof.kube.view import NODES, PODS, ClusterView
+from meshproof.kube.view import MAX_AGE, NODES, PODS, ClusterView
 from meshproof.logs import ignore_errors, log
 from meshproof.model.changes import RESUME_TIME, ClusterChange, Dependency
 from meshproof.model.plan import Plan
@@ -218,6 +218,16 @@ class ChangeTracker:
                 log.info("observed a change in %s", change)
                 self._changes.append(replace(change, end=now, completed=True, tentative=False))
 
+    def abandon(self, now: datetime, regions: Collection[str]) -> None:
+        """If its cluster is among the unreachable `regions`, end all changes, so that no repetition waits for one."""
+        if self._region not in regions:
+            return
+        for subject in list(self._unfinished):
+            self._end(subject, now, completed=False)
+        if (change := self._disconnection) and change.tentative:
+            # A view notices this late that its server has gone silent.
+            self._disconnection = replace(change, start=change.start - MAX_AGE, end=now, tentative=False)
+
     def _dependency(self, kind: str, item: KubeObject) -> Dependency | None:
         if kind == PODS:
             return lifecycle.dependency_of(item, self._plan, self._region, self._run)
@@ -273,7 +283,7 @@ class ChangeMonitor:
     def start(self) -> None:
         """Start following the clusters."""
         threading.Thread(target=self._keep_flushing, name="changes", daemon=True).start()
-        for region in self._clusters.regions:
+        for region in self._clusters.reachable_regions:
             threading.Thread(target=self._follow, args=(region,), name=f"changes-{region}", daemon=True).start()
 
     def end_setup(self, probe_set: ProbeSet) -> None:
@@ -319,7 +329,7 @@ class ChangeMonitor:
             self._stopped.wait(pause.total_seconds())
 
     def _follow(self, region: str) -> None:
-        while self._running:
+        while self._running and region in self._clusters.reachable_regions:
             next_attempt = time.monotonic() + RECONNECT_INTERVAL.total_seconds()
             with ignore_errors(f"following the changes of {region}", ProbeError, OSError):
                 view = self._connect(region)
@@ -346,6 +356,7 @@ class ChangeMonitor:
     def _read_updates(self, view: ClusterView, tracker: ChangeTracker) -> None:
         now = datetime.now(UTC)
         tracker.set_connected(now, connected=view.is_current(PODS, NODES) or view.is_watch_denied(PODS, NODES))
+        tracker.abandon(now, [each.region for each in self._clusters.unreachable])
         for kind in (NODES, PODS):
             for update in view.changes(kind, self._read_until[view, kind]):
                 tracker.update(kind, update.before, update.after, now)

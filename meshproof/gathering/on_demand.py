@@ -4,11 +4,12 @@ import secrets
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from itertools import product
 
 from meshproof.gathering.dry_run import Diagnostic
-from meshproof.gathering.live import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
+from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import NodeKey, escape_controls
 from meshproof.probes.database.factory import member_cache
@@ -16,6 +17,26 @@ from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
+from meshproof.provision.outages import OutageError
+from meshproof.provision.outages.journal import Journal, run_journal, run_journals
+from meshproof.provision.outages.probe_pods import DeleteProbePods
+
+
+def journal_probes(fleet: Fleet, run: str) -> Journal:
+    """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
+
+    Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
+    """
+    for earlier, handle in product(run_journals(fleet), fleet.reachable):
+        with ignore_errors("deleting the probe pods of a killed run", OutageError):
+            earlier.heal_abandoned(handle.region)
+    journal = run_journal(fleet, run)
+    rollbacks = tuple(
+        DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.reachable
+    )
+    with ignore_errors("journaling the probe pods", OutageError):
+        journal.write(fleet.plan.name, f"probe pods of run {run}", rollbacks)
+    return journal
 
 
 @contextmanager

@@ -40,6 +40,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.run_folder import Run
 from meshproof.storage.safety import last_outage, stop_disruptions
+from meshproof.storage.unreachable import read_unreachable
 
 POLL_INTERVAL = timedelta(seconds=10)
 """CockroachDB refreshes its metrics no faster."""
@@ -268,12 +269,12 @@ def wait_for_degradation(
 ) -> str:
     """Poll until the stop condition trips, and return the reason; return "" once `finished` is set."""
     condition = StopCondition(plan, first_pods)
-    outage = last_outage(run)
+    outage = last_outage(run), read_unreachable(run)
     while True:
         # The outage runner knows which effects are predicted, and watches the database until it has recovered.
         result = None if last_outage(run).active else poll()
-        previous, outage = outage, last_outage(run)
-        if result is None or outage != previous:  # an outage may have begun during the poll
+        previous, outage = outage, (last_outage(run), read_unreachable(run))
+        if result is None or outage != previous:  # an outage began during the poll, or a region was lost
             condition = StopCondition(plan)
         elif reason := condition.evaluate(result, time.monotonic()):
             return reason
@@ -321,6 +322,7 @@ class DatabaseWatch:
         with ignore_errors("watching the database", OSError), ExitStack() as stack:
             # Separate clients keep failed polls out of the observers' retry counts.
             clusters = stack.enter_context(closing(Clusters(fleet, self._run.id)))
+            clusters.read_unreachable = partial(read_unreachable, self._run)
             clusters.deadline = -math.inf  # to wait for one API server would suspend the polls of all regions
             tunnels = Tunnels(clusters, probe_set())
             database = None

@@ -140,6 +140,10 @@ class Cluster:
     def _require_container(self, namespace: str, pod: str, container: str | None) -> None:
         """A subclass that follows the pods may raise NotRunning."""
 
+    def ping(self) -> None:
+        """Send one request, without retries. Raises ApiError."""
+        self._send("GET", "/version", {}, None)
+
     def get(self, path: str, **query: str) -> KubeObject:
         """Return the object at an API path."""
         return self._request("GET", path, query)

@@ -1,7 +1,15 @@
 """A cluster without which a run goes on, and what the other regions have observed of its region."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+
+from meshproof.model.formatting import format_list
+from meshproof.model.layer import Layer
+from meshproof.model.subjects import Location, RegionRef, locate
+from meshproof.model.verdict import Decision, Finding, GapReason, Status, Verdict, conclude, with_findings
+
+REQUIREMENT = "NET-ADDR-013"
+"""The requirement under which such a cluster is reported."""
 
 
 @dataclass(frozen=True)
@@ -26,7 +34,77 @@ class UnreachableCluster:
         """Whether the region is down or cut off. Otherwise only its API server is known to be unreachable."""
         return bool(self.silent) and not self.answering
 
+    @property
+    def observed(self) -> str:
+        """Its state with the evidence, to follow the name of the region."""
+        sources = format_list(self.asked_from)
+        if self.lost:
+            state = "was lost during the run" if self.during_run else "is lost"
+            evidence = f"probes from {sources} get no answer from its {format_list(self.silent)}"
+            return f"the region {state}: its API server is unreachable, and {evidence}"
+        if self.answering:
+            evidence = f"probes from {sources} reach its {format_list(self.answering, limit=5)}"
+            return f"its API server is unreachable from here, but the region is up: {evidence}"
+        return "its API server is unreachable from here, and no probe shows whether the region is up"
+
+    @property
+    def remedy(self) -> str:
+        """What to do, in full sentences."""
+        if self.lost:
+            return (
+                f"Restore the machines of {self.region} or its network; see your provider's status. "
+                "Until then, restart and drain nothing in the other regions."
+            )
+        return f"Check the API server of {self.region}, its address in the kubeconfig, and any firewall, proxy or VPN."
+
+    def as_finding(self) -> Finding:
+        """Return a violation if the region is lost, and otherwise a gap."""
+        finding = Finding(RegionRef(self.region), "to respond", self.observed, remedy=self.remedy)
+        if self.lost:
+            return replace(finding, layer=Layer.AVAILABILITY, decision=Decision(Status.FAILS, "a region is lost"))
+        return replace(finding, reason=GapReason.UNOBSERVED, decision=Decision(Status.UNDECIDED, "facts are missing"))
+
+    def __str__(self) -> str:
+        return f"{self.region}: {self.observed}"
+
+
+def unreachable_verdict(clusters: Sequence[UnreachableCluster]) -> Verdict:
+    """Return a verdict that has one decided finding for each of the clusters."""
+    return conclude(
+        expected="every cluster responds",
+        examined=0,
+        violations=[each.as_finding() for each in clusters if each.lost],
+        gaps=[each.as_finding() for each in clusters if not each.lost],
+    )
+
 
 def lost_regions(clusters: Iterable[UnreachableCluster]) -> frozenset[str]:
     """Return the names of the regions that are `lost`."""
     return frozenset(each.region for each in clusters if each.lost)
+
+
+def attribute_to_lost(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
+    """Give the violations that depend on a lost region its cause and remedy. A check would suspect their other end."""
+    for cluster in clusters:
+        if cluster.lost and verdict.violations:
+            violations = [_attributed(each, cluster) for each in verdict.violations]
+            verdict = with_findings(verdict, violations, verdict.gaps)
+            if all(each.remedy == cluster.remedy for each in violations):
+                verdict = replace(verdict, cause=violations[0].cause, remedy=cluster.remedy)
+    return verdict
+
+
+def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
+    has_own_cause = finding.setting or finding.layer is Layer.AVAILABILITY
+    if has_own_cause or not _depends_on(locate(finding.subject), cluster.region):
+        return finding
+    cause = f"{cluster.region} is lost"
+    return replace(finding, cause=cause, remedy=cluster.remedy, symptom_of=REQUIREMENT, effects=())
+
+
+def _depends_on(location: Location, region: str) -> bool:
+    """Return whether a location is in the region or has an end there, and includes no path between other regions."""
+    sources = {each.region for each in location.places}
+    if location.targets:
+        return {region} in (sources, {each.region for each in location.targets})
+    return region in sources and len(sources) <= 2

@@ -81,6 +81,7 @@ class Gate:
         today: the day (UTC) against which waivers expire.
         requested: the ids and areas given by ``--requirement``; they replace the scope.
         filters: the arguments that limit the run to some of the checks or findings.
+        mandatory: the ids that are in scope whatever the file and the command line say.
     """
 
     results: RunResults
@@ -90,6 +91,7 @@ class Gate:
     today: date
     requested: tuple[str, ...] = ()
     filters: tuple[str, ...] = ()
+    mandatory: tuple[str, ...] = ()
 
     def in_scope(self, row: RequirementResult) -> bool:
         """Return whether the run has to verify this requirement."""
@@ -98,7 +100,7 @@ class Gate:
     def _in_scope(self, requirement: Requirement, outcome: Outcome, *, opt_in: bool) -> bool:
         if outcome is Outcome.NOT_APPLICABLE:
             return False
-        if requirement.id in self.requested:
+        if requirement.id in (*self.requested, *self.mandatory):
             return True
         if self.requested:
             return self._is_in_requested_area(requirement, opt_in=opt_in)

@@ -12,6 +12,7 @@ from meshproof.model.verdict import Verdict
 from meshproof.reporting.aggregation import CheckResult, aggregate_results
 from meshproof.reporting.gate import Gate
 from meshproof.reporting.outages import REPORTS, write_report
+from meshproof.reporting.unreachable import with_unreachable
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.facts import OUTAGE_PREFIX, facts_file, write_facts
 from meshproof.storage.manifest import write_manifest
@@ -44,6 +45,7 @@ def watch_gate(
         result = CheckResult.of(f"suites/survival/watch.py::{requirement}", requirement, verdict)
         checks.append(replace(result, evidence=evidence, waivers=applied))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
-    verified = replace(catalogue, requirements=catalogue.select(verdicts), questions=())
-    results = aggregate_results(verified, selected, checks, lost={}, fleet=fleet, narrowed=False)
+    reported, phases = with_unreachable(selected, checks, fleet.unreachable)
+    verified = replace(catalogue, requirements=catalogue.select([each.requirement for each in phases]), questions=())
+    results = aggregate_results(verified, reported, phases, lost={}, fleet=fleet, narrowed=False)
     return Gate(results, "must", GateScope(), waivers, today)

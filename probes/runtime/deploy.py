@@ -249,7 +249,7 @@ def restore(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
 
 
 def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = False) -> None:
-    """Delete a run's pods in every cluster, and a temporary namespace that no other pod uses, unless `keep_namespace`.
+    """Delete a run's pods in every reachable cluster, and an unused temporary namespace, unless `keep_namespace`.
 
     Raises:
         ProbeError: a deletion failed. The remaining pods exit when they expire.
@@ -265,7 +265,7 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
         if not keep_namespace:
             release_namespace(cluster, probe_set.namespace)
 
-    failures = [error for _region, error in clusters.each_region(clear) if isinstance(error, ProbeError)]
+    failures = [error for _region, error in clusters.each_reachable(clear) if isinstance(error, ProbeError)]
     if failures:
         raise failures[0]
 
@@ -292,7 +292,7 @@ def delete_expired(clusters: Clusters) -> tuple[str, ...]:
         return removed
 
     deleted: list[str] = []
-    for _region, outcome in clusters.each_region(clear):
+    for _region, outcome in clusters.each_reachable(clear):
         if isinstance(outcome, ProbeError):
             raise outcome
         deleted += outcome

@@ -177,6 +177,12 @@ class ProbeSet:
         """Return the names of a region's nodes whose kubelets have ignored a probe pod."""
         return {name for name, problem in self.problems(region).items() if problem.state is State.KUBELET_SILENT}
 
+    def without(self, region: str, error: ProbeError) -> ProbeSet:
+        """Return the set with one gap in place of a region's pods."""
+        pods = tuple(pod for pod in self.pods if pod.region != region)
+        gaps = (gap for gap in self.gaps if gap.region != region)
+        return replace(self, pods=pods, gaps=(Gap.of(region, "probe pods", error), *gaps))
+
     def absence(self, region: str) -> ObservationError:
         """Explain why a region has no probe pod, with the first error of the deployment."""
         text = f"no probe pod is ready in {region}"

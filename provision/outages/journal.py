@@ -198,10 +198,10 @@ class Journal:
         _fsync_directory(self.path.parent)
         return True
 
-    def heal_abandoned(self) -> tuple[str, ...]:
-        """Heal the outage unless another live process owns it. Raises OutageError."""
+    def heal_abandoned(self, region: str = "") -> tuple[str, ...]:
+        """Like `heal`, unless another live process owns the outage."""
         entry = self.read()
-        return () if entry is None or entry.has_other_live_owner else self.heal()
+        return () if entry is None or entry.has_other_live_owner else self.heal(region)
 
     def _store(self, entry: JournalEntry) -> None:
         data: dict[str, Any] = {

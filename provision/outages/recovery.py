@@ -272,7 +272,7 @@ def _wait_for_database(fleet: Fleet, handle: ClusterHandle, *, within: timedelta
 
 def recorded_outages(fleet: Fleet) -> list[str]:
     """Return the regions whose Lease has rollbacks, as far as the Leases can be read. Nothing is changed."""
-    found = map_concurrently(lambda each: rollbacks_in(read_lease(each), each), fleet.clusters, catch=OutageError)
+    found = map_concurrently(lambda each: rollbacks_in(read_lease(each), each), fleet.reachable, catch=OutageError)
     return [handle.region for handle, rollbacks in found if rollbacks and not isinstance(rollbacks, OutageError)]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,6 +22,7 @@ from meshproof.model.fleet import (
 )
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Cni
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import has_extra
@@ -52,9 +53,14 @@ CNI_CAPABILITIES = {
 
 @dataclass(frozen=True)
 class AttachProvider:
-    """Implements `meshproof.provision.provider.Provider` without creating or deleting resources."""
+    """Implements `meshproof.provision.provider.Provider` without creating or deleting resources.
+
+    Attributes:
+        unreachable: the clusters to go on without.
+    """
 
     name: str = "attach"
+    unreachable: tuple[UnreachableCluster, ...] = field(default=(), kw_only=True)
 
     def up(
         self,
@@ -73,12 +79,13 @@ class AttachProvider:
         Raises:
             ProvisionError: lists every unusable cluster.
         """
-        handles = cluster_handles(environment)
+        fleet = replace(planned_fleet(environment), unreachable=self.unreachable)
+        handles = fleet.reachable
         progress.stage(f"connecting to {len(handles)} API servers")
         require_distinct_clusters(handles, identify(handles, environment.cni))
         require_declared_federation(environment, handles)
         return replace(
-            planned_fleet(environment),
+            fleet,
             provider=self.name,
             kubernetes=format_versions(server_versions(handles)),
             vantage_points=(*external_vantage_points(environment), *node_vantage_points(environment, handles)),

@@ -173,6 +173,7 @@ requirements:
         A cluster is outside its limits, or a node is not Ready or starts no probe pod. That node is an advisory, or a
         remark if it only rejects the pod, if enough others remain, neither the database nor the mesh needs it, and at
         most one node or 20% of the cluster is affected.
+        Also if a region answers neither the runner nor the other regions, although their control probes succeed.
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
         database pod.

@@ -391,6 +391,8 @@ def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
 def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has the planned number of nodes, all Ready (NET-ADDR-013)."""
     found = Findings()
+    for cluster in inventory.unreachable:
+        (found.violations if cluster.lost else found.gaps).append(cluster.as_finding())
     for region in plan.regions:
         found.add(_check_nodes(region, inventory))
     return conclude(
@@ -410,7 +412,10 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
         + found.warnings
         + list(_changed_counts(plan, inventory)),
         violations=found.violations,
-        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
+        gaps=found.gaps
+        + gap_findings(inventory.gaps)
+        + _node_gaps(plan, inventory)
+        + _excluded_database_nodes(inventory),
     )
 
 

@@ -28,6 +28,7 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan
+from meshproof.model.subjects import locate
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 
 SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
@@ -67,6 +68,9 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify the records of the database's pods and Services in every cluster (NET-DNS-006)."""
     public = database_of(plan).public_service_in
     responses = [response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose)]
+    unlisted = _listing_gaps(dns)
+    unknown = {place.region for gap in unlisted for place in locate(gap.subject).places}
+    responses = [response for response in responses if response.region not in unknown]
     violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
     queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
     violations += (
@@ -82,14 +86,14 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
         measured=_describe_answers(dns, *DATABASE_NAMES) + ("" if has_ipv6 else "; AAAA was not queried"),
         violations=violations + delays,
         gaps=[
-            *gap_findings(dns.gaps, "responses", "members"),
+            *dict.fromkeys([*unlisted, *gap_findings(dns.gaps, "responses", "members")]),
             *_missing_queries(plan, dns, QueryPurpose.DATABASE_POD),
             *_missing_queries(plan, dns, QueryPurpose.DATABASE_MEMBERS),
             *_failed_queries(dns, *DATABASE_NAMES, QueryPurpose.IPV6, QueryPurpose.SEARCH),
             *unconfirmed,
         ],
         warnings=_truncation_warnings(dns),
-        reference_gaps=_listing_gaps(dns),
+        reference_gaps=unlisted if plan.uses_clusterset else (),  # its records list the pods of all regions
     )
 
 

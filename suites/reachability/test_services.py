@@ -43,7 +43,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         (
             describe_endpoint(probe.source),
             (
-                f"{probe.target_region} ({probe.address}:53)",
+                RegionRef(probe.target_region) + f" ({probe.address}:53)",
                 f"{OUTCOME_TEXT[probe.outcome]} over {probe.protocol.value.upper()}",
             ),
         ): probe.detail
@@ -60,7 +60,7 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         + list(map(_untranslated_reply, untranslated))
         + [
             Finding(
-                PathRef(format_list(sorted(sources)), "kube-dns of " + RegionRef(target)),
+                PathRef(format_list(sorted(sources)), "kube-dns of " + target),
                 "a DNS response",
                 problem,
                 "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",

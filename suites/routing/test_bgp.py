@@ -312,20 +312,21 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
         owner = owners.get(peering.peer_ip) if peering.peer_ip else None
         if owner and owner in border and owner.region != peering.region:
             peered.add((peering.region, owner.region))
-        else:
+        elif owner or not inventory.unreachable:  # the nodes of an unreachable cluster are unknown
             violations.append(replace(_wrong_peer_ip(peering, owner, role), refutes=()))
     observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
     named = {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
     disconnected = set(permutations(observed, 2)) - named
     violations += _missing_peerings(plan, observed, peered, disconnected, role)
+    unreachable = {each.region for each in inventory.unreachable}
     return conclude(
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=len(peerings),
         what="cross-cluster BGPPeers",
         measured=format_groups((peering.region, peering.peer_ip) for peering in configuration.peerings),
         violations=violations,
-        gaps=gap_findings(configuration.gaps) + identity_gaps(plan, configuration),
-        reference_gaps=gap_findings(inventory.gaps),
+        gaps=gap_findings(configuration.gaps) + identity_gaps(plan, configuration) + gap_findings(inventory.gaps),
+        reference_gaps=gap_findings(gap for gap in inventory.gaps if gap.region not in unreachable),
     )
 
 

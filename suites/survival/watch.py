@@ -13,6 +13,7 @@ from meshproof.model.facts.outage import CheckedHistory, Milestone, Outage
 from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
+from meshproof.model.unreachable import REQUIREMENT
 from meshproof.model.verdict import Finding, Findings, GapReason, Outcome, Verdict, conclude
 from meshproof.scenarios.watch.watcher import WatchResult
 from meshproof.suites.survival import test_control_plane, test_failover
@@ -20,7 +21,7 @@ from meshproof.suites.survival import test_control_plane, test_failover
 
 def watch_catalogue() -> Catalogue:
     """Return the requirements that a watch can verify."""
-    return Catalogue((*watch_requirements(), *load_catalogue().select(["DB-SURV"])), failure_modes={})
+    return Catalogue((*watch_requirements(), *load_catalogue().select(["DB-SURV", REQUIREMENT])), failure_modes={})
 
 
 def watch_verdicts(fleet: Fleet, result: WatchResult, expected_loss: str | None) -> dict[str, Verdict]:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import click
@@ -17,6 +18,7 @@ from meshproof.cli.coverage import predict_coverage, tier_coverage
 from meshproof.cli.output import StatusLine, json_option
 from meshproof.gathering.dry_run import Diagnostic, check_admission
 from meshproof.gathering.on_demand import check_database
+from meshproof.gathering.unreachable import find_unreachable
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
@@ -26,6 +28,7 @@ from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.tier import Tier
+from meshproof.model.unreachable import UnreachableCluster, lost_regions
 from meshproof.model.verdict import Outcome
 from meshproof.probes import preflight
 from meshproof.probes.observers.policy.objects import read_policies
@@ -39,10 +42,10 @@ from meshproof.provision.environment.sections.provider import ProvisionedSetting
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.extras import extras_for, has_extra, missing_extra
 from meshproof.provision.progress import NoProgress
-from meshproof.provision.providers.attach import AttachProvider
+from meshproof.provision.providers.attach import AttachProvider, planned_fleet
 from meshproof.reporting.aggregation import RequirementResult, RunResults
 from meshproof.reporting.answers import answer_questions
-from meshproof.reporting.gate import Gate
+from meshproof.reporting.gate import EXIT_UNDECIDED, EXIT_VIOLATED, Gate
 from meshproof.reporting.model import Answer, AnswerEntry
 from meshproof.reporting.terminal import format_answers
 from meshproof.scenarios.survival.experiments import OutageSelection
@@ -82,8 +85,8 @@ def doctor(
 ) -> int:
     """Check API access, RBAC, pod admission, network policy and SQL, and show what a run of FILE would test.
 
-    Only the probe pods that read from CockroachDB are created, and deleted again. Exits with 4 if a prerequisite is
-    missing, otherwise with the gate's code for a run that finds no violation.
+    Probe pods are created only to read from CockroachDB and to ask about an unreachable cluster. Exits with 4 if a
+    prerequisite is missing, otherwise with the gate's code for a run that finds no violation.
     """
     if offline:
         _validate(file, as_json=as_json)
@@ -91,7 +94,7 @@ def doctor(
     with StatusLine(str(file)) as status:
         status.stage("checking the clusters")
         environment = load_environment(file)
-        fleet = connect_existing(environment)
+        fleet = connect_reachable(environment, may_create_pods=not no_database)
         if disruption or outage:
             fleet = OutageSelection(names=outage).restrict(provider.allow_disruption(fleet, fleet.plan.name))
         with closing(Clusters(fleet, "doctor")) as clusters:
@@ -113,8 +116,12 @@ def doctor(
     else:
         click.echo("\n".join(_format_answers(answers)))
         click.echo("\n".join([*_format_diagnostics(diagnostics), *_format_tiers(tiers, fleet.tier)]))
-        click.echo("\n".join([*_format_coverage(gate, verbose), _summary(gate, failed)]))
-    return ProvisionError.exit_code if failed else gate.exit_code
+        click.echo("\n".join([*_format_coverage(gate, verbose), _summary(gate, failed, fleet.unreachable)]))
+    if failed:
+        return ProvisionError.exit_code
+    if fleet.unreachable:
+        return EXIT_VIOLATED if lost_regions(fleet.unreachable) else EXIT_UNDECIDED
+    return gate.exit_code
 
 
 def _validate(file: Path, *, as_json: bool) -> None:
@@ -142,7 +149,21 @@ def _has_error(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> bool:
 
 def _can_query(fleet: Fleet) -> bool:
     has_login = fleet.database is not None and database_of(fleet.plan).engine == COCKROACHDB
+    if fleet.unreachable:  # the errors of its members would be taken for missing privileges
+        return False
     return has_login and Capability.PROBE_PODS in fleet.effective_capabilities
+
+
+def connect_reachable(environment: Environment, *, may_create_pods: bool = True) -> Fleet:
+    """Like `connect_existing`, but go on without attached clusters that do not respond, and name them on stderr."""
+    if environment.provider.kind != "attach":
+        return connect_existing(environment)
+    say = partial(click.echo, err=True)
+    fleet = planned_fleet(environment)
+    unreachable = find_unreachable(fleet if may_create_pods else replace(fleet, tier=Tier.READ_ONLY), say)
+    for each in unreachable:
+        say(f"{each}; going on without it")
+    return AttachProvider(unreachable=unreachable).connect(environment, NoProgress())
 
 
 def connect_existing(environment: Environment) -> Fleet:
@@ -181,8 +202,10 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
         preflight.check_namespaces(clusters, cluster)
         found += dict.fromkeys(check_admission(clusters.fleet, cluster))
 
+    for each in clusters.unreachable:
+        diagnostics[each.region].append(Diagnostic("warning", f"{each.observed}\n  remedy    {each.remedy}"))
     accessible = []
-    for region, error in clusters.each_region(examine):
+    for region, error in clusters.each_reachable(examine):
         if isinstance(error, ProbeError):
             diagnostics[region].append(Diagnostic("error", redact(str(error)).removeprefix(f"{region}: ")))
         else:
@@ -300,9 +323,11 @@ def _wrap(ids: Iterable[str]) -> str:
     return textwrap.indent(textwrap.fill(" ".join(ids), 100, break_on_hyphens=False), " " * 9)
 
 
-def _summary(gate: Gate, failed: bool) -> str:
+def _summary(gate: Gate, failed: bool, unreachable: Sequence[UnreachableCluster]) -> str:
     if failed:
         return "NOT READY: fix the errors above. The prediction assumes that they are fixed."
+    if unreachable:
+        return f"NOT READY: {unreachable[0]}. A run would verify the other regions, and fail."
     if gate.blocking:
         ids = format_list(row.requirement.id for row in gate.blocking)
         return f"NOT READY: the gate requires {ids}. Take the steps above, or set scope.exclude."

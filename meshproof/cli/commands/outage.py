@@ -22,7 +22,7 @@ from meshproof.cli.coverage import disruptive_checks
 from meshproof.cli.output import StatusLine
 from meshproof.cli.pytest_runner import OUTAGE_OPTIONS, pytest_command
 from meshproof.fixtures.checks import Check
-from meshproof.gathering.live import journal_probes
+from meshproof.gathering.on_demand import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.model.catalogue import load_catalogue

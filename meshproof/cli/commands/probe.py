@@ -14,7 +14,7 @@ import click
 from meshproof.analysis.flows import FlowEvaluator, FlowLayer, FlowVerdict
 from meshproof.analysis.policy.conformance.observed import FlowResult
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
-from meshproof.cli.commands.doctor import connect_existing
+from meshproof.cli.commands.doctor import connect_reachable
 from meshproof.gathering.on_demand import probe_pods
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
@@ -25,6 +25,7 @@ from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import escape_controls
+from meshproof.model.unreachable import unreachable_verdict
 from meshproof.model.values import LAST_PORT
 from meshproof.model.verdict import Outcome, worst_outcome
 from meshproof.probes.observers.flows import FlowProber
@@ -62,7 +63,7 @@ def probe(file: Path, source: str, target: str, expect: Literal["open", "closed"
     flow = DeclaredFlow("probe", source, host, int(port), expect=expect or "open", **options)
     for problem in check_declared_flow(environment, flow):
         raise ProvisionError(problem.render(file))
-    fleet = connect_existing(environment)
+    fleet = connect_reachable(environment)
     fleet = replace(fleet, plan=replace(fleet.plan, flows=(flow,)))
     if verdict := missing_capability_verdict(fleet, frozenset({Capability.PROBE_PODS})):
         raise ProvisionError(f"probe {verdict.observed}", where=str(file))
@@ -83,7 +84,7 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
     predictor = PolicyPredictor(plan, policies, flows.participants)
     verdicts = list(FlowEvaluator(plan, flows, policies).verdicts(plan.flows[0]))
     if any(each.layer and _is_traced(clusters, each) for each in verdicts):
-        unused = set(clusters.regions) - {pod.region for pod in probes_on(set()).pods}
+        unused = set(clusters.reachable_regions) - {pod.region for pod in probes_on(set()).pods}
         with ignore_errors("starting a peer for control flows", ProbeError):
             probes_on({(region, "") for region in sorted(unused)[:1]})
 
@@ -99,7 +100,10 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
         label = labels.get(Outcome.MET if verdict.layer is FlowLayer.LOSS else verdict.outcome, verdict.outcome.value)
         for line in _format_result(verdict, label, traced):
             click.echo(escape_controls(redact(line)))
-    return worst_outcome(each.outcome for each in verdicts)
+    outcomes = [each.outcome for each in verdicts]
+    if clusters.unreachable:
+        outcomes.append(unreachable_verdict(clusters.unreachable).outcome)
+    return worst_outcome(outcomes)
 
 
 def _is_traced(clusters: Clusters, verdict: FlowVerdict) -> bool:

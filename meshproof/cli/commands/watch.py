@@ -11,11 +11,11 @@ from typing import Any
 
 import click
 
-from meshproof.cli.commands.doctor import connect_existing
+from meshproof.cli.commands.doctor import connect_reachable
 from meshproof.cli.watched_command import WatchedCommand
 from meshproof.gathering.firewall import resolve_probe_traffic
 from meshproof.gathering.leftovers import leftover_databases, leftover_objects
-from meshproof.gathering.live import journal_probes
+from meshproof.gathering.on_demand import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors, log
@@ -98,13 +98,23 @@ def watch(
 
 
 def _connect(file: Path, expected_loss: str | None) -> Fleet:
-    fleet = connect_existing(load_environment(file))
+    fleet = connect_reachable(load_environment(file))
     regions = [region.name for region in fleet.plan.regions]
     if expected_loss is not None and expected_loss not in regions:
         raise click.UsageError(f"--expect-loss {expected_loss}: expected one of {', '.join(regions)}")
+    if expected_loss and fleet.unreachable:
+        raise ProvisionError(str(fleet.unreachable[0]), where="--expect-loss", remedy="take no region down now")
     if verdict := missing_capability_verdict(fleet, frozenset({Capability.PROBE_PODS})):
         raise ProvisionError(f"watch {verdict.observed}", where=str(file))
     return replace(fleet, tier=Tier.PROBES, probes_per_node=1)
+
+
+def _reachable_part(fleet: Fleet) -> Fleet:
+    """Return the regions to watch. Nothing is written to a database whose members cannot all be observed."""
+    if not fleet.unreachable:
+        return fleet
+    plan = replace(fleet.plan, regions=tuple(fleet.plan.region(each.region) for each in fleet.reachable))
+    return replace(fleet, plan=plan, clusters=fleet.reachable, capabilities=fleet.capabilities - {Capability.DATABASE})
 
 
 @dataclass
@@ -144,7 +154,7 @@ class _Session:
             raise
 
     def evaluate(self, result: WatchResult) -> Report:
-        verdicts = watch_verdicts(self.fleet, result, self.expected_loss)
+        verdicts = watch_verdicts(_reachable_part(self.fleet), result, self.expected_loss)
         bugs = tuple(dict.fromkeys(bug.summary for bug in read_events(self.run, Bug)))
         if bugs:  # a client or monitor that stopped would look like downtime
             gap = Finding("the watch", "no bug", bugs[0], reason=GapReason.BUG)
@@ -170,10 +180,11 @@ class _Session:
         ttl = (self.duration or MAX_DURATION) + self.fleet.plan.budgets.rejoin + POD_TTL
         first_pods = sample_pods(clusters, clusters.regions) if self.fleet.plan.database else []
         probe_set = _deploy(clusters, ttl, stack)
-        clusters.fleet = self.fleet = replace(resolve_probe_traffic(clusters, probe_set), identities=identities)
+        self.fleet = replace(resolve_probe_traffic(clusters, probe_set), identities=identities)
+        clusters.fleet = _reachable_part(self.fleet)
         tunnels = stack.enter_context(closing(Tunnels(clusters, probe_set)))
         database = workload = None
-        if Capability.DATABASE in self.fleet.effective_capabilities:
+        if Capability.DATABASE in clusters.fleet.effective_capabilities:
             _say("creating a temporary database")
             tunnels.start()
             database = stack.enter_context(closing(open_database(clusters, probe_set, tunnels)))
@@ -182,9 +193,10 @@ class _Session:
                 _say(f"warning: {remark}")
             workload = RotatingWorkload(self.fleet.plan, database, self.run.folder / HISTORIES)
         elif self.fleet.plan.database:
-            _say("warning: SQL is not watched, because that needs database.access")
+            missing = "all clusters" if self.fleet.unreachable else "database.access"
+            _say(f"warning: SQL is not watched, because that needs {missing}")
         monitor = SupervisedMonitor(clusters, probe_set, database, tunnels)
-        watcher = Watcher(self.fleet, monitor, workload, expected_loss=self.expected_loss, show=self._show)
+        watcher = Watcher(clusters.fleet, monitor, workload, expected_loss=self.expected_loss, show=self._show)
         stack.callback(watcher.stop)
         watcher.start(first_pods)
         return watcher
@@ -215,7 +227,7 @@ def _deploy(clusters: Clusters, ttl: timedelta, stack: ExitStack) -> ProbeSet:
             journal.path.unlink(missing_ok=True)
 
     probe_set = deploy.wait_ready(clusters, deploy.create_probe_pods(clusters, ttl=ttl))
-    if missing := set(clusters.regions) - {pod.region for pod in probe_set.on_pods()}:
+    if missing := set(clusters.reachable_regions) - {pod.region for pod in probe_set.on_pods()}:
         raise probe_set.absence(min(missing))
     return probe_set
 

@@ -48,6 +48,7 @@ from meshproof.model.fleet import Capability, VantageKind
 from meshproof.model.formatting import NodeKey
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Plan
+from meshproof.model.unreachable import lost_regions
 from meshproof.probes.messages import DnsAnswer, Query
 from meshproof.probes.observers.availability import down_rules, observe_down
 from meshproof.probes.observers.dns.discovery import (
@@ -182,11 +183,12 @@ def observe_dns(clusters: Clusters, probe_set: ProbeSet) -> Dns:
     members = [member for objects in by_region.values() for member in objects.members]
     pods = first_on_each_node(probe_set)
     paths = service_paths(plan, by_region, [(pod.region, pod.node) for pod in pods])
-    down = _regions_without_servers(plan, by_region)
-    paths = (path for path in paths if down.isdisjoint((path.sample.source[0], path.sample.zone)))
+    unserved = _regions_without_servers(plan, by_region)
+    unasked = unserved | lost_regions(clusters.unreachable)
+    paths = (path for path in paths if unasked.isdisjoint((path.sample.source[0], path.sample.zone)))
     gaps += (
         Gap(region, "samples of DNS queries", "not attempted: no DNS pod is Ready", ("samples",))
-        for region in sorted(down)
+        for region in sorted(unserved)
     )
     with ThreadPoolExecutor(max_workers=5, thread_name_prefix="dns") as pool:
         namespace_task = pool.submit(_find_namespaces, clusters, by_region)
@@ -463,6 +465,7 @@ def _query_from_pods(
     databases = Capability.DATABASE_PODS in clusters.fleet.capabilities
     limit = plan.budgets.dns_answer.total_seconds()
     down = _regions_without_servers(plan, by_region)
+    lost = lost_regions(clusters.unreachable)
 
     def run(cluster: Cluster, pod: ProbePod) -> list[DnsResponse]:
         def is_on_dead_path(response: DnsResponse) -> bool:
@@ -470,9 +473,13 @@ def _query_from_pods(
                 return True
             return not _query_paths(by_region, pod.node_key, response.region).isdisjoint(clusters.dead_paths)
 
+        def make_queries() -> list[DnsQuery]:
+            queries = build_queries(plan, pod.region, by_region, databases=databases)
+            return [each for each in queries if lost.isdisjoint((each.region, each.server_region))]
+
         return query_with_retry(
             lambda queries: send_queries(cluster, pod, queries),
-            lambda: list(build_queries(plan, pod.region, by_region, databases=databases)),
+            make_queries,
             limit,
             is_on_dead_path,
         )

@@ -10,6 +10,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
 from meshproof.model.plan import Plan
+from meshproof.model.unreachable import lost_regions
 from meshproof.probes.messages import BatchResult, BatchSpec, ColumnName, ProbeResult
 from meshproof.probes.observers.availability import down_rules, observe_down
 from meshproof.probes.observers.dns.discovery import find_cluster_dns
@@ -45,6 +46,8 @@ def observe_paths(clusters: Clusters, probe_set: ProbeSet) -> Paths:
 def _probe_existing(clusters: Clusters, probe_set: ProbeSet) -> Paths:
     """Query every kube-dns ClusterIP from one pod per region, and connect to the egress target from one per node."""
     plan = clusters.fleet.plan
+    if lost := lost_regions(clusters.unreachable):
+        plan = replace(plan, regions=tuple(each for each in plan.regions if each.name not in lost))
     sources = first_on_each_node(probe_set)
     dns_clients = {pod.region: pod.identity for pod in reversed(sources)}
     services: list[ServiceProbe] = []

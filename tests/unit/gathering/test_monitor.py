@@ -20,7 +20,13 @@ def test_a_change_is_written_without_a_call_of_flush():
         return found
 
     cluster = Mock(items=lambda _: [], view=Mock(changes=changes))
-    clusters = Mock(regions=[plan.regions[0].name], fleet=Mock(plan=plan), run_id="run", cluster=lambda _: cluster)
+    clusters = Mock(
+        reachable_regions=[plan.regions[0].name],
+        unreachable=(),
+        fleet=Mock(plan=plan),
+        run_id="run",
+        cluster=lambda _: cluster,
+    )
     monitor = ChangeMonitor(clusters, Mock(closed=False, set_changes=written.put))
     monitor.start()
     try:

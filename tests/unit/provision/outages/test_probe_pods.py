@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 import pytest
 
 from meshproof.cli.main import main
-from meshproof.gathering.live import journal_probes
+from meshproof.gathering.on_demand import journal_probes
 from meshproof.provision.outages import probe_pods
 from meshproof.provision.process import Process
 

@@ -256,7 +256,7 @@ def cli(world, monkeypatch):
     """Run the command with the model in place of the clusters."""
     for name, double in {
         "load_environment": str,
-        "connect_existing": lambda _: FLEET,
+        "connect_reachable": lambda _: FLEET,
         "preflight": SimpleNamespace(check=bool, identify_clusters=lambda _: ()),
         "_deploy": lambda *_: ProbeSet("run", "meshproof", "", ()),
         "open_database": lambda *_: world.model,

@@ -31,7 +31,7 @@ def doctor(monkeypatch, capsys, plan, servers, certificates):
         tunnels = Mock(wraps=LocalDialer(servers), start=Mock(), failure=lambda: failure)
         for module, name, result in (
             (command, "load_environment", None),
-            (command, "connect_existing", fleet),
+            (command, "connect_reachable", fleet),
             (command, "_examine", ({}, None)),
             (command, "_check_file", ()),
             (on_demand, "Clusters", SimpleNamespace(fleet=fleet, regions=REGIONS, run_id="run", close=Mock())),

@@ -1,0 +1,39 @@
+"""A run with the file from `init` reports a region that is powered off, and verifies the others."""
+
+import shutil
+
+import pytest
+
+from meshproof.gathering.lifecycle import is_terminating
+from meshproof.kube.labels import OWNED
+from meshproof.lab.faults.steps.region import PowerOff
+from tests.lab.drafts import init
+
+CERTIFICATES = {"ca.pem": "ca.crt", "root.pem": "client.root.crt", "root-key.pem": "client.root.key"}
+
+
+@pytest.mark.changes_lab
+def test_a_lost_region_is_the_root_cause(lab, control, admins, meshproof, tmp_path):
+    *others, lost = control.topology.regions
+    for source, target in CERTIFICATES.items():
+        shutil.copy(control.pki / "database" / source, tmp_path / target)
+    assert init(lab, tmp_path / "prod.yaml", f"--certs-dir={tmp_path}") == 0
+
+    def own_objects():
+        paths = ("/api/v1/pods", "/apis/batch/v1/jobs")
+        lists = (admins[each.name].items(path, labelSelector=OWNED) for each in others for path in paths)
+        return {each["metadata"]["uid"] for items in lists for each in items if not is_terminating(each)}
+
+    before = own_objects()
+    try:
+        PowerOff(lost).apply(control)
+        run = meshproof("run", tmp_path / "prod.yaml", "-n0", "--port-scan=none", f"--reports={tmp_path}")
+    finally:
+        PowerOff(lost).heal(control, None)
+
+    screen = " ".join(run.stdout.rpartition("\nFAILED")[2].split())
+    assert run.returncode == 1, run.stdout + run.stderr
+    assert f"{lost.name}: the region is lost" in screen
+    assert f"has a quorum in {others[0].name} and {others[1].name}" in screen
+    assert "Left behind" not in screen
+    assert own_objects() <= before

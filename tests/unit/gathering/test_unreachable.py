@@ -1,0 +1,156 @@
+"""When a run goes on without a cluster, and what it then sends to it."""
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
+
+import pytest
+from urllib3.exceptions import ConnectTimeoutError
+
+from meshproof.fixtures.guard import guard_of
+from meshproof.gathering import unreachable
+from meshproof.gathering.leftovers import leftover_objects
+from meshproof.gathering.live import LiveSource
+from meshproof.gathering.monitor import ChangeTracker
+from meshproof.gathering.on_demand import journal_probes
+from meshproof.kube.errors import ClusterUnreachable
+from meshproof.model.fleet import ClusterHandle, Fleet
+from meshproof.model.resources import KubeResource
+from meshproof.model.unreachable import UnreachableCluster
+from meshproof.probes.observers.region_liveness import judge_replies
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.provider import resolve_environment
+from meshproof.storage.run_folder import begin_run
+from meshproof.storage.unreachable import add_unreachable
+from tests.topologies import aws_calico
+
+PLAN = aws_calico("demo").plan
+A, B, C = (region.name for region in PLAN.regions)
+FLEET = Fleet(PLAN, "attach", tuple(ClusterHandle(name, "", name) for name in (A, B, C)), frozenset())
+LOST = UnreachableCluster(A, silent=("DNS",), asked_from=(B, C))
+UP = UnreachableCluster(A, answering=("DNS",), asked_from=(B, C))
+
+
+@pytest.fixture(autouse=True)
+def servers(monkeypatch):
+    """The function that answers the requests of each region."""
+    servers = {name: Mock(return_value=Mock(status=200, data=b"{}", headers={})) for name in (A, B, C)}
+    monkeypatch.setattr("meshproof.kube.cluster.Transport", lambda _, name: Mock(request=servers[name], proxy=None))
+    return servers
+
+
+@pytest.mark.parametrize(
+    ("from_b", "from_c", "lost"),
+    [
+        pytest.param({(A, "DNS"): False, (C, "DNS"): True}, {}, True, id="silent beside a control"),
+        pytest.param({(A, "DNS"): False, (B, "DNS"): True}, {}, True, id="two regions"),
+        pytest.param({(A, "DNS"): False, (B, "DNS"): True, (C, "DNS"): False}, {}, False, id="control fails"),
+        pytest.param({(A, "DNS"): None, (C, "DNS"): True}, {}, False, id="not asked"),
+        pytest.param({(A, "DNS"): False, (C, "DNS"): True}, {(A, "DNS"): True}, False, id="one pair is cut"),
+        pytest.param({(A, "DNS"): False, (C, "DNS"): True, (A, "nodes"): True}, {}, False, id="DNS is denied"),
+        pytest.param({(A, "database"): False, (C, "database"): True}, {}, False, id="clients are denied"),
+        pytest.param({}, {}, False, id="no probes"),
+    ],
+)
+def test_only_controlled_silence_of_all_parts_is_a_loss(from_b, from_c, lost):
+    assert judge_replies(A, {B: from_b, C: from_c}).lost is lost
+
+
+def at_start():
+    return list(unreachable.find_unreachable(FLEET, Mock()))
+
+
+def during_run(is_active=lambda: True):
+    found = []
+    options = {"probe_set": lambda: None, "is_active": is_active, "say": Mock(), "give_up": found.append}
+    unreachable.ClusterWatch(Clusters(FLEET, "run"), **options).examine(A)
+    return found
+
+
+def silence(monkeypatch, evidence, seconds):
+    def contact(handle):
+        away = timedelta(seconds=seconds if handle.region == A else 0)
+        return Mock(handle=handle, responds=lambda within=timedelta(0): within >= away)
+
+    monkeypatch.setattr(unreachable, "Contact", contact)
+    monkeypatch.setattr(unreachable, "ask_from_new_pods", lambda *_: [evidence])
+
+
+@pytest.mark.parametrize(
+    ("find", "evidence", "seconds", "given_up"),
+    [
+        (at_start, LOST, 1, False),
+        (at_start, LOST, 20, True),
+        (at_start, UP, 20, False),
+        (at_start, UnreachableCluster(A), 20, False),
+        (at_start, UP, 40, True),
+        (during_run, LOST, 20, True),
+        (during_run, UP, 80, False),
+        (during_run, UP, 100, True),
+    ],
+)
+def test_a_restart_is_waited_out_unless_the_region_is_lost(monkeypatch, find, evidence, seconds, given_up):
+    silence(monkeypatch, evidence, seconds)
+    assert find() == [replace(evidence, during_run=find is during_run)] * given_up
+
+
+def test_the_runs_own_outage_is_no_loss(monkeypatch):
+    silence(monkeypatch, LOST, 100)
+    assert during_run(is_active=Mock(side_effect=[True, False])) == []
+
+
+def test_wrong_credentials_are_left_to_the_provider(servers):
+    servers[A].return_value.status = 401
+    assert at_start() == []
+
+
+def test_a_contact_tries_again(servers, monkeypatch):
+    monkeypatch.setattr(unreachable, "RETRY_INTERVAL", timedelta(0))
+    servers[A].side_effect = [ConnectTimeoutError(), servers[A].return_value]
+    assert unreachable.Contact(FLEET.cluster(A)).responds(timedelta(minutes=1))
+
+
+def test_no_reachable_cluster_is_an_error(servers):
+    for server in servers.values():
+        server.side_effect = ConnectTimeoutError()
+    handles = tuple(replace(each, request_timeout=timedelta(0)) for each in FLEET.clusters)
+    with pytest.raises(ProvisionError, match="3 of 3 clusters cannot be used"):
+        unreachable.find_unreachable(replace(FLEET, clusters=handles), Mock())
+
+
+def test_what_one_process_gives_up_gets_no_request_and_no_outage(servers, tmp_path):
+    run = begin_run(tmp_path, "demo")
+    clusters = LiveSource(resolve_environment("lab:aws-calico")).clusters(run, FLEET)
+    cluster = clusters.cluster(A)
+    add_unreachable(run, LOST)
+
+    for request in (cluster.ping, lambda: cluster.items("/api/v1/pods"), lambda: cluster.exec("ns", "pod", ["true"])):
+        with pytest.raises(ClusterUnreachable, match=f"{A} is lost"):
+            request()
+    assert clusters.each_reachable(lambda each: each.get("/version")) == [(B, {}), (C, {})]
+    assert (servers[A].call_count, clusters.retries) == (0, 0)
+    assert guard_of(run, FLEET, Mock())._refusal() == str(LOST)
+
+
+def test_no_repetition_waits_for_an_abandoned_cluster():
+    tracker, now = ChangeTracker(PLAN, A, "run", Mock()), datetime.now(UTC)
+    tracker.set_connected(now, connected=False)
+    tracker.abandon(now, [B])
+    assert tracker.changes[0].end > now
+    tracker.abandon(now, [A])
+    assert tracker.changes[0].end == now
+
+
+def test_objects_in_an_unreachable_cluster_may_remain():
+    created = Mock(resource=KubeResource(A, "/api/v1/namespaces/meshproof/pods/probe"), deleted=False)
+    (line,) = leftover_objects([created], Clusters(replace(FLEET, unreachable=(LOST,)), "run"))
+    assert line.startswith(f"possibly pods meshproof/probe (in {A}, which is unreachable)")
+
+
+def test_an_earlier_runs_pods_stay_in_its_journal(servers, tmp_path, monkeypatch):
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+    earlier = journal_probes(FLEET, "earlier")
+    own = journal_probes(replace(FLEET, unreachable=(LOST,)), "own")
+    assert [[each.region for each in journal.read().rollbacks] for journal in (earlier, own)] == [[A], [B, C]]
+    servers[A].assert_not_called()
