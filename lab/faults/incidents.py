@@ -11,6 +11,7 @@ from typing import Any
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.objects import KubeObject, is_ready
+from meshproof.lab.faults.control import COMMAND_TIMEOUT, wait_for
 from meshproof.lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Step
 from meshproof.lab.faults.steps.calico import create_policy, disable_session
 from meshproof.lab.faults.steps.cloud import router_location
@@ -23,10 +24,10 @@ from meshproof.lab.faults.steps.node import (
     node_is_not_ready,
     run_in_node,
 )
-from meshproof.lab.faults.steps.objects import RestartPod, item_paths
+from meshproof.lab.faults.steps.objects import RestartPod
 from meshproof.lab.faults.steps.region import PowerOff, block_api_server
 from meshproof.lab.faults.steps.tunnel import tunnel_of
-from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.lab.topology import LabNode, LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
@@ -142,10 +143,10 @@ BREAKAGES = (
     Breakage(
         "out-of-memory",
         _in_container(command=_USE_MEMORY, args=[], resources={"limits": {"memory": "32Mi"}}),
-        "OOMKilled",
+        "CrashLoopBackOff",
         "runs out of memory",
     ),
-    Breakage("crashes", _in_container(command=["false"], args=[]), "exitCode': 1", "crashes"),
+    Breakage("crashes", _in_container(command=["false"], args=[]), "CrashLoopBackOff", "crashes"),
     Breakage("initializing", _add_endless_init_container, "running", "waits for an init container"),
     Breakage("not-ready", _in_container(readinessProbe={"exec": {"command": ["false"]}}), "running", "not Ready"),
 )
@@ -153,11 +154,16 @@ BREAKAGES = (
 
 @dataclass(frozen=True)
 class BreakWorkload:
-    """Change a workload, and replace its pods. The rollout of a DaemonSet stops at its first node."""
+    """Change a workload, and replace its pods; of a DaemonSet, only that on `node`."""
 
-    region: str
+    node: LabNode
     workload: Workload
     breakage: Breakage
+
+    @property
+    def region(self) -> str:
+        """That of the node."""
+        return self.node.region
 
     def apply(self, control: Control) -> KubeObject:
         """Make the change, and return the previous object."""
@@ -166,6 +172,8 @@ class BreakWorkload:
         self.breakage.change(after["spec"])
         if "strategy" in after["spec"]:  # a rolling update would keep the old pods
             after["spec"]["strategy"] = {"type": "Recreate"}
+        else:
+            after["spec"]["updateStrategy"] = {"type": "OnDelete"}
         self._replace(control, after)
         return before
 
@@ -184,9 +192,14 @@ class BreakWorkload:
 
     def _replace(self, control: Control, workload: KubeObject) -> None:
         control.replace(self.region, self.workload.path, workload)
-        if self.workload.resource == "statefulsets":  # its controller does not replace a pod that is not Ready
-            for pod in item_paths(control, self.region, self._pods(control)):
-                control.delete(self.region, pod)
+        if self.workload.resource == "deployments":
+            return
+        wait_for(lambda: _is_observed(self._read(control)), COMMAND_TIMEOUT, f"the controller of {self.workload.name}")
+        for pod in (control.get(self.region, self._pods(control)) or {})["items"]:
+            if pod["spec"].get("nodeName") in (None, self.node.name):
+                control.delete(
+                    self.region, f"/api/v1/namespaces/{self.workload.namespace}/pods/{pod['metadata']['name']}"
+                )
 
     def _read(self, control: Control) -> KubeObject:
         if workload := control.get(self.region, self.workload.path):
@@ -199,6 +212,10 @@ class BreakWorkload:
         return f"/api/v1/namespaces/{self.workload.namespace}/pods?labelSelector={selector}"
 
 
+def _is_observed(workload: KubeObject) -> bool:
+    return bool(workload["status"].get("observedGeneration") == workload["metadata"]["generation"])
+
+
 def incidents(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults of a lab with a database. All are in its first region."""
     region, database = lab.regions[0], lab.plan.database
@@ -208,7 +225,7 @@ def incidents(lab: LabTopology) -> Iterator[Fault]:
     for workload, breakage in product((*_CNI[lab.cni], _PROXY, _DNS, member), BREAKAGES):
         if (workload, breakage.name) == (_PROXY, "not-ready"):  # it has no readiness probe, and nothing waits for one
             continue
-        step = BreakWorkload(region.name, workload, breakage)
+        step = BreakWorkload(region.nodes[-1], workload, breakage)
         steps = (*(Create(region.name, *each) for each in breakage.setup), step)
         names = region.name, workload.name, breakage.named_by
         yield _fault(f"{workload.name}-{breakage.name}", workload.requirement, steps, names, step.has_effect)

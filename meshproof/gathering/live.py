@@ -38,6 +38,7 @@ from meshproof.polling import poll
 from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.database.interface import DatabaseAdapter
+from meshproof.probes.observers.availability import describe_down
 from meshproof.probes.observers.observer import families, observe
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.observers.reachability.idle import open_idle_connections
@@ -393,6 +394,9 @@ class LiveSource:
             clusters, ttl = self.clusters(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
             preflight.check(clusters)
+            if fleet.provider == "attach":  # any other provider may still be starting the pods
+                for line in describe_down(clusters):
+                    self.announce(line)
             if Capability.PROBE_PODS not in fleet.effective_capabilities:
                 write_text(run.probes, to_json(ProbeSet(deploy.run_label(run.id), fleet.probe_namespace, "", ())))
                 return
@@ -416,9 +420,9 @@ class LiveSource:
                     journal.path.unlink()
 
             self._undo.append(remove)
-            _announce(deployed.unprobed, progress)
+            self._announce_nodes(deployed.unprobed)
             started = deploy.wait_ready(clusters, deployed)
-            _announce([node for node in started.unprobed if node not in deployed.unprobed], progress)
+            self._announce_nodes([node for node in started.unprobed if node not in deployed.unprobed])
             self._store_probe_set(run, fleet, started)
             if self._monitor is not None:
                 self._monitor.end_setup(started)
@@ -427,11 +431,10 @@ class LiveSource:
             environment_error = environment_ready.exception() if environment_ready.done() else None
             raise environment_error or ProvisionError(str(error), where=self.environment) from error
 
-
-def _announce(nodes: Collection[UnprobedNode], progress: Progress) -> None:
-    """Print one line for each region and state."""
-    for alike in grouped(((node.region, node.problem.state), node) for node in nodes).values():
-        progress.stage(format_list(alike, limit=1))
+    def _announce_nodes(self, nodes: Collection[UnprobedNode]) -> None:
+        """Print one line for each region and state."""
+        for alike in grouped(((node.region, node.problem.state), node) for node in nodes).values():
+            self.announce(format_list(alike, limit=1))
 
 
 def _is_deleted(fleet: Fleet) -> bool:

@@ -1,7 +1,8 @@
 """Ask every cluster which pods and workloads are down. Each fact family has those of its own subject."""
 
-from meshproof.kube.availability import Part, find_down
-from meshproof.model.availability import Down
+from meshproof.kube.availability import PROXY, Part, find_down
+from meshproof.model.availability import Down, State
+from meshproof.model.formatting import format_list, grouped
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, events_rule
 
@@ -11,6 +12,18 @@ def observe_down(clusters: Clusters, part: Part) -> tuple[Down, ...]:
     plan = clusters.fleet.plan
     by_region = clusters.observe_regions(lambda cluster: find_down(cluster, plan, part), [], "pods")
     return tuple(down for found in by_region.values() for down in found)
+
+
+def describe_down(clusters: Clusters) -> list[str]:
+    """Return one line for each workload and state. The pods of a node that is down are left to that node's line."""
+    found = (down for part in Part for down in observe_down(clusters, part))
+    groups = grouped(((each.region, each.workload, each.problem.state), each) for each in found)
+    lines = []
+    for (region, workload, state), alike in groups.items():
+        may_be_replaced = (workload, state) == (PROXY, State.NO_NODES)
+        if state is not State.NODE_DOWN and not may_be_replaced:
+            lines.append(f"{region}: {format_list(alike, limit=1)}")
+    return lines
 
 
 def down_rules(resource: str, namespace: str, name: str) -> tuple[RbacRule, ...]:

@@ -179,7 +179,7 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> I
 def _down_component(item: Component, down: Down) -> Finding:
     """Say why a workload lacks a replica. The subject keeps its text for waivers."""
     if item.name not in NEWEST_RELEASES:
-        return down_finding(_subject(item), down)
+        return down_finding(_subject(item), down, symptom_of="NET-POD-006")
     subject = Subject(_subject(item), NodeRef(down.region, down.node)) if down.node else _subject(item)
     if NO_BGP_SESSION in down.problem.message:
         return Finding(subject, "to be Ready", str(down), layer=Layer.SESSION)

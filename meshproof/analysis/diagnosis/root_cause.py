@@ -410,14 +410,22 @@ def _explains(cause: Violation, effect: Violation) -> bool:
 
 
 def _keeps_from_starting(cause: Violation, effect: Violation) -> bool:
-    """Of two things that are down, a node explains its pods, and the CNI explains a missing pod sandbox."""
+    """Of two things that are down, a node explains its pods, and the CNI explains what its agent provides."""
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
         return False
     if cause.requirement.id == _NODES:
-        return effect.requirement.id != _NODES and effect.state.may_follow_from_node
-    if cause.requirement.id != _CNI or (cause.state and cause.state.may_follow_from_node):
+        is_pod = effect.requirement.id != _NODES
+        return is_pod and effect.state.may_follow_from_node and not _lacks_agent(cause, effect)
+    return _lacks_agent(effect, cause)
+
+
+def _lacks_agent(effect: Violation, cause: Violation) -> bool:
+    """Return whether `cause` is the CNI's agent on a node where `effect` needs it."""
+    is_agent = cause.requirement.id == _CNI and not cause.symptom_of  # the other components use a network themselves
+    if not is_agent or cause == effect:
         return False
-    return effect.state is State.NO_SANDBOX and any(a.shares_path(b) for a, b in product(cause.extents, effect.extents))
+    needs_agent = effect.state in (State.NO_SANDBOX, State.NO_ROUTING_DAEMON)
+    return needs_agent and any(a.shares_path(b) for a, b in product(cause.extents, effect.extents))
 
 
 def _depends_on(effect: Violation, down: Violation) -> bool:
