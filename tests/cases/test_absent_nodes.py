@@ -23,6 +23,7 @@ from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import native
 from meshproof.probes.observers.calico.components import read_tigera_status
 from meshproof.probes.observers.inventory import observe_inventory
+from meshproof.probes.observers.reachability.database import _unprobed_members
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbeSet, UnprobedNode
 from meshproof.storage.serialization import from_json, to_json
@@ -149,6 +150,12 @@ def test_database_pod_of_a_deleted_node_stays_and_fails_the_gate(connect):
     (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
     assert finding.observed == "is not Ready (the Node was deleted); it runs pod cockroachdb-0 of the database"
     assert (mesh.cluster("r1").items(PODS), [each.name for each in inventory.pods]) == ([MEMBER], ["cockroachdb-0"])
+
+
+def test_connections_of_a_database_pod_on_an_unprobed_node_are_unknown():
+    nodes = tuple(UnprobedNode("r1", name, Problem(State.NO_SANDBOX)) for name in ("old", "spare"))
+    gaps = _unprobed_members(ProbeSet("run", "meshproof", "", (), unprobed=nodes), [Mock(region="r1", node="old")])
+    assert [gap.node for gap in gaps] == ["old"]
 
 
 def test_finding_quotes_the_condition(connect):

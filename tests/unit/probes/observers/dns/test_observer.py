@@ -3,6 +3,7 @@
 import socket
 from dataclasses import replace
 from ipaddress import IPv4Address
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from meshproof.model.facts import (
     QueryPurpose,
 )
 from meshproof.model.facts.gap import Repetition
+from meshproof.probes.observers.dns import resolution
 from meshproof.probes.observers.dns.resolution import (
     build_queries,
     join_list,
@@ -31,6 +33,7 @@ from meshproof.probes.observers.dns.resolution import (
     read_member,
     read_service,
 )
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico, azure_cilium
 
 RELOADED = ["[INFO] Reloading", "[INFO] plugin/reload: Running configuration SHA512 = 1", "[INFO] Reloading complete"]
@@ -117,13 +120,13 @@ class FakeDnsCluster:
         self._objects = list(dns_objects(lab, region))
 
     def items(self, path, **query):
-        kinds = {"pods": "Pod", "services": "Service", "nodes": "Node"}
+        kinds = {"pods": "Pod", "services": "Service", "nodes": "Node", "events": "Event"}
         return [item for item in self._objects if item["kind"] == kinds[path.rpartition("/")[2]]]
 
     def get(self, path, **query):
         name = path.rpartition("/")[2]
         for item in self._objects:
-            if item["kind"] == "ConfigMap" and item["metadata"]["name"] == name:
+            if "/configmaps/" in path and item["kind"] == "ConfigMap" and item["metadata"]["name"] == name:
                 return item
         raise ApiError(self.region, f"GET {path}", 404, "not found")
 
@@ -145,6 +148,24 @@ def test_lists_dns_objects(topology):
     }
     cluster_ips = {(e.address, e.port) for e in listed.frontends if e.internal}
     assert (region.plan.dns_address, 53) in cluster_ips
+
+
+@pytest.mark.parametrize("ready", [False, True])
+def test_servers_that_are_down_are_asked_once_and_not_sampled(make_mesh, monkeypatch, ready):
+    lab = aws_calico("demo", engine=COCKROACHDB)
+    api, region = FakeDnsCluster(lab, lab.regions[0]), lab.regions[0]
+    api.has_namespace = bool
+    for pod in api.items("/api/v1/pods"):
+        pod["status"]["conditions"] = [{"type": "Ready", "status": str(ready)}]
+    dropped = {"outcome": "dropped", "seconds": 6, "detail": ""}
+    send = Mock(side_effect=lambda _, pod, queries: [resolution.read_dns_response(pod, x, dropped) for x in queries])
+    monkeypatch.setattr(resolution, "send_queries", send)
+    monkeypatch.setattr(resolution, "sample_services", lambda _mesh, _pods, paths: (tuple(paths), []))
+    monkeypatch.setattr(resolution, "follow_in_regions", lambda *_: ([], []))
+    probe = ProbePod(region.name, region.nodes[0].name, "meshproof", "probe", False, IPv4Address("10.10.0.9"))
+    dns = resolution.observe_dns(make_mesh(api), ProbeSet("run", "meshproof", "", (probe,)))
+    assert {bool(each.repetition) for each in dns.responses if not each.direct} == {ready}
+    assert (bool(dns.samples), bool(dns.gaps_naming("samples"))) == (ready, not ready)
 
 
 def test_parse_failure_counts_only_while_recent(cilium):
