@@ -7,7 +7,7 @@ from http import HTTPStatus
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, ClusterUnreachable, ProbeError
 from meshproof.logs import ignore_errors, log
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.resources import KubeResource, Resource, ResourceEvent, SqlDatabase
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.runtime.clusters import Clusters
@@ -47,7 +47,7 @@ def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Ite
         for each in left:
             log.warning("not removed: %s", each)
         if left and isinstance(found, ClusterUnreachable):
-            yield f"possibly {_describe(left)} (in {region}, which is unreachable); pods expire by themselves"
+            yield f"up to {pluralize(len(left), 'object')} in {region}, which is unreachable; run.log names them"
             continue
         for remedy, resources in grouped((_remedy(each), each) for each in left).items():
             yield f"{_describe(resources)} (in {region}); {remedy}"

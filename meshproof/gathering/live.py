@@ -152,9 +152,9 @@ class LiveSource:
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
 
-    def _provider_of_reachable(self, run: Run) -> Provider:
+    def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
         """A provider that creates its clusters needs all of them."""
-        if not isinstance(self.provider, AttachProvider) or self._config.provider.kind != "attach":
+        if self._config.provider.kind != "attach":
             return self.provider
         for cluster in find_unreachable(planned_fleet(self._config), self.announce):
             self._give_up(run, cluster)
@@ -385,7 +385,9 @@ class LiveSource:
         disrupts = any(check.disruptive for check in read_selection(run))
         if disrupts and Capability.DISRUPTION in fleet.capabilities and not fleet.unreachable:
             progress.stage("Lease for disruptions")
-            self._lease.enter_context(exclusive_disruption(fleet, holder=deploy.run_label(run.id)))
+            holder = deploy.run_label(run.id)
+            lease = exclusive_disruption(fleet, holder, lambda: [each.region for each in read_unreachable(run)])
+            self._lease.enter_context(lease)
         elif regions := recorded_outages(fleet):
             self._leftovers.append(f"another run's outage (in {', '.join(regions)}); run `meshproof heal FILE`")
 

@@ -22,12 +22,13 @@ from meshproof.provision.outages.journal import Journal, run_journal, run_journa
 from meshproof.provision.outages.probe_pods import DeleteProbePods
 
 
-def journal_probes(fleet: Fleet, run: str) -> Journal:
+def journal_probes(fleet: Fleet, run: str, *, heal_earlier: bool = True) -> Journal:
     """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
 
     Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
+    Inside a run, turn `heal_earlier` off: its own journal has no other live owner either.
     """
-    for earlier, handle in product(run_journals(fleet), fleet.reachable):
+    for earlier, handle in product(run_journals(fleet) if heal_earlier else (), fleet.reachable):
         with ignore_errors("deleting the probe pods of a killed run", OutageError):
             earlier.heal_abandoned(handle.region)
     journal = run_journal(fleet, run)
@@ -40,7 +41,7 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
 
 
 @contextmanager
-def probe_pods(clusters: Clusters) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
+def probe_pods(clusters: Clusters, *, heal_earlier: bool = True) -> Iterator[Callable[[set[NodeKey]], ProbeSet]]:
     """Yield a function that starts probe pods on further nodes, and returns all that run."""
     probes = ProbeSet(clusters.run_id, clusters.fleet.probe_namespace, "", ())
 
@@ -51,7 +52,7 @@ def probe_pods(clusters: Clusters) -> Iterator[Callable[[set[NodeKey]], ProbeSet
             probes = replace(added, pods=(*probes.pods, *added.pods))
         return probes
 
-    journal = journal_probes(clusters.fleet, clusters.run_id)
+    journal = journal_probes(clusters.fleet, clusters.run_id, heal_earlier=heal_earlier)
     try:
         yield probes_on
     finally:

@@ -81,10 +81,12 @@ def find_unreachable(fleet: Fleet, say: Callable[[str], None]) -> tuple[Unreacha
     Raises:
         ProvisionError: no cluster has responded within its request timeout.
     """
+    start = time.monotonic()
     contacts = list(map(Contact, fleet.clusters))
     try:
         _require_any_response(contacts)
-        silent = {each.handle.region: each for each in contacts if not each.responds(GRACE_PERIOD)}
+        grace = timedelta(seconds=time.monotonic() - start) + GRACE_PERIOD  # every login may be slow
+        silent = {each.handle.region: each for each in contacts if not each.responds(grace)}
         for region in silent:
             say(_describe_silence(region))
         found = ask_from_new_pods(fleet, silent) if silent else []
@@ -122,7 +124,7 @@ def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[Unreachabl
         closing(Clusters(fleet, f"ask-{secrets.token_hex(3)}")) as clusters,
     ):
         preflight.check(clusters)  # it also rules out that a policy of these clusters denies the probes
-        with probe_pods(clusters) as probes_on:
+        with probe_pods(clusters, heal_earlier=False) as probes_on:
             probe_set = probes_on({(region, "") for region in clusters.reachable_regions})
             found = [each for _, each in map_concurrently(partial(ask_other_regions, clusters, probe_set), regions)]
     return found

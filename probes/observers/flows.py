@@ -254,12 +254,12 @@ class FlowProber:
         end, source = FlowEnd.parse(flow.target), self._endpoints[attempt.source]
         if end.role:
             regions = [home] if flow.same_region else [end.region] if end.region else self._clusters.regions
-            pods = {region: self._running(region, intent_of(self._plan).role(end.role)) for region in regions}
+            pods = self._target_pods(flow, home, regions, intent_of(self._plan).role(end.role))
             if not any(pods.values()):
                 return f"no pod of {flow.target} is running"
             members = (
                 _member(region, pod, end.role)
-                for region in regions
+                for region in pods
                 for pod in self._sample_targets(flow, home, region, pods[region])
             )
             if targets := [_Target(pod, flow.port) for pod in members if pod.address != source.participant.address]:
@@ -277,6 +277,18 @@ class FlowProber:
             return addresses
         found = [self._targets_at(flow, home, address) for address in addresses]
         return [target for each in found if isinstance(each, list) for target in each] or found[0]
+
+    def _target_pods(
+        self, flow: DeclaredFlow, home: str, regions: Sequence[str], role: PolicyRole
+    ) -> dict[str, list[KubeObject]]:
+        """Return a role's pods by region, without unreachable clusters if others have some. Raises ProbeError."""
+        reachable = [region for region in regions if region in self._clusters.reachable_regions]
+        if any(self._running(region, role) for region in reachable):
+            for region in sorted(set(regions).difference(reachable)):
+                self._unprobed.add((flow.name, home, f"{region} (unreachable)"))
+                self._gap(flow, region, "its cluster is unreachable")
+            regions = reachable
+        return {region: self._running(region, role) for region in regions}
 
     def _targets_at(self, flow: DeclaredFlow, home: str, address: IPv4Address) -> list[_Target] | str:
         """Identify an address as that of a Service, a pod or another host."""

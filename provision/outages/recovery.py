@@ -3,7 +3,7 @@
 import json
 import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
@@ -277,8 +277,10 @@ def recorded_outages(fleet: Fleet) -> list[str]:
 
 
 @contextmanager
-def exclusive_disruption(fleet: Fleet, holder: str) -> Iterator[None]:
+def exclusive_disruption(fleet: Fleet, holder: str, given_up: Callable[[], Container[str]] = tuple) -> Iterator[None]:
     """Hold the Lease for a run. Roll back what earlier runs have left first, and what this one has left last.
+
+    `given_up` returns the regions that became unreachable before the run's first disruption, and so have no rollback.
 
     Raises:
         OutageError: another run is active, or something could not be rolled back.
@@ -294,7 +296,8 @@ def exclusive_disruption(fleet: Fleet, holder: str) -> Iterator[None]:
                 with recovery.attempt():
                     journal_of(fleet).heal_abandoned()  # that of a worker that has crashed
             for handle in fleet.clusters:
-                recovery.heal_lease(lease, handle)
+                if of_earlier_runs or handle.region not in given_up():
+                    recovery.heal_lease(lease, handle)
         if recovery.errors:
             observed = "; ".join(map(str, recovery.errors))
             raise OutageError("an outage may still be active", observed=observed, remedy="run `meshproof heal FILE`")

@@ -52,13 +52,17 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
         reason = next((gap.reason for gap in gaps if each.outcome is Outcome.INCONCLUSIVE), None)
         return Finding(_subject(each), state, each.observed, reason=reason)
 
+    gaps = [finding(each) for each in verdicts if each.outcome is Outcome.INCONCLUSIVE]
+    for flow in declared:  # a region that has only targets has no verdict
+        own = (gap for gap in flows.gaps if gap.flow == flow.name)
+        gaps += (gap.as_finding() for gap in own if gap.region not in plan.source_regions(flow))
     return conclude(
         expected=expected,
         examined=len(verdicts),
         what=f"{state} flows by region",
         measured=", ".join(flow.name for flow in declared),
         violations=(finding(each) for each in verdicts if each.outcome is Outcome.VIOLATED),
-        gaps=(finding(each) for each in verdicts if each.outcome is Outcome.INCONCLUSIVE),
+        gaps=gaps,
         warnings=[f"{finding(each).subject}: {each.outcome.value}: {each.observed}" for each in verdicts],
     )
 

@@ -23,7 +23,6 @@ from meshproof.analysis.service.health import check_ranges, node_subject
 from meshproof.model.facts import (
     Database,
     Placement,
-    ZoneConfiguration,
 )
 from meshproof.model.facts.database import count_ranges, split_owner
 from meshproof.model.formatting import format_list, grouped
@@ -113,7 +112,7 @@ def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placemen
                 observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
                 found.gaps.append(Finding(_subject(group, critical), "a known table", observed))
         elif len(layout.regions) < min_regions:
-            found.violations.append(_too_few_regions_finding(plan, layout, units, min_regions, database.zones))
+            found.violations.append(_too_few_regions_finding(plan, layout, units, min_regions, database))
         elif critical:
             found.violations.append(_quorum_loss_finding(layout, units, critical))
     return found
@@ -144,13 +143,15 @@ def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout
 
 
 def _too_few_regions_finding(
-    plan: Plan, layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
+    plan: Plan, layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, database: Database
 ) -> Finding:
-    subject, cause = _subject(units, layout.regions), placement_cause(layout, units, min_regions, zones)
+    subject, cause = _subject(units, layout.regions), placement_cause(layout, units, min_regions, database.zones)
     if not cause:
         cause = "a node was down when the replicas were placed"
         # That node is in a region without a replica, so a violation there can explain this one.
-        subject += Subject("", *(RegionRef(each.name) for each in plan.regions if each.name not in layout.regions))
+        missing = [RegionRef(each.name) for each in plan.regions if each.name not in layout.regions]
+        is_still_down = not any(node.live and node.region in missing for node in database.nodes)
+        subject = Subject(subject, *missing) if is_still_down else Subject(subject, subject, *missing)
     return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause)
 
 

@@ -16,6 +16,7 @@ from meshproof.model.facts.trace import Trace, TracedRoute
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
 from meshproof.model.flows import DeclaredFlow
 from meshproof.model.plan import PolicyPlan, PolicyRole, Waiver
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.model.verdict import Outcome
 from meshproof.probes.agent.batch import Batch
 from meshproof.probes.observers import flows as observer
@@ -351,6 +352,14 @@ def add_replicas(pods, original, count, **labels):
 def test_names_resolve_as_in_the_real_pod(network, name, access):
     network.access, network.records = access, {"api-0.api.shop.svc.cluster.local": "192.168.0.133"}
     assert network.verdict(name).outcome is Outcome.MET
+
+
+def test_the_targets_in_reachable_clusters_are_probed(network):
+    network.read_unreachable = lambda: (UnreachableCluster("us-west-1"),)
+    verdict = network.verdict("api")
+    assert (verdict.outcome, "us-west-1 (unreachable)" in verdict.observed) == (Outcome.MET, True)
+    facts = network.observe(verdict.flow)
+    assert checks.test_open_flows_connect(*facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_a_name_with_only_ipv6_addresses_is_no_dns_failure(network):

@@ -13,7 +13,7 @@ from meshproof.gathering.leftovers import leftover_objects
 from meshproof.gathering.live import LiveSource
 from meshproof.gathering.monitor import ChangeTracker
 from meshproof.gathering.on_demand import journal_probes
-from meshproof.kube.errors import ClusterUnreachable
+from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.resources import KubeResource
 from meshproof.model.unreachable import UnreachableCluster
@@ -145,7 +145,7 @@ def test_no_repetition_waits_for_an_abandoned_cluster():
 def test_objects_in_an_unreachable_cluster_may_remain():
     created = Mock(resource=KubeResource(A, "/api/v1/namespaces/meshproof/pods/probe"), deleted=False)
     (line,) = leftover_objects([created], Clusters(replace(FLEET, unreachable=(LOST,)), "run"))
-    assert line.startswith(f"possibly pods meshproof/probe (in {A}, which is unreachable)")
+    assert line.startswith(f"up to 1 object in {A}, which is unreachable")
 
 
 def test_an_earlier_runs_pods_stay_in_its_journal(servers, tmp_path, monkeypatch):
@@ -154,3 +154,13 @@ def test_an_earlier_runs_pods_stay_in_its_journal(servers, tmp_path, monkeypatch
     own = journal_probes(replace(FLEET, unreachable=(LOST,)), "own")
     assert [[each.region for each in journal.read().rollbacks] for journal in (earlier, own)] == [[A], [B, C]]
     servers[A].assert_not_called()
+
+
+def test_asking_during_the_setup_spares_the_runs_own_pods(tmp_path, monkeypatch):
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+    monkeypatch.setattr(unreachable.preflight, "check", Mock())
+    monkeypatch.setattr("meshproof.probes.runtime.deploy.create_probe_pods", Mock(side_effect=ProbeError))
+    monkeypatch.setattr("meshproof.probes.runtime.deploy.remove", Mock())
+    own = journal_probes(FLEET, "own")
+    assert unreachable.ask_from_new_pods(FLEET, [A]) == [UnreachableCluster(A)]
+    assert len(own.read().rollbacks) == 3
