@@ -24,7 +24,7 @@ from meshproof.gathering.source import Source
 from meshproof.logs import ignore_errors, log, timed
 from meshproof.model.bugs import as_inconclusive, contain_errors
 from meshproof.model.changes import Dependency, Observation
-from meshproof.model.errors import RequirementInconclusive
+from meshproof.model.errors import MeshproofError, RequirementInconclusive
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families, needs_of, predecessors
 from meshproof.storage.changes import ChangeLog
@@ -131,6 +131,9 @@ class FactCache:
 
     def await_predecessors(self, family: str) -> None:
         """Wait until the family may be gathered."""
+        if family == "database":  # its condition is then known by the time that transfers and port scans need it
+            with suppress(MeshproofError):  # `gather` reports it
+                self._source.settle(family, self._run, self._fleet)
         self.await_families(predecessors(family))
 
     def gather(self, family: str) -> None:

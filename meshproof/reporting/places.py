@@ -16,7 +16,7 @@ def describe_locations(locations: Iterable[Location]) -> str:
     located = [each for each in locations if each.places or each.targets]
     paths = [each for each in located if each.has_both_ends]
     phrases = list(dict.fromkeys(map(_describe_path, paths)))
-    if len(phrases) > MAX_PLACES:
+    if len(phrases) > 1:
         phrases = [_summarize_paths(paths)]
     if points := [place for each in located if not each.has_both_ends for place in _ends(each)]:
         phrases.append(_describe_points(points))
@@ -61,7 +61,8 @@ def _describe_path(path: Location) -> str:
 def _summarize_paths(paths: Sequence[Location]) -> str:
     if common := common_place(paths):
         return f"on paths of {_name(common)}"
-    return f"on paths of {name_places(Place(place.region) for path in paths for place in _ends(path))}"
+    regions = sorted({place.region for path in paths for place in _ends(path)})
+    return f"on paths of {format_list(regions)}"
 
 
 def involves(location: Location, places: Collection[Place]) -> bool:

@@ -3,11 +3,13 @@
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
+from functools import partial
 from math import ceil
 from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.verdict import Finding, Outcome, Verdict
+from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
 from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_counts
 
@@ -23,6 +25,9 @@ Markup = Callable[..., str]
 """Adds ANSI styles to a text, given as keyword arguments such as ``red=True``."""
 
 _INDENT = 14
+_SENTENCE_COLUMNS = 85
+"""What the longest question and answer leave of `SCREEN_COLUMNS`."""
+
 _COLOURS = {"PASSED": "green", "INCOMPLETE": "yellow", "INTERRUPTED": "yellow", "FAILED": "red"}
 _ANSWER_COLOURS = {Answer.YES: "green", Answer.NO: "red", Answer.PARTLY: "yellow", Answer.NOT_TESTED: "yellow"}
 _ANSWER_LABELS = {answer: answer.label for answer in Answer}
@@ -70,7 +75,10 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     fields = [*details, *_closing_fields(compliance)]
     answers = compliance.answers if compliance.has_results else ()
     important = [field for field in fields if field.priority <= _Priority.HIGH]
-    screen = _make_room(_Screen(compliance, answers, report), important)
+    screen = _make_room(_Screen(compliance, answers, report), important, partial(_shorten, passed=compliance.passed))
+    if not compliance.passed:
+        essential = [field for field in fields if field.priority is _Priority.ALWAYS]
+        screen = _make_room(screen, essential, _cut_to_one_row)
     return screen.lines(_select(fields, screen), width, markup)
 
 
@@ -105,13 +113,12 @@ def _plain(text: str, **_styles: bool) -> str:
     return text
 
 
-def _make_room(screen: _Screen, fields: Sequence[_Field]) -> _Screen:
+def _make_room(screen: _Screen, fields: Sequence[_Field], shorten: Callable[[AnswerEntry], AnswerEntry]) -> _Screen:
     """Shorten one answer after another until the fields fit. An answer stays whole unless that saves a row."""
-    for answer in sorted(screen.answers, key=lambda each: each.answer is Answer.YES):
+    for answer in sorted(screen.answers, key=lambda each: (each.answer is Answer.YES, each.question == SURVIVAL)):
         if screen.has_room(fields):
             break
-        short = _shorten(answer, passed=screen.compliance.passed)
-        answers = [short if each is answer else each for each in screen.answers]
+        answers = [shorten(each) if each is answer else each for each in screen.answers]
         shortened = screen._replace(answers=answers)
         if shortened.rows(fields) < screen.rows(fields):
             screen = shortened
@@ -125,6 +132,12 @@ def _shorten(answer: AnswerEntry, *, passed: bool) -> AnswerEntry:
     if answer.answer is Answer.YES:
         return answer.model_copy(update={"figure": ""})
     return answer if passed else answer.model_copy(update={"notes": ()})
+
+
+def _cut_to_one_row(answer: AnswerEntry) -> AnswerEntry:
+    """The last resort, if the causes and their remedy would not fit otherwise."""
+    figure = textwrap.shorten(answer.figure, _SENTENCE_COLUMNS, placeholder=" ...", break_on_hyphens=False)
+    return answer.model_copy(update={"figure": figure})
 
 
 def _select(fields: Sequence[_Field], screen: _Screen) -> list[_Field]:

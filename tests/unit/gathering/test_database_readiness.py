@@ -154,7 +154,7 @@ def test_only_a_dead_path_to_a_member_ends_the_wait(decide, statuses, path, expe
         ([], "database pods", True),
         ([pod(NO_IMAGE, age_s=5)], "db-0 cannot pull its image", True),
         ([pod(RUNNING, age_s=5, node="dead")], "the node of us-west-1/db-0 is not Ready", True),
-        ([pod(RUNNING)], "db-0 fails its readiness probe", False),  # as before `cockroach init`
+        ([pod(RUNNING)], "db-0 is running, but not Ready", False),  # as before `cockroach init`
     ],
 )
 def test_an_old_state_is_neither_waited_for_nor_queried(decide, pods, problem, explained):
