@@ -3,6 +3,7 @@
 Source of the reasons: https://kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle/ and the kubelet's events.
 """
 
+import re
 import textwrap
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -16,6 +17,9 @@ from meshproof.model.availability import Problem, State
 
 MAX_MESSAGE = 300
 """Characters. The output of a failed probe has no limit that suits a report."""
+
+_PREAMBLE = re.compile(r'^(\(combined from similar events\): )?(Failed to create pod sandbox: .*? sandbox "\w+": )?')
+"""What precedes the CNI's error in an event, and would fill a line of the summary."""
 
 _WAITING = {
     "ErrImagePull": State.IMAGE_NOT_PULLED,
@@ -77,7 +81,8 @@ def workload_problem(workload: KubeObject, events: Sequence[KubeObject]) -> Prob
 
 def problem_of(state: State, source: KubeObject) -> Problem:
     """Return a state with the `reason` and the `message` of a condition, a container state or an event."""
-    message = textwrap.shorten(redact_log(source.get("message") or ""), MAX_MESSAGE, placeholder=" ...")
+    text = _PREAMBLE.sub("", source.get("message") or "")
+    message = textwrap.shorten(redact_log(text), MAX_MESSAGE, placeholder=" ...")
     return Problem(state, source.get("reason") or "", message)
 
 

@@ -428,20 +428,25 @@ def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:
 
 
 def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
-    """Report each node once. A region has a finding only if those of its nodes do not account for their number."""
+    """Report each node once, or all of them together if they have the same state."""
     verified = [node for node in inventory.nodes if node.region == region.name]
     excluded = [each for each in inventory.excluded_nodes if each.node.region == region.name]
     registered = [*verified, *(each.node for each in excluded if each.planned)]
     problems = {node: Problem(State.NODE_NOT_READY) for node in verified if not node.ready}  # in older recordings
     problems |= {each.node: each.problem for each in excluded if each.problem}
     found = Findings(violations=list(_wrong_count(region, registered)))
+    affects_all_alike = problems.keys() == set(registered) and len({each.state for each in problems.values()}) == 1
+    if affects_all_alike and len(registered) > 1:
+        subject = "every node of " + RegionRef(region.name)
+        found.violations.append(_unprobed(subject, problems[registered[0]], "its cluster has no usable node"))
+        return found
     shortage = _shortage(region, registered, len(problems))
     for node, problem in problems.items():
         consequence = f"it {node.needed_because}" if node.needed_because else shortage
         if problem.state is State.REJECTED and not consequence:  # the node works, so it need not prevent outages
             found.warnings.append(f"not verified: {NodeRef(node.region, node.name)} {describe_node_problem(problem)}")
         else:
-            found.violations.append(_unprobed_node(node, problem, consequence))
+            found.violations.append(_unprobed("node " + NodeRef(node.region, node.name), problem, consequence))
     return found
 
 
@@ -463,11 +468,11 @@ def _shortage(region: RegionPlan, registered: list[Node], unprobed: int) -> str:
     return ""
 
 
-def _unprobed_node(node: Node, problem: Problem, consequence: str) -> Finding:
+def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
     """Without a consequence it is an advisory. A node that fails only the probe pod explains no other finding."""
     affects_other_pods = problem.state in (State.NODE_NOT_READY, State.KUBELET_SILENT, State.NO_SANDBOX, State.STARTING)
     return Finding(
-        "node " + NodeRef(node.region, node.name),
+        subject,
         "Ready, and able to start a pod",
         f"{describe_node_problem(problem)}; {consequence or 'neither the database nor the mesh needs it'}",
         layer=Layer.AVAILABILITY if consequence else None,

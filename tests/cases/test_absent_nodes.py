@@ -12,6 +12,7 @@ import pytest
 from meshproof.kube.absence import ObservedCluster, unavailable_nodes
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError, NotRunning
+from meshproof.kube.pod_status import problem_of
 from meshproof.kube.view import NODES, PODS
 from meshproof.model import disruption
 from meshproof.model.facts import Component, ExcludedNode, Node, Pod
@@ -158,6 +159,14 @@ def test_connections_of_a_database_pod_on_an_unprobed_node_are_unknown():
     assert [gap.node for gap in gaps] == ["old"]
 
 
+def test_message_of_a_missing_sandbox_begins_with_the_error_of_the_cni():
+    message = (
+        "(combined from similar events): Failed to create pod sandbox: rpc error: code = Unknown desc = "
+        'failed to setup network for sandbox "8112b872": plugin type="calico" failed (add)'
+    )
+    assert problem_of(State.NO_SANDBOX, {"message": message}).message == 'plugin type="calico" failed (add)'
+
+
 def test_finding_quotes_the_condition(connect):
     ready = {"type": "Ready", "status": "Unknown", "reason": "Why", "message": "how", "lastTransitionTime": "noon"}
     inventory = inventory_of(connect([old() | {"status": {"conditions": [ready]}}], [MEMBER]))
@@ -169,7 +178,7 @@ def test_finding_quotes_the_condition(connect):
 @pytest.mark.parametrize("state", [State.REJECTED, State.NO_SANDBOX, State.IMAGE_NOT_PULLED, State.KUBELET_SILENT])
 @pytest.mark.parametrize(
     ("unprobed", "member", "failing"),
-    [(1, "r1-2", 0), (1, "r1-0", 1), (2, "r1-2", 2), (3, "r1-2", 3)],
+    [(1, "r1-2", 0), (1, "r1-0", 1), (2, "r1-2", 2), (3, "r1-2", 1)],
     ids=["spare", "needed", "too many", "all"],
 )
 def test_ready_node_that_starts_no_probe_pod(connect, state, unprobed, member, failing):
@@ -179,7 +188,7 @@ def test_ready_node_that_starts_no_probe_pod(connect, state, unprobed, member, f
     verdict = allocation.test_planned_nodes_are_ready(PLAN, inventory)
     assert [each.layer for each in verdict.violations if not each.advisory] == [Layer.AVAILABILITY] * failing
     texts = [*verdict.warnings, *(each.observed for each in verdict.findings)]
-    assert sum(f"{state.value} (Why)" in text for text in texts) == unprobed
+    assert sum(f"{state.value} (Why)" in text for text in texts) == max(1, failing)
     assert (len(inventory.nodes), [each.name for each in inventory.pods]) == (6 - unprobed, ["cockroachdb-0"])
 
 
