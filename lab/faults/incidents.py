@@ -226,7 +226,7 @@ def incidents(lab: LabTopology) -> Iterator[Fault]:
         if (workload, breakage.name) == (_PROXY, "not-ready"):  # it has no readiness probe, and nothing waits for one
             continue
         step = BreakWorkload(region.nodes[-1], workload, breakage)
-        steps = (*(Create(region.name, *each) for each in breakage.setup), step)
+        steps: tuple[Step, ...] = (*(Create(region.name, *each) for each in breakage.setup), step)
         names = region.name, workload.name, breakage.named_by
         yield _fault(f"{workload.name}-{breakage.name}", workload.requirement, steps, names, step.has_effect)
     yield from _of_nodes(region)

@@ -83,7 +83,7 @@ def problem_of(state: State, source: KubeObject) -> Problem:
     """Return a state with the `reason` and the `message` of a condition, a container state or an event."""
     text = _PREAMBLE.sub("", source.get("message") or "")
     message = textwrap.shorten(redact_log(text), MAX_MESSAGE, placeholder=" ...")
-    return Problem(state, source.get("reason") or "", message)
+    return Problem(state, source.get("reason") or "", message.rstrip(":"))
 
 
 def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collection[str]) -> KubeObject:

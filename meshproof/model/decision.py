@@ -10,6 +10,7 @@ from datetime import date
 
 from meshproof.model.catalogue import Ground, Level, Requirement
 from meshproof.model.formatting import format_list
+from meshproof.model.layer import Layer
 from meshproof.model.plan import Waiver
 from meshproof.model.subjects import Location, Place, locate
 from meshproof.model.verdict import (
@@ -103,6 +104,8 @@ def _is_only_a_risk(finding: Finding, requirement: Requirement) -> bool:
 def _ground_of(finding: Finding, requirement: Requirement) -> Ground | None:
     if finding.setting:
         return Ground.PROVEN
+    if finding.layer is Layer.AVAILABILITY:
+        return Ground.MEASURED
     if requirement.level is Level.SHOULD:  # a SHOULD fails only by a budget in the environment file
         return Ground.DECLARED
     return requirement.ground
