@@ -220,7 +220,7 @@ def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = 
     if verdict.outcome is not Outcome.INCONCLUSIVE or any(each.reason is GapReason.BUG for each in verdict.findings):
         return verdict
     if withheld := [each for each in verdict.findings if each.reason is GapReason.WITHHELD]:
-        remedy = "restore the database; `meshproof run FILE --requirement DB-FORM-001` shows which members are live"
+        remedy = "run again once all members are live and reachable; `--requirement DB-FORM-001` shows which are"
         return replace(not_tested(verdict.expected, withheld[0].observed), remedy=remedy, findings=(withheld[0],))
     denied = [each for each in verdict.findings if each.reason is GapReason.FORBIDDEN]
     if not denied:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import Location, RegionRef, locate
-from meshproof.model.verdict import Decision, Finding, GapReason, Status, Verdict, conclude, with_findings
+from meshproof.model.verdict import Decision, Finding, GapReason, Outcome, Status, Verdict, conclude, with_findings
 
 REQUIREMENT = "NET-ADDR-013"
 """The requirement under which such a cluster is reported."""
@@ -83,14 +83,27 @@ def lost_regions(clusters: Iterable[UnreachableCluster]) -> frozenset[str]:
     return frozenset(each.region for each in clusters if each.lost)
 
 
-def attribute_to_lost(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
-    """Give the violations that depend on a lost region its cause and remedy. A check would suspect their other end."""
+def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
+    """Attribute to these clusters the findings that depend on them. A check would suspect something healthy."""
     for cluster in clusters:
         if cluster.lost and verdict.violations:
-            violations = [_attributed(each, cluster) for each in verdict.violations]
-            verdict = with_findings(verdict, violations, verdict.gaps)
-            if all(each.remedy == cluster.remedy for each in violations):
-                verdict = replace(verdict, cause=violations[0].cause, remedy=cluster.remedy)
+            verdict = _with_attributed_violations(verdict, cluster)
+        elif not cluster.lost and verdict.outcome is Outcome.INCONCLUSIVE:
+            verdict = replace(verdict, findings=tuple(_as_unobserved(each, cluster) for each in verdict.findings))
+    return verdict
+
+
+def _as_unobserved(gap: Finding, cluster: UnreachableCluster) -> Finding:
+    if gap.reason or not _depends_on(locate(gap.subject), cluster.region):
+        return gap
+    return replace(gap, reason=GapReason.UNOBSERVED)
+
+
+def _with_attributed_violations(verdict: Verdict, cluster: UnreachableCluster) -> Verdict:
+    violations = [_attributed(each, cluster) for each in verdict.violations]
+    verdict = with_findings(verdict, violations, verdict.gaps)
+    if all(each.remedy == cluster.remedy for each in violations):
+        return replace(verdict, cause=violations[0].cause, remedy=cluster.remedy)
     return verdict
 
 

@@ -8,7 +8,8 @@ from math import ceil
 from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
-from meshproof.model.verdict import Finding, Outcome, Verdict
+from meshproof.model.unreachable import REQUIREMENT
+from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
 from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_counts
@@ -360,6 +361,10 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
 
 def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
+    if clusters := _unreachable_clusters(compliance):
+        yield _Field("Unreachable", [f"{each.subject}: {each.observed}" for each in clusters], 3, colour="red")
+        yield _Field("  remedy", [clusters[0].remedy], 2)
+        rows = [row for row in rows if not row.unobserved]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
@@ -370,6 +375,13 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
         yield _Field("Not observed", [first, remedy], 2, priority, "yellow")
+
+
+def _unreachable_clusters(compliance: Compliance) -> list[Finding]:
+    """Return the gaps for API servers that the run gave up on. No other failed request has a remedy of its own."""
+    checks = (check for row in compliance.requirements if row.id == REQUIREMENT for check in row.tests)
+    findings = dict.fromkeys(each for check in checks for each in check.findings)
+    return [each for each in findings if each.reason is GapReason.UNOBSERVED and each.remedy]
 
 
 def _investigation(compliance: Compliance, row: RequirementEntry) -> str:

@@ -13,7 +13,8 @@ import pytest
 from meshproof.analysis.service.measure import NO_CANARY
 from meshproof.cli.commands import watch as command
 from meshproof.cli.main import main
-from meshproof.model.fleet import Capability, Fleet, OutageMode
+from meshproof.model.fleet import Capability, ClusterHandle, Fleet, OutageMode
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.model.verdict import Outcome
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.reporting import outages
@@ -299,6 +300,19 @@ def test_the_command_does_not_start_on_an_unhealthy_database(world, cli, capsys)
     assert cli("--", "touch", str(world.folder / "started")) == 4
     assert "not healthy: under-replicated ranges" in capsys.readouterr().err
     assert not (world.folder / "started").exists()
+
+
+@pytest.mark.parametrize(
+    ("silent", "options", "code"), [(("DNS",), [], 1), ((), [], 11), ((), ["--expect-loss=us-west-1"], 4)]
+)
+def test_an_unreachable_cluster_fails_the_watch(cli, monkeypatch, silent, options, code):
+    fleet = replace(FLEET, clusters=tuple(ClusterHandle(each.name, "", "") for each in FLEET.plan.regions))
+    fleet = replace(fleet, unreachable=(UnreachableCluster(EAST, silent=silent),))
+    monkeypatch.setattr(command, "connect_reachable", lambda _: fleet)
+    monkeypatch.setattr(command, "open_database", lambda *_: pytest.fail("nothing may be written"))
+    take = watcher._take  # unlike the real monitor, the model samples all regions
+    monkeypatch.setattr(watcher, "_take", lambda items: tuple(x for x in take(items) if EAST not in repr(x)))
+    assert cli("--for=1s", *options) == code
 
 
 def test_a_failed_command_fails_the_watch(cli, capsys):
