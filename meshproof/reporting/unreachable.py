@@ -1,8 +1,11 @@
 """Report an unreachable cluster in every run, whatever the selection, the scope and the waivers are."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
+from meshproof.model.facts import Gap
 from meshproof.model.unreachable import REQUIREMENT, UnreachableCluster, unreachable_verdict
+from meshproof.model.verdict import GapReason, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult
 from meshproof.storage.selection import SelectedCheck
 
@@ -13,6 +16,8 @@ def with_unreachable(
     selected: Sequence[SelectedCheck], results: Sequence[CheckResult], clusters: Sequence[UnreachableCluster]
 ) -> tuple[Sequence[SelectedCheck], Sequence[CheckResult]]:
     """Add a check and its result, unless the requirement's own check has reported all the clusters."""
+    if late := [each for each in clusters if each.during_run]:
+        results = [_outdated(each, late) if each.verdict is Outcome.MET else each for each in results]
     verdict = unreachable_verdict(clusters)
     own = (result for result in results if result.requirement == REQUIREMENT)
     reported = {(each, each.status) for result in own for each in result.findings}
@@ -20,3 +25,12 @@ def with_unreachable(
         return selected, results
     check = SelectedCheck(_NODE_ID, REQUIREMENT, needs_environment=True)
     return [check, *selected], [CheckResult.of(_NODE_ID, REQUIREMENT, verdict), *results]
+
+
+def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
+    """What was met may have been observed before a cluster went away, so it holds only for the other regions."""
+    error = "its cluster became unreachable during the run"
+    gaps = [Gap(each.region, "the present state", error, reason=GapReason.UNOBSERVED) for each in clusters]
+    verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, warnings=[*met.warnings, met.reason])
+    result = CheckResult.of(met.nodeid, met.requirement, verdict)
+    return replace(result, seconds=met.seconds, evidence=met.evidence, repeat=met.repeat)

@@ -181,7 +181,8 @@ class ProbeSet:
         """Return the set with one gap in place of a region's pods."""
         pods = tuple(pod for pod in self.pods if pod.region != region)
         gaps = (gap for gap in self.gaps if gap.region != region)
-        return replace(self, pods=pods, gaps=(Gap.of(region, "probe pods", error), *gaps))
+        generation = self.generation + (pods != self.pods)  # the lasting probes have them as targets
+        return replace(self, pods=pods, gaps=(Gap.of(region, "probe pods", error), *gaps), generation=generation)
 
     def absence(self, region: str) -> ObservationError:
         """Explain why a region has no probe pod, with the first error of the deployment."""

@@ -42,6 +42,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, mesh_name
+from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Findings
 
 MAX_MINOR_SKEW = 1
@@ -403,7 +404,7 @@ def test_all_sessions_are_established(
         examined=len(sessions),
         what=f"BGP sessions{routing.sample_note}",
         measured=format_counts((session.region for session in sessions if session.established), "Established in"),
-        violations=_undeclared_or_down_sessions(inventory, configuration, nodes, sessions),
+        violations=_undeclared_or_down_sessions(plan, inventory, configuration, nodes, sessions),
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
             *identity_gaps(plan, configuration),
@@ -416,7 +417,17 @@ def test_all_sessions_are_established(
     )
 
 
+def _unknown_peer(plan: Plan, inventory: Inventory, session: BgpSession) -> str:
+    """The nodes of an unreachable cluster are not listed, so only the plan tells where its addresses are."""
+    address = session.peer_address
+    for cluster in inventory.unreachable:
+        if address and any(address in cidr for cidr in plan.region(cluster.region).underlay_cidrs):
+            return f"{address} in " + RegionRef(cluster.region)
+    return str(address or session.name)
+
+
 def _undeclared_or_down_sessions(
+    plan: Plan,
     inventory: Inventory,
     configuration: MeshConfiguration,
     nodes: Mapping[NodeKey, Node],
@@ -430,7 +441,7 @@ def _undeclared_or_down_sessions(
         key = session.region, session.node
         address = session.peer_address
         peer = owners.get(address) if address else None
-        name = NodeRef(peer.region, peer.name) if peer else str(address or session.name)
+        name = NodeRef(peer.region, peer.name) if peer else _unknown_peer(plan, inventory, session)
         if key in nodes and address and not _may_be_declared(configuration, nodes[key], peer, address):
             undeclared[name if peer else f"{name} (not a mesh node)", describe_state(session)].append(key)
         elif not session.established:

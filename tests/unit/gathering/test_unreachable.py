@@ -19,6 +19,7 @@ from meshproof.model.resources import KubeResource
 from meshproof.model.unreachable import UnreachableCluster
 from meshproof.probes.observers.region_liveness import judge_replies
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.provider import resolve_environment
 from meshproof.storage.run_folder import begin_run
@@ -164,3 +165,9 @@ def test_asking_during_the_setup_spares_the_runs_own_pods(tmp_path, monkeypatch)
     own = journal_probes(FLEET, "own")
     assert unreachable.ask_from_new_pods(FLEET, [A]) == [UnreachableCluster(A)]
     assert len(own.read().rollbacks) == 3
+
+
+def test_lasting_probes_start_again_once_without_a_region():
+    pods = tuple(ProbePod(region, "node", "meshproof", "probe", on_host=False) for region in (A, B))
+    rest = ProbeSet("run", "meshproof", "", pods).without(A, ProbeError())
+    assert (rest.pods, rest.generation, rest.without(A, ProbeError())) == (pods[1:], 1, rest)
