@@ -29,7 +29,7 @@ questions:
       NET-POD-006: Pods reach each other within each of the {regions} clusters
     related: [NET-POD, NET-UNDR-010]
     refuted_by:
-      NET-POD-002: Some pods do not reach another cluster
+      NET-POD-002: Some remote pods do not answer
       NET-POD-006: Some pods of one cluster do not reach each other
       NET-POD-010: A new pod is not reachable in time
       NET-POD-015: Packets between pods are lost

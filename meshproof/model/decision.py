@@ -221,7 +221,8 @@ def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = 
         return verdict
     if withheld := [each for each in verdict.findings if each.reason is GapReason.WITHHELD]:
         remedy = "run again once all members are live and reachable; `--requirement DB-FORM-001` shows which are"
-        return replace(not_tested(verdict.expected, withheld[0].observed), remedy=remedy, findings=(withheld[0],))
+        findings = (*withheld, *(each for each in verdict.findings if each not in withheld))  # each has its decision
+        return replace(not_tested(verdict.expected, withheld[0].observed), remedy=remedy, findings=findings)
     denied = [each for each in verdict.findings if each.reason is GapReason.FORBIDDEN]
     if not denied:
         return missing_capability or verdict

@@ -18,7 +18,8 @@ def describe_locations(locations: Iterable[Location]) -> str:
     phrases = list(dict.fromkeys(map(_describe_path, paths)))
     if len(phrases) > 1:
         phrases = [_summarize_paths(paths)]
-    if points := [place for each in located if not each.has_both_ends for place in _ends(each)]:
+    on_paths = {place for path in paths for place in _ends(path)}
+    if points := [place for each in located for place in _ends(each) if place not in on_paths]:
         phrases.append(_describe_points(points))
     return ", and ".join(phrases)
 

@@ -58,7 +58,7 @@ def database_state(plan: Plan, database: Database) -> DatabaseState:
     """Return the state that the database reports."""
     has_quorum, quorum = _primary_quorum(database) if has_primary(database) else _range_quorum(plan, database)
     regions = _serving_regions(plan, database)
-    if has_quorum and regions:
+    if has_quorum and 0 < len(regions) < len(plan.regions):
         quorum += f" in {format_list(regions)}"
     tolerates_loss, next_loss = _next_loss(plan, database) if has_quorum else (False, "")
     was_spared = any(gap.reason is GapReason.WITHHELD for gap in database.gaps)

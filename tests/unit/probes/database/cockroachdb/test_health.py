@@ -161,7 +161,7 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
 @pytest.mark.parametrize(
     ("dead", "unavailable", "summary", "next_loss"),
     [
-        ((), 0, "a quorum in us-east-1, us-east-2 and us-west-1: 9 of 9 members are live", "tolerate one more loss"),
+        ((), 0, "has a quorum: 9 of 9 members are live", "tolerate one more loss"),
         (
             (7,),
             0,
