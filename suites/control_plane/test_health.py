@@ -42,7 +42,6 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, mesh_name
-from meshproof.model.subjects import RegionRef
 from meshproof.model.verdict import Findings
 
 MAX_MINOR_SKEW = 1
