@@ -92,6 +92,7 @@ SAME_PATHS = (
 
 HARM_SHOWN_BY = {
     "DB-FORM-003": "database-locality-missing",
+    "MESH-CP-001": "stuck-cni-rollout",
     "NET-ADDR-002": "vpcs-overlap",
     "NET-ADDR-005": "remote-pool-enabled",
     "NET-DNS-001": "private-names-shared",
