@@ -217,11 +217,12 @@ def _fault(
     *steps: Step,
     confirm: Confirm = lambda _control: True,
     follows: Iterable[str] = (),
+    layer: Layer = Layer.DNS,
 ) -> Fault:
     return Fault(
         name=name,
         summary=summary,
-        layer=Layer.DNS,
+        layer=layer,
         requirement=requirement,
         steps=steps,
         confirm=confirm,
@@ -443,6 +444,7 @@ def _nodes_and_replicas(lab: LabTopology) -> Iterator[Fault]:
         set_container_fields(third.name, DEPLOYMENT, command=["false"]),
         confirm=_server_keeps_restarting(third),
         follows={"NET-DNS-014", "NET-DNS-016"},
+        layer=Layer.AVAILABILITY,
     )
 
 

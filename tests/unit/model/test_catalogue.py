@@ -175,7 +175,7 @@ def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
         ({"remedy": ""}, "remedy is missing"),
         ({"severity": "bad"}, "severity: expected one of blocker, critical, normal, minor; found 'bad'"),
         ({"level": "may"}, "level: expected one of must, should; found 'may'"),
-        ({"layer": ["dns"]}, "layer: expected one of addressing, underlay, .*, hygiene; found"),
+        ({"layer": ["dns"]}, "layer: expected one of availability, addressing, underlay, .*, hygiene; found"),
         ({"needs": ["magic"]}, "needs: expected one of bgp, .*; found 'magic'"),
         ({"cni": ["weave"]}, "cni: weave is unknown"),
         ({"cni": "calico"}, "cni: expected a list, found 'calico'"),

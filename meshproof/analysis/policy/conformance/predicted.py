@@ -192,15 +192,15 @@ class PolicyPredictor:
             return None
         if self._is_out_of_scope(flow.source) or self._is_out_of_scope(flow.target):
             return None
-        if self._lacks_backend(flow.target):
-            return None
         key = trial.source, trial.target, trial.protocol, bisect(self._port_boundaries, trial.port)
         if key not in self._cache:
             self._cache[key] = self._decide(flow)
-        return self._cache[key]
+        decision = self._cache[key]
+        is_denied = decision is not None and not decision.allowed
+        return None if is_denied and self._lacks_backend(flow.target) else decision
 
     def _lacks_backend(self, target: Participant) -> bool:
-        """Policy applies after DNAT, so it says nothing about the DNS Service while that has no pod."""
+        """Policy applies after DNAT, so no rule for the DNS pods can match while their Service has none."""
         if target.kind is not PeerKind.DNS or target.region in self._dns:
             return False
         return target.address in self.plan.region(target.region).service_cidr
