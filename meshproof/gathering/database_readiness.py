@@ -90,7 +90,9 @@ def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, dead_paths: Callab
             if condition.degraded:
                 log.warning("withholding writes, bulk transfers and full port scans: %s", condition.problem)
             write_text(result_file, to_json(condition))
-        return from_json(DatabaseCondition, result_file.read_bytes())
+        condition = from_json(DatabaseCondition, result_file.read_bytes())
+    lost_since = _unobserved_regions(clusters, probe_set)
+    return _condition_of(lost_since) if lost_since and not condition.degraded else condition
 
 
 class _Absence(NamedTuple):
@@ -151,9 +153,14 @@ def _condition_of(absences: list[_Absence]) -> DatabaseCondition:
     return DatabaseCondition(first.text, degraded=True, explained=first.is_down)
 
 
+def _unobserved_regions(clusters: Clusters, probe_set: ProbeSet) -> list[_Absence]:
+    regions = factory.regions_without_client(clusters, probe_set)
+    return [_Absence(f"its members in {region} cannot be observed") for region in regions]
+
+
 def _find_absences(clusters: Clusters, probe_set: ProbeSet) -> list[_Absence]:
     unprobed = factory.regions_without_client(clusters, probe_set)
-    absences = [_Absence(f"its members in {region} cannot be observed") for region in unprobed]
+    absences = _unobserved_regions(clusters, probe_set)
     for region in clusters.regions:
         if region not in unprobed:
             with ignore_errors(f"reading the database pods of {region}", ProbeError):

@@ -32,6 +32,7 @@ from meshproof.reporting.places import (
 MAX_TITLE_PORTS = 3
 SURVIVAL = "survival"
 BETWEEN_CLUSTERS = "NET-POD-002"
+NODES = "NET-ADDR-013"
 
 _STAND_IN_NAMES = {"calico": "Calico", "cilium": "Cilium", "encapsulation": "tunnel", "database": "PostgreSQL"}
 _DECIDED = (Outcome.MET, Outcome.VIOLATED, Outcome.WAIVED)
@@ -118,11 +119,15 @@ def answer_questions(
 
 def _is_incident(results: RunResults) -> bool:
     failing = {row.requirement.id for row in results.rows if Status.FAILS in row.statuses}
-    return BETWEEN_CLUSTERS in failing or bool(_down_places(results))
+    return BETWEEN_CLUSTERS in failing or bool(_down_places(results.rows))
 
 
-def _down_places(results: RunResults) -> list[Place]:
-    violations = (each for row in results.rows for each in row.violations if each.finding.status is Status.FAILS)
+def _uncovered_nodes(results: RunResults) -> list[Place]:
+    return _down_places([row for row in results.rows if row.requirement.id == NODES])
+
+
+def _down_places(rows: Sequence[RequirementResult]) -> list[Place]:
+    violations = (each for row in rows for each in row.violations if each.finding.status is Status.FAILS)
     down = (each for each in violations if each.finding.layer is Layer.AVAILABILITY)
     return list(dict.fromkeys(place for each in down for place in each.location.places))
 
@@ -222,7 +227,7 @@ def _unverified_places(row: RequirementResult, results: RunResults) -> list[Plac
     if not all(check.examined and check.locations and not check.voided for check in checks):
         return []
     gaps = [location for check in checks for location in check.locations]
-    down = [place for place in _down_places(results) if any(involves(gap, [place]) for gap in gaps)]
+    down = [place for place in _down_places(results.rows) if any(involves(gap, [place]) for gap in gaps)]
     if all(involves(gap, down) for gap in gaps):
         return down
     common = common_place(gaps)
@@ -297,7 +302,7 @@ def _declared_ports(plan: Plan) -> str:
 def _sentence(basis: _Basis, run: _Run) -> str:
     row = basis.stated
     if row is None:
-        return ""
+        return _gap_sentence(basis)
     identifier = row.requirement.id
     if places := basis.holds_except.get(identifier):
         return _sentence_for_the_rest(basis.question.essential[identifier], places, run)
@@ -305,6 +310,13 @@ def _sentence(basis: _Basis, run: _Run) -> str:
         return _violation_sentence(row, basis, run)
     downtime = _describe_downtime(run.outages) if row.requirement.outages else ""
     return downtime or basis.question.essential[identifier].format_map(_sentence_fields(run, len(run.plan.regions)))
+
+
+def _gap_sentence(basis: _Basis) -> str:
+    """Say where the facts are missing. If none were sought, the note says what the run would need."""
+    checks = (check for row in basis.undecided for check in row.checks if check.verdict is Outcome.INCONCLUSIVE)
+    gaps = [location for check in checks for location in check.locations]
+    return f"Facts are missing {describe_locations(gaps)}".rstrip() if gaps else ""
 
 
 def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:
@@ -379,6 +391,8 @@ def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
     question = basis.question
     if basis.answer in (Answer.YES, Answer.PARTLY):
         yield run.evidence.get(question.name, "")
+    if basis.stated in basis.met and (nodes := _uncovered_nodes(run.results)):
+        yield f"not covering {name_places(nodes)}"
     if basis.stated and question.name == SURVIVAL:
         yield from _survival_scope(run.plan, run.outages)
     if not basis.refuting:

@@ -199,7 +199,7 @@ class AnswerEntry(_Model):
     question: str = Field(description="Its name, as in scope.include.")
     title: str
     answer: Answer
-    figure: str = Field(description="A sentence about the network, with its key figure. Empty if nothing was decided.")
+    figure: str = Field(description="A sentence about the network, with its key figure. Empty if nothing was checked.")
     notes: tuple[str, ...] = Field(
         default=(),
         description="The evidence, lost regions, exempt data, related violations, stand-ins, and what is undecided.",

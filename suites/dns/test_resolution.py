@@ -227,11 +227,13 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
     if any(member.spec for member in dns.members):
         return _check_pod_specs(plan, dns)
     addresses = {database_of(plan).join_name(member.region, member.pod): member.address for member in dns.members}
-    found = Findings(gaps=gap_findings(dns.gaps, "members"))
+    found = Findings(gaps=_member_gaps(dns))
+    are_all_listed = not _listing_gaps(dns)
     for member in dns.members:
         subject = f"pod {member.namespace}/{member.pod} of " + RegionRef(member.region)
         found.add(_check_fqdn(plan, subject, member))
-        found.add(_check_short_names(subject, member, addresses))
+        known = tuple((name, address) for name, address in member.short_names if are_all_listed or name in addresses)
+        found.add(_check_short_names(subject, replace(member, short_names=known), addresses))
         found.warnings += _ndots_warnings(subject, member)
     return conclude(
         expected="database pods have their planned FQDN, and resolve the short names of the join list",
@@ -241,8 +243,11 @@ def test_short_names_resolve_inside_database_pods(plan: Plan, dns: Dns) -> Verdi
         violations=found.violations,
         gaps=found.gaps,
         warnings=found.warnings,
-        reference_gaps=_listing_gaps(dns),
     )
+
+
+def _member_gaps(dns: Dns) -> list[Finding]:
+    return list(dict.fromkeys([*_listing_gaps(dns), *gap_findings(dns.gaps, "members")]))
 
 
 def _check_pod_specs(plan: Plan, dns: Dns) -> Verdict:
@@ -267,9 +272,8 @@ def _check_pod_specs(plan: Plan, dns: Dns) -> Verdict:
         what="specs of database pods",
         measured=format_groups((f"subdomain {spec.subdomain}", f"dnsPolicy {spec.policy}") for spec in specs.values()),
         violations=violations,
-        gaps=gap_findings(dns.gaps, "members"),
+        gaps=_member_gaps(dns),
         warnings=["only the pods' specs were examined: lookups inside them need the tier secrets"],
-        reference_gaps=_listing_gaps(dns),
     )
 
 

@@ -434,7 +434,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         examined=len(answered),
         what="connections",
         measured=f"{_describe_payloads(answered)}{between_members}; {_describe_dials(database_ports.exchanges)}",
-        violations=(each if each.layer is Layer.MTU else replace(each, refutes=("pods",)) for each in violations),
+        violations=map(_with_refuted_questions, violations),
         gaps=[
             *gap_findings(database_ports.gaps),
             *_unfinished_dials(database_ports.exchanges),
@@ -443,6 +443,12 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         ],
         warnings=warnings,
     )
+
+
+def _with_refuted_questions(finding: Finding) -> Finding:
+    if finding.layer is Layer.MTU or finding.refutes is not None:
+        return finding
+    return replace(finding, refutes=("pods",))
 
 
 def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
@@ -627,10 +633,23 @@ def _failed_dials(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[F
     times = ((each.pair.source, _dial_seconds(each)) for each in exchanges)
     prompt = {node for node, seconds in times if seconds is not None and seconds < DIAL_TIMEOUT_S / 2}
     late = count_cells((each.pair, _always_times_out(each), 1) for each in dialled if each.pair.source in prompt)
+    silent, timeouts = set(_silent_servers(dialled)), filter(_always_times_out, dialled)
+    to_other_servers = {each.pair for each in timeouts if (each.pair.target[0], each.pod) not in silent}
     for place in localize(late):
         observed = f"TCP and TLS to port {port} took over {DIAL_TIMEOUT_S:g} s, four times in a row"
         cause = "a proxy or filter that delays new connections, or an overloaded server"
-        yield Finding(place.name, "a connection within CockroachDB's dial timeout", observed, cause)
+        finding = Finding(place.name, "a connection within CockroachDB's dial timeout", observed, cause=cause)
+        if to_other_servers.isdisjoint(place.pairs):
+            cause = "the server completes no handshake even from its own node: it is not ready, or overloaded"
+            finding = replace(finding, cause=cause, refutes=())
+        yield finding
+
+
+def _silent_servers(dialled: Sequence[PayloadExchange]) -> Iterator[tuple[str, str]]:
+    """Yield (region, pod) if all its clients time out, also one whose packets cross no network between nodes."""
+    for server, own in grouped(((each.pair.target[0], each.pod), each) for each in dialled).items():
+        if all(map(_always_times_out, own)) and any(each.pair.source == each.pair.target for each in own):
+            yield server
 
 
 def _unfinished_dials(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:

@@ -135,7 +135,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
         measured=format_groups(((region, value) for (region, _), value in ids.items()), "cluster id"),
         violations=violations,
         gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
-        reference_gaps=gap_findings(configuration.gaps),
+        reference_gaps=inventory.in_listed_regions(configuration.gaps),
     )
 
 
@@ -318,7 +318,6 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     named = {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
     disconnected = set(permutations(observed, 2)) - named
     violations += _missing_peerings(plan, observed, peered, disconnected, role)
-    unreachable = {each.region for each in inventory.unreachable}
     return conclude(
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=len(peerings),
@@ -326,7 +325,7 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
         measured=format_groups((peering.region, peering.peer_ip) for peering in configuration.peerings),
         violations=violations,
         gaps=gap_findings(configuration.gaps) + identity_gaps(plan, configuration) + gap_findings(inventory.gaps),
-        reference_gaps=gap_findings(gap for gap in inventory.gaps if gap.region not in unreachable),
+        reference_gaps=inventory.in_listed_regions(inventory.gaps),
     )
 
 

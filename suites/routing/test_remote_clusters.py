@@ -274,6 +274,8 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
     ]
     for setting in settings:
         remote = regions[setting.remote]
+        if remote.name in inventory.unlisted_regions:
+            continue
         subject = describe_config(plan, setting)
         expected = f"addresses of nodes of {remote.name}"
         if setting.addresses:
@@ -294,7 +296,7 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
         measured=format_groups((each.remote, f"{ip}:{each.port}") for each in settings for ip in each.addresses),
         violations=(replace(each, refutes=()) for each in violations),  # another address may still work
         gaps=gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
-        reference_gaps=gap_findings(inventory.gaps),
+        reference_gaps=inventory.in_listed_regions(inventory.gaps),
         remedy="set clustermesh.config.clusters[].ips and .port to those of the other cluster",
     )
 

@@ -186,7 +186,7 @@ def test_nodes_have_routes_to_remote_services(
         measured=format_groups(((name, cidr) for name, cidrs in advertised.items() for cidr in cidrs), "advertises"),
         violations=violations + routes.violations + _local_service_routes(plan, inventory, forwarding),
         gaps=gaps + routes.gaps,
-        reference_gaps=gap_findings(inventory.gaps),
+        reference_gaps=inventory.in_listed_regions(inventory.gaps),
     )
 
 
@@ -300,13 +300,15 @@ def test_only_planned_prefixes_are_exchanged(
         if routing.from_node_status:
             origin = None
         reason = prefixes.validate(route, origin)
-        if reason:
+        if reason and not prefixes.may_belong_to_unlisted_region(route.prefix):
             deviations += product(holders, [(route.prefix, f"from AS {origin}, " if origin else "", reason)])
             if route.learned_from:
                 sources[route.prefix].add(route.learned_from)
     reference_gaps = [*inventory.gaps, *addressing.gaps]
     if any(prefixes.is_external(prefix) for _, (prefix, _, _) in deviations):
         reference_gaps += configuration.gaps
+    sampled = routing.sampled(inventory.nodes)
+    unread = missing_node_gaps(sampled, reporting_nodes(routing.routes), "the RIB", routing.gaps)
     return conclude(
         expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
         examined=sum(len(holders) for _, holders in learned),
@@ -315,10 +317,8 @@ def test_only_planned_prefixes_are_exchanged(
         if routing.from_node_status
         else format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
         violations=_unplanned_prefix_findings(inventory, routing, prefixes, deviations, sources),
-        gaps=missing_node_gaps(
-            routing.sampled(inventory.nodes), reporting_nodes(routing.routes), "the RIB", routing.gaps
-        ),
-        reference_gaps=gap_findings(reference_gaps),
+        gaps=[*reference_gaps, *unread],
+        reference_gaps=inventory.in_listed_regions(reference_gaps),
     )
 
 
@@ -889,6 +889,8 @@ def _check_service_routes(
     for nodes, prefixes in group_by_location(unknown):
         expected = f"the next hop of {format_list(prefixes)} to be observed"
         found.gaps.append(Finding(describe_nodes(nodes, fib.inventory), expected, "unknown"))
+    unlisted = fib.inventory.unlisted_regions
+    deviations = [(key, (region, problem)) for key, (region, problem) in deviations if region not in unlisted]
     found.violations += _service_route_findings(fib, deviations, advertised)
     return found
 
@@ -926,6 +928,11 @@ class _PlannedPrefixes:
         self._owned = PrefixTable((block.cidr, block) for block in addressing.blocks if block.node is not None)
         self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
         self._address_hosts = address_hosts(plan, inventory)
+        self._unlisted = list(map(plan.region, inventory.unlisted_regions))
+
+    def may_belong_to_unlisted_region(self, prefix: IPv4Network) -> bool:
+        """Return whether only the blocks or the settings of an unreachable cluster could justify a prefix."""
+        return any(covers(each.pod_cidrs, prefix) or self.is_external(prefix) for each in self._unlisted)
 
     def validate(self, route: RibRoute, origin: int | None) -> str | None:
         """Return the reason why the route must not be advertised; None if it is valid."""

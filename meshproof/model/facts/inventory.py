@@ -1,5 +1,6 @@
 """Facts from the Kubernetes API: nodes, pods and Services, and the IP pools and address blocks of pod IPAM."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
@@ -143,6 +144,16 @@ class Inventory(FactFamily):
     other_pods: tuple[PodAddresses, ...] = ()
     unreachable: tuple[UnreachableCluster, ...] = ()
     """These clusters have only gaps, in every family."""
+
+    @property
+    def unlisted_regions(self) -> set[str]:
+        """The regions of the unreachable clusters, of which no node is known."""
+        return {each.region for each in self.unreachable} - {node.region for node in self.nodes}
+
+    def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
+        """Return the `reference_gaps` of a check that judges nothing that refers to the `unlisted_regions`."""
+        unlisted = self.unlisted_regions
+        return [gap for gap in gaps if gap.region not in unlisted]
 
     @property
     def counted_nodes(self) -> tuple[Node, ...]:

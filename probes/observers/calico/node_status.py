@@ -21,14 +21,13 @@ from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import list_nodes
 from meshproof.logs import log_unparsed
-from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import BgpSession, Gap, Node, RibRoute, Routing
 from meshproof.model.facts.shared_rows import RowCollector
 from meshproof.model.formatting import NodeKey, grouped
 from meshproof.model.sampling import shuffle_key
 from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
-from meshproof.probes.observers.calico.routing import WHAT, watch_sessions
+from meshproof.probes.observers.calico.routing import WHAT, BirdDownError, agents_without_bird, watch_sessions
 from meshproof.probes.observers.observer import node_results
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.cni_api import AgentPod, calico_agents
@@ -56,10 +55,6 @@ _NOT_WRITTEN = (
 )
 _NO_BIRD6 = "a CalicoNodeStatus lists no session unless BIRD also runs for IPv6"
 _TOO_LARGE = f"routes are not requested in a mesh of more than {MAX_NODES_FOR_ROUTES} nodes"
-
-
-class BirdDownError(ProbeError):
-    """calico-node has answered, and says that its BIRD does not."""
 
 
 def observe_node_statuses(clusters: Clusters) -> Routing:
@@ -93,13 +88,8 @@ def observe_node_statuses(clusters: Clusters) -> Routing:
         gaps=tuple(gaps),
         from_node_status=True,
         unsampled=tuple((agent.region, agent.node) for agent in others if agent not in suspects),
-        down=tuple(_without_bird(agent) for agent, result in results if isinstance(result, BirdDownError)),
+        down=tuple(agents_without_bird(results)),
     )
-
-
-def _without_bird(agent: AgentPod) -> Down:
-    metadata, problem = agent.pod["metadata"], Problem(State.NO_ROUTING_DAEMON)
-    return Down(agent.region, "pod", metadata["namespace"], metadata["name"], problem, node=agent.node)
 
 
 def _region_of(agent: AgentPod) -> str:

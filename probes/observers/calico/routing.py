@@ -1,6 +1,6 @@
 """Read BGP sessions and the RIB from BIRD in every calico-node pod."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -11,6 +11,7 @@ from meshproof.analysis.routing.stability import READING_INTERVAL, SessionWatch
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
 from meshproof.logs import log, log_unparsed
+from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import BgpSession, Gap, RibRoute, Routing
 from meshproof.model.formatting import NodeKey
 from meshproof.polling import poll
@@ -29,8 +30,11 @@ MAX_WATCHED = 16
 
 WATCH_TIMEOUT = timedelta(minutes=2)
 
+_TIME_LIMIT, _TIMED_OUT = "$(command -v timeout >/dev/null && echo timeout 20)", 124
+"""timeout(1), if the image has it, and its exit code. Unlike the deadline of an exec, it rules out the kubelet."""
+
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"
-_SESSIONS = f"{_CLIENT} protocols all && echo '{STATUS_SEPARATOR}' && {{ {_CLIENT} status || true; }}"
+_SESSIONS = f"{_TIME_LIMIT} {_CLIENT} protocols all && echo '{STATUS_SEPARATOR}' && {{ {_CLIENT} status || true; }}"
 _SESSIONS_AND_ROUTES = rf"""
 {_SESSIONS} && echo '{SEPARATOR}' && routes=$({_CLIENT} route all) || {{ code=$?; echo "$routes"; exit $code; }}
 printf '%s\n' "$routes" | sed 1q &&
@@ -43,6 +47,18 @@ After BIRD's banner, each row has all paths to one prefix, without the time at w
 """
 
 SessionReader: TypeAlias = Callable[[Cluster, AgentPod], list[BgpSession]]
+
+
+class BirdDownError(ProbeError):
+    """calico-node has answered, and its BIRD has not."""
+
+
+def agents_without_bird(results: Iterable[tuple[AgentPod, object]]) -> Iterator[Down]:
+    """Yield the pods whose result is a BirdDownError."""
+    for agent, result in results:
+        if isinstance(result, BirdDownError):
+            metadata, problem = agent.pod["metadata"], Problem(State.NO_ROUTING_DAEMON)
+            yield Down(agent.region, "pod", metadata["namespace"], metadata["name"], problem, node=agent.node)
 
 
 def observe_routing(clusters: Clusters, _probe_set: ProbeSet) -> Routing:
@@ -61,7 +77,8 @@ def observe_routing(clusters: Clusters, _probe_set: ProbeSet) -> Routing:
         sessions += node_sessions
         routes.append(((agent.region, agent.node), buckets))
     sessions = watch_sessions(clusters, agents, sessions, _read_sessions)
-    return Routing(tuple(sessions), collect_rows(routes, lambda route: route.prefix), tuple(gaps))
+    down = tuple(agents_without_bird(results))
+    return Routing(tuple(sessions), collect_rows(routes, lambda route: route.prefix), tuple(gaps), down=down)
 
 
 def _address(agent: AgentPod) -> str:
@@ -172,6 +189,8 @@ def _sessions(region: str, node: str, output: str) -> list[BgpSession]:
 def _run_birdcl(cluster: Cluster, pod: KubeObject, command: list[str], stdin: bytes = b"") -> str:
     metadata = pod["metadata"]
     completed = cluster.exec(metadata["namespace"], metadata["name"], command, stdin=stdin, container=CONTAINER)
+    if completed.exit_code == _TIMED_OUT:
+        raise BirdDownError(f"{cluster.region}/{metadata['name']}: BIRD does not answer birdcl")
     if completed.exit_code:
         message = (completed.stderr or completed.stdout)[-300:].decode("utf-8", "replace").strip()
         raise ExecFailed(

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
-from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap, ReplicationCount
 from meshproof.model.network_use import NetworkUse
 from meshproof.probes.database.factory import member_cache, open_database, regions_without_client
@@ -38,8 +37,6 @@ def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
     """
     condition = clusters.database_condition()
     unprobed = regions_without_client(clusters, probe_set)
-    if unprobed and not condition.degraded:  # a region was lost after the decision
-        condition = DatabaseCondition(str(probe_set.absence(unprobed[0])), degraded=True)
 
     def attempt() -> Database:
         if clusters.cancelled:  # the run might end before it has dropped another temporary database

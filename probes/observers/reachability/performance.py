@@ -70,7 +70,7 @@ Rtts = Mapping[NodePair, Sequence[int]]
     phase=Phase.LAST,
     network=NetworkUse.BULK | NetworkUse.QUIET,
     cross_region=True,
-    depends_on=Dependency.NETWORK,
+    depends_on=Dependency.DATABASE,  # transfers that were withheld during its restart must be repeated
 )
 def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerformance:
     """Measure node pairs that cover every node, and compare a few of each region pair with the host network.

@@ -8,6 +8,7 @@ import pytest
 
 from meshproof.analysis.crashes import check_crashes
 from meshproof.model.facts import Crashes, Gap, PodPurpose, ProbeOutcome, ProbeProtocol
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.model.verdict import Outcome
 from tests.unit.analysis.judges import JUDGES, verdicts
 from tests.unit.analysis.world import healthy_world, remove_item
@@ -62,6 +63,31 @@ def test_api_error_is_inconclusive(family, area):
     verdict = JUDGES[min(area)](world)
     assert "forbidden: cannot list resource" in verdict.observed
     assert "us-east-2" in verdict.observed
+
+
+def without_cluster(world, region):
+    for name in ("inventory", "addressing", "configuration", "routing", "forwarding"):
+        facts = getattr(world, name)
+        for part in (each.name for each in fields(facts) if isinstance(getattr(facts, each.name), tuple)):
+            facts = replace(facts, **{part: tuple(each for each in getattr(facts, part) if each.region != region)})
+        world = replace(world, **{name: facts}).add(name, "gaps", Gap(region, name, "unreachable"))
+    return world.add("inventory", "unreachable", UnreachableCluster(region))
+
+
+@pytest.mark.parametrize(
+    ("requirement", "family", "part"),
+    [("NET-ROUTE-011", "forwarding", "routes"), ("NET-ROUTE-016", "addressing", "blocks")],
+)
+def test_an_unreachable_cluster_hides_no_fault_of_the_others(requirement, family, part):
+    def is_lost(item):
+        west = HEALTHY.plan.region("us-west-1")
+        return item.region == west.name if part == "blocks" else item.prefix == west.service_cidr
+
+    world = without_cluster(HEALTHY, "us-east-1")
+    assert {requirement, "NET-ROUTE-003"} <= {
+        key for key, each in outcomes(world).items() if each is Outcome.INCONCLUSIVE
+    }
+    assert JUDGES[requirement](world.edit(family, part, remove_item, is_lost)).outcome is Outcome.VIOLATED
 
 
 def test_unobserved_bgp_client_is_inconclusive():

@@ -8,9 +8,11 @@ import pytest
 
 from meshproof.gathering import database_readiness
 from meshproof.gathering.database_readiness import settle, wait_for_replication
+from meshproof.model.changes import ClusterChange, Dependency, Observation
 from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.database import factory
+from meshproof.probes.observers.observer import families
 from meshproof.storage.run_folder import Run
 from tests.topologies import aws_calico
 
@@ -178,3 +180,14 @@ def test_an_unreachable_cluster_is_not_waited_for(decide):
 def test_no_wait_without_credentials(decide, capabilities, degraded):
     condition, polls = decide(["no primary"], [[pod(RUNNING)]], capabilities=capabilities)
     assert (condition.degraded, polls) == (degraded, 0)
+
+
+def test_a_region_that_is_lost_after_the_decision_degrades_the_database(decide):
+    assert decide([""])[0] == HEALTHY
+    assert decide([""], lost=EAST)[0].degraded
+
+
+@pytest.mark.parametrize("family", ["database", "enforcement", "mtu", "performance"])
+def test_what_a_restart_withholds_is_gathered_again(family):
+    restart = ClusterChange(EAST, "pod db-0 was deleted", Dependency.DATABASE, NOW, NOW)
+    assert Observation(NOW, NOW, families()[family].depends_on).affected_by([restart])

@@ -7,6 +7,8 @@ from unittest.mock import Mock
 import pytest
 from urllib3.exceptions import ConnectTimeoutError
 
+from meshproof.cli.commands import doctor
+from meshproof.cli.main import main
 from meshproof.fixtures.guard import guard_of
 from meshproof.gathering import unreachable
 from meshproof.gathering.leftovers import leftover_objects
@@ -171,3 +173,16 @@ def test_lasting_probes_start_again_once_without_a_region():
     pods = tuple(ProbePod(region, "node", "meshproof", "probe", on_host=False) for region in (A, B))
     rest = ProbeSet("run", "meshproof", "", pods).without(A, ProbeError())
     assert (rest.pods, rest.generation, rest.without(A, ProbeError())) == (pods[1:], 1, rest)
+
+
+@pytest.mark.parametrize(("cluster", "code"), [(LOST, 1), (UP, 11)])
+def test_doctor_examines_the_other_clusters(servers, monkeypatch, tmp_path, capsys, cluster, code):
+    (file := tmp_path / "lab.yaml").write_text(resolve_environment("lab:aws-calico").to_yaml())
+    monkeypatch.setattr(doctor, "connect_reachable", lambda *_, **__: replace(FLEET, unreachable=(cluster,)))
+    monkeypatch.setattr(doctor, "check_admission", lambda *_: ())
+    for server in servers.values():
+        server.return_value.data = b'{"status": {"allowed": true}, "metadata": {}, "items": [], "gitVersion": "v1.33"}'
+    assert main(["doctor", str(file)]) == code
+    output = capsys.readouterr().out
+    assert f"NOT READY: {cluster}" in output
+    assert (output.count("required RBAC permissions"), servers[A].call_count) == (2, 0)

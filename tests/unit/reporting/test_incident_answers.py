@@ -7,6 +7,7 @@ import pytest
 
 from meshproof.analysis.service.state import database_state
 from meshproof.model.facts import Database, NodeRole
+from meshproof.model.layer import Layer
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
@@ -64,15 +65,15 @@ def test_other_pairs_work_only_if_all_their_probes_passed(changed, sentence):
     [
         ({"gaps": [EAST, PathRef(WEST, EAST)]}, "Apart from us-east-1, both clusters resolve every database pod"),
         ({"gaps": [NODE]}, "Apart from us-east-1/n1, all 3 clusters resolve every database pod"),
-        ({"gaps": [EAST, WEST]}, ""),
-        ({"gaps": [EAST, "no place"]}, ""),
-        ({"gaps": [EAST], "examined": 0}, ""),
-        ({"reference_gaps": [EAST], "violations": [WEST]}, ""),
+        ({"gaps": [EAST, WEST]}, "Facts are missing in us-east-1 and us-west-1"),
+        ({"gaps": [EAST, "no place"]}, "Facts are missing in us-east-1"),
+        ({"gaps": [EAST], "examined": 0}, "Facts are missing in us-east-1"),
+        ({"reference_gaps": [EAST], "violations": [WEST]}, "Facts are missing in us-east-1"),
     ],
 )
 def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
     found = answer("dns", concluded("NET-DNS-006", **facts), row("NET-DNS-005", Outcome.INCONCLUSIVE))
-    assert (found.answer, found.figure) == (Answer.PARTLY if sentence else Answer.NOT_TESTED, sentence)
+    assert (found.answer, found.figure) == (Answer.PARTLY if "Apart" in sentence else Answer.NOT_TESTED, sentence)
 
 
 @pytest.mark.parametrize(
@@ -92,3 +93,11 @@ def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, patte
     found = answer_questions(run, PLAN, database=database_state(PLAN, facts))[4]
     assert found.answer is word
     pytest.LineMatcher([found.figure]).fnmatch_lines([pattern])
+
+
+@pytest.mark.parametrize(("identifier", "is_named"), [("NET-ADDR-013", True), ("NET-ROUTE-005", False)])
+def test_a_yes_names_the_node_that_was_not_probed(identifier, is_named):
+    verdict = conclude(expected="", examined=1, gaps=(), violations=[Finding(NODE, "", "", layer=Layer.AVAILABILITY)])
+    down = RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult.of("", identifier, verdict),))
+    found = answer("ports", down)
+    assert (found.answer, "not covering us-east-1/n1" in found.notes) == (Answer.YES, is_named)

@@ -501,6 +501,18 @@ def test_unresolved_short_names_report_search_list(lab, plan, dns):
     assert verdict.cause == "its search list lacks svc.cluster.local"
 
 
+def test_an_unlisted_cluster_hides_no_wrong_name_in_the_others(lab, plan, dns):
+    lost, check = dns.members[0].region, test_resolution.test_short_names_resolve_inside_database_pods
+    rest = replace(
+        dns,
+        members=tuple(each for each in dns.members if each.region != lost),
+        configurations=tuple(each for each in dns.configurations if each.region != lost),
+        gaps=(Gap(lost, "DNS", "unreachable"),),
+    )
+    assert check(plan, rest).outcome is INCONCLUSIVE
+    assert check(plan, change(rest, "members", lambda _: True, full_name="cockroachdb-0")).outcome is VIOLATED
+
+
 def test_low_ndots_warns(lab, plan, dns):
     verdict = test_resolution.test_short_names_resolve_inside_database_pods(
         plan, change(dns, "members", lambda each: True, ndots=2)

@@ -428,6 +428,16 @@ def test_handshake_of_a_go_client(outcomes, control_seconds, expected):
     assert test_database_ports_carry_full_size_segments(PLAN, DatabasePorts((control, tested))).outcome is expected
 
 
+@pytest.mark.parametrize(("from_own_node", "refutes"), [("timeout", ()), ("completed", ("pods",))])
+def test_a_server_that_answers_no_client_does_not_refute_reachability(from_own_node, refutes):
+    def exchange(source, port, outcome):
+        return PayloadExchange(NodePair(source, Y), "db-0", port, (ANSWERED,), (DialAttempt(outcome, 0.1),) * 4)
+
+    exchanges = exchange(X, 8080, "completed"), exchange(X, 26257, "timeout"), exchange(Y, 26257, from_own_node)
+    verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts(exchanges))
+    assert [each.refutes for each in verdict.violations] == [refutes]
+
+
 def test_pmtu_discovery_between_nodes_is_a_remark():
     exchange = PayloadExchange(NodePair(X, Y), "db-0", 26257, (replace(ANSWERED, path_mtu=1400),))
     verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts((exchange,)))

@@ -101,6 +101,13 @@ def test_bird_routes_are_unchanged(make_mesh, make_cluster, install, listing):
     assert by_prefix(facts.routes) == by_prefix(expected)
 
 
+@pytest.mark.parametrize(("code", "down"), [(124, ["n0"]), (1, [])])
+def test_bird_is_down_if_birdcl_times_out(make_mesh, make_cluster, install, code, down):
+    install("timeout", f"exit {code}")
+    facts = observe_routing(make_mesh(make_cluster("us-east-1", {"/api/v1/pods": [pod(0)]})), None)
+    assert ([each.node for each in facts.down], len(facts.gaps)) == (down, 1)
+
+
 def by_prefix(routes):
     return sorted(routes, key=lambda route: (route.node, route.prefix))
 
