@@ -73,7 +73,7 @@ NO_BGP_SESSION = "BGP not established"
 
 CALICO_DATA_PATH = ("calico-node", "calico-typha")
 CONTROLLER_EFFECTS = ("MESH-CP-011", "MESH-CP-018", "NET-ROUTE-017", "NET-POD-011")
-"""What Calico's controllers can affect: federated Services, and the release of addresses and blocks."""
+"""What a CNI's controllers can affect: federated Services, and the release of addresses and blocks."""
 
 PLUGIN_NAMES = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
 OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
@@ -179,7 +179,8 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> I
 def _down_component(item: Component, down: Down) -> Finding:
     """Say why a workload lacks a replica. The subject keeps its text for waivers."""
     if item.name not in NEWEST_RELEASES:
-        return down_finding(_subject(item), down, symptom_of="NET-POD-006")
+        finding = down_finding(_subject(item), down, symptom_of="NET-POD-006")
+        return replace(finding, effects=CONTROLLER_EFFECTS) if item.name == "cilium-operator" else finding
     subject = Subject(_subject(item), NodeRef(down.region, down.node)) if down.node else _subject(item)
     if NO_BGP_SESSION in down.problem.message:
         return Finding(subject, "to be Ready", str(down), layer=Layer.SESSION)

@@ -133,8 +133,9 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     """Return one root cause per independent fault, the one to fix first in front. Input order breaks remaining ties."""
     causes = {item: set(_causes(item, violated)) for item in violated}
     unexplained = [item for item in violated if not causes[item]]
-    if not unexplained:  # direct links ignore the layers, so they can form a cycle
-        unexplained = list(violated)
+    # Direct links ignore the layers, so they can form a cycle, to which no other violation leads.
+    reached = set(unexplained).union(*(_transitive_effects(item, causes) for item in unexplained))
+    unexplained += [item for item in violated if item not in reached]
     effects = {item: _transitive_effects(item, causes) for item in unexplained}
 
     def rank(item: Violation) -> tuple[int, ...]:
@@ -468,7 +469,7 @@ def _may_affect(cause: Violation, effect: Violation) -> bool:
 
 def _overlaps(cause: Violation, effect: Violation) -> bool:
     """Return whether the path and the traffic of a finding of `effect` pass through one of `cause`."""
-    if cause.is_down and effect.requirement.layer is Layer.SQL and effect.state is None:
+    if cause.is_down and effect.layer_index == _LAYER_INDEX[Layer.SQL] and effect.state is None:
         return True  # the members of all regions form one database
     if not _may_share_hop(cause, effect):
         return False

@@ -1,6 +1,7 @@
 """What is down outranks its symptoms, unless the network can have caused its state."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +10,7 @@ from meshproof.model.availability import Down, Problem, State
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
 from meshproof.model.verdict import Decision, Finding, Status, conclude
+from meshproof.suites.control_plane.test_health import _down_component
 from tests.unit.analysis.diagnosis.causes import causes_of
 
 A, B, C = map(RegionRef, "abc")
@@ -79,3 +81,22 @@ def test_an_agent_explains_missing_sandboxes_on_its_node(state):
 
 def test_dns_that_is_down_explains_a_database_that_crashes():
     assert causes({DNS: down(State.CRASHING), DATABASE: down(State.CRASHING)}) == [DNS]
+
+
+def test_a_member_that_is_down_does_not_explain_a_firewall_in_another_region():
+    findings = [down(State.IMAGE_NOT_PULLED), failed(B, layer=Layer.POLICY)]
+    found = causes_of({DATABASE: conclude(expected="", examined=2, violations=findings, gaps=())})
+    assert [each.layer for each in found] == [Layer.AVAILABILITY, Layer.POLICY]
+
+
+@pytest.mark.parametrize(("name", "expected"), [("cilium-operator", [CNI, PODS]), ("clustermesh-apiserver", [CNI])])
+def test_an_operator_that_is_down_explains_no_lost_packets(name, expected):
+    at_zero = Down("a", "Deployment", "kube-system", name, Problem(State.ZERO_REPLICAS))
+    finding = _down_component(SimpleNamespace(name=name, region="a", node=""), at_zero)
+    assert causes({CNI: finding, PODS: failed(PathRef(A, B))}) == expected
+
+
+def test_a_cycle_has_a_root_cause_beside_an_unrelated_violation():
+    cycle = {"NET-POD-008": failed(A, symptom_of="NET-POL-009"), DNS: failed(A, symptom_of="NET-POL-009")}
+    (root,) = causes(cycle)
+    assert root in causes(cycle | {"NET-ROUTE-004": failed(C)})
