@@ -234,7 +234,12 @@ class RootCauseEntry(_Model):
     @property
     def text_label(self) -> str:
         """The word that tells a known cause from a guess."""
-        return "cause" if self.setting or self.layer is Layer.AVAILABILITY else "likely"
+        return "cause" if self.is_known else "likely"
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the run has read the cause: a setting, or something that is down."""
+        return bool(self.setting) or self.layer is Layer.AVAILABILITY
 
 
 class ServiceImpact(_Model):
@@ -360,8 +365,8 @@ class Compliance(_Model):
         return first | {f"{self.cause_label} {number}": each for number, each in enumerate(self.other_causes, start=2)}
 
     def traced(self, cause: RootCauseEntry) -> str:
-        """Return where the first flow that a cause can explain was lost; "" if none was traced or it has a setting."""
-        if cause.setting:  # which is more exact than a hop
+        """Return where the first flow that a cause can explain was lost; "" if none was traced or it `is_known`."""
+        if cause.is_known:  # which is more exact than a hop
             return ""
         explained = {cause.requirement, *cause.explains}
         traces = [each for each in self.traces if explained.intersection(each.requirements)]

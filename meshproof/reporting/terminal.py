@@ -8,6 +8,7 @@ from math import ceil
 from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
+from meshproof.model.layer import Layer
 from meshproof.model.unreachable import REQUIREMENT
 from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
@@ -327,8 +328,11 @@ def _first_violation(rows: Sequence[RequirementEntry]) -> str:
 def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [cause.observed], 2, colour="red")
-    yield _Field("  violates", [f"{row.id}; {row.gate}"], 2)
-    yield _Field("  risk", [row.risk], None, _Priority.HIGH)
+    if row.advisory and cause.layer is Layer.AVAILABILITY and set(cause.explains) & set(compliance.gate.blocking):
+        yield _Field("  violates", [f"{row.id}; what depends on it fails the gate"], 2)
+    else:
+        yield _Field("  violates", [f"{row.id}; {row.gate}"], 2)
+        yield _Field("  risk", [row.risk], None, _Priority.HIGH)
     yield _Field(f"  {cause.text_label}", [cause.text], None)
     yield _Field("  traced", [compliance.traced(cause)], 3, _Priority.HIGH)
     yield _Field("  remedy", [cause.remedy], None)
