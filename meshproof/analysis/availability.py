@@ -18,7 +18,7 @@ _REMEDIES = {
     State.REJECTED: "Free the resource that node {node} lacks.",
     State.IMAGE_NOT_PULLED: "Correct the name of the image, or give node {node} access to its registry.",
     State.VOLUME_MISSING: "Restore the volume, Secret or ConfigMap, or correct the reference to it.",
-    State.NO_SANDBOX: "Repair the CNI plugin or the container runtime of node {node}, or free pod addresses there.",
+    State.NO_SANDBOX: "Correct what the kubelet names: the CNI plugin, free addresses or the runtime of node {node}.",
     State.OUT_OF_MEMORY: "Raise the container's memory limit, or reduce what it uses.",
     State.CANNOT_START: f"Correct the container's command or what it refers to; see {_DESCRIBE}.",
     State.CRASHING: f"Read why it exits, with {_LOGS} --previous`.",
