@@ -2,7 +2,8 @@
 
 from dataclasses import replace
 
-from meshproof.model.availability import Down, State
+from meshproof.model.availability import Down, Problem, State
+from meshproof.model.facts import DatabasePod, Pod
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Finding
 
@@ -11,7 +12,7 @@ _LOGS = "`kubectl -n {namespace} logs {name} --all-containers"
 
 _REMEDIES = {
     State.NODE_DOWN: "Restore node {node}, or delete it so that the pod is replaced.",
-    State.ZERO_REPLICAS: "Find out what has scaled {name} down, and restore its replicas.",
+    State.ZERO_REPLICAS: "Restore the {kind} {name} in {region}, and find out what has scaled it down.",
     State.NO_NODES: "Restore the node selector, affinity and tolerations of {name}.",
     State.NO_PODS: f"Remove what keeps its controller from creating pods; see {_DESCRIBE}.",
     State.UNSCHEDULABLE: "Provide what the scheduler lacks, or correct the pod's requests, selectors or volume claims.",
@@ -28,6 +29,12 @@ _REMEDIES = {
     "make the node's --join list reach it.",
     State.NO_ROUTING_DAEMON: f"Save the output of {_LOGS}`, and delete the pod to restart BIRD.",
 }
+
+
+def down_by_phase(pod: Pod | DatabasePod, workload: str = "") -> Down:
+    """Describe a pod that is not Ready, and whose reason was not read."""
+    problem = Problem(State.NOT_READY if pod.phase == "Running" else State.STARTING)
+    return Down(pod.region, "pod", pod.namespace, pod.name, problem, workload, pod.node or "")
 
 
 def down_finding(subject: str, down: Down, *, symptom_of: str = "") -> Finding:
@@ -48,5 +55,5 @@ def down_finding(subject: str, down: Down, *, symptom_of: str = "") -> Finding:
         layer=Layer.AVAILABILITY,
         state=problem.state,
         symptom_of=symptom_of,
-        remedy=remedy.format(kind=down.kind.lower(), namespace=down.namespace, name=down.name, node=down.node),
+        remedy=remedy.format(**vars(down)),
     )

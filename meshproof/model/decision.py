@@ -73,6 +73,8 @@ def _decide_missing_access(gap: Finding, context: Context) -> Decision | None:
     status = Status.ADVISORY_GAP if context.requirement.level is Level.SHOULD else Status.UNDECIDED
     if gap.reason is GapReason.FORBIDDEN:
         return Decision(status, "a permission is missing")
+    if gap.reason is GapReason.WITHHELD:
+        return Decision(status, "the measurement was withheld")
     if gap.reason is GapReason.BUG:
         return None
     if gap.reason is GapReason.UNSUPPORTED or context.lacks_opt_in:

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.availability import down_finding
+from meshproof.analysis.availability import down_by_phase, down_finding
 from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age, unread_interfaces
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
@@ -91,7 +91,7 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
             present[item.name].add(item.region)
     observed_regions = {item.region for item in installed}
     incomplete = {gap.region for gap in components.gaps}
-    violations = list(_health_findings(installed, _down_on_live_nodes(components)))
+    violations = list(_health_findings(installed, _down_on_live_nodes(components, inventory)))
     violations += [
         Finding(
             f"{name} in " + RegionRef(region),
@@ -154,9 +154,11 @@ def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
     return bool(verified) and verified <= served and item.ready >= len(nodes)
 
 
-def _down_on_live_nodes(components: Components) -> list[Down]:
+def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Down]:
     """NET-ADDR-013 reports a node that is down, once for all its pods."""
-    return [each for each in components.down if each.problem.state is not State.NODE_DOWN]
+    if components.down:
+        return [each for each in components.down if each.problem.state is not State.NODE_DOWN]
+    return [down_by_phase(pod, dict(pod.labels).get("k8s-app", "")) for pod in inventory.pods if not pod.ready]
 
 
 def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> Iterator[Finding]:
@@ -319,7 +321,9 @@ def _health_problem(item: Component) -> Finding | None:
     message = f" ({item.message})" if item.message else ""
     if item.desired == 0 and not item.node:
         observed, cause = f"0 replicas desired{message}", "it is scaled to zero or selects no node"
-        return Finding(_subject(item), "at least 1 replica", observed, cause=cause, layer=Layer.AVAILABILITY)
+        kind = "DaemonSet" if item.name in NEWEST_RELEASES else "Deployment"
+        finding = Finding(_subject(item), "at least 1 replica", observed, cause=cause, layer=Layer.AVAILABILITY)
+        return replace(finding, remedy=f"Restore the {kind} {item.name} in {item.region}.")
     if item.desired is not None and (item.ready or 0) < item.desired:
         expected, cause = f"{item.desired} replicas ready", "its pods are missing or not Ready"
         observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"

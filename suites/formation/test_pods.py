@@ -10,7 +10,7 @@ from math import ceil
 from urllib.parse import parse_qs, urlsplit
 
 from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
-from meshproof.analysis.availability import down_finding
+from meshproof.analysis.availability import down_by_phase, down_finding
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.formation.connections import is_http_open, needs_port
 from meshproof.analysis.formation.members import (
@@ -198,12 +198,11 @@ def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int
 
 
 def _down_in(workloads: Workloads, region: str) -> list[Down]:
-    """Return what is down, apart from scaling. If a pod's reason was not read, its phase stands for that."""
+    """Return what is down, apart from scaling."""
     down = {each.name: each for each in workloads.down if each.region == region}
     for pod in workloads.pods:
         if pod.region == region and not pod.ready:
-            problem = Problem(State.NOT_READY if pod.phase == "Running" else State.STARTING)
-            down.setdefault(pod.name, Down(region, "pod", pod.namespace, pod.name, problem, node=pod.node))
+            down.setdefault(pod.name, down_by_phase(pod))
     return [each for each in down.values() if each.problem.state is not State.ZERO_REPLICAS]
 
 

@@ -61,7 +61,7 @@ def test_defaults_are_one_cause_with_the_remedy_for_the_operator():
 
 def test_paused_felix_is_one_cause_on_its_node():
     (cause,) = causes_of(Faulty("felix-stopped").verdicts())
-    assert first(cause).observed.endswith("not Ready: calico-node-2blvj on us-east-2-node-1")
+    assert first(cause).observed.endswith("calico-node-2blvj on us-east-2-node-1 is running, but not Ready")
     assert "NET-POD-009" in cause.explains
 
 

@@ -60,7 +60,7 @@ NET-DNS-017 test_dns_is_not_exposed_to_internet: {examined: 12, dns: '* frontend
 NET-FLOW-001 test_open_flows_connect: {examined: 9, flows: '* attempts', policies: none}
 NET-FLOW-002 test_closed_flows_are_blocked: {examined: 4, flows: '* attempts', policies: none}
 NET-MTU-001 test_pod_mtu_allows_for_overhead: {examined: 24, mtu: '* paths'}
-NET-MTU-002 test_path_mtu_equals_pod_mtu: {examined: 24, mtu: all}
+NET-MTU-002 test_path_mtu_equals_pod_mtu: {examined: 24, mtu: '* database_pods paths'}
 NET-MTU-002 test_security_groups_allow_pmtu_discovery: {examined: 3, inventory: none, networks: '* instances security_groups'}
 NET-MTU-003 test_bulk_transfers_do_not_stall: {examined: 6, mtu: '* transfers'}
 NET-MTU-004 test_packets_between_clusters_are_encapsulated: {examined: 48, addressing: '* pools', encapsulation: '* captures tunnels', inventory: all}
@@ -77,7 +77,7 @@ NET-POD-006 test_pods_reach_each_other_inside_clusters: {examined: 18, reachabil
 NET-POD-008 test_cluster_ips_respond: {examined: 18, paths: '* propagation services'}
 NET-POD-009 test_pods_reach_the_internet: {examined: 6, addressing: none, inventory: all, paths: '* egress services'}
 NET-POD-012 test_latency_overhead_within_budget: {examined: 6, performance: '* pairs'}
-NET-POD-013 test_throughput_ratio_within_budget: {examined: 6, performance: '* pairs'}
+NET-POD-013 test_throughput_ratio_within_budget: {examined: 6, performance: '* pairs throughput ratio'}
 NET-POD-015 test_loss_within_budget: {examined: 30, idle: heartbeat, loss: all}
 NET-POD-017 test_latency_within_budget_and_like_peers: {examined: 30, performance: '* latency'}
 NET-POD-018 test_jitter_within_budget: {examined: 30, performance: '* latency'}

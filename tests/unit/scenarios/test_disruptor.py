@@ -126,7 +126,7 @@ OWN_WRITES = {
     "probes/observers/policy/removal.py": {"isolated"},
     "probes/preflight.py": {"_identify", "_allowed"},
     "probes/runtime/agent_client.py": {"run_agent"},
-    "probes/runtime/deploy.py": {"remove", "delete_expired", "create", "create_pods", "create_test_pod"},
+    "probes/runtime/deploy.py": {"_delete_pod", "delete_expired", "create", "create_pods", "create_test_pod"},
     "probes/runtime/namespace.py": {"ensure_namespace", "release_namespace"},
     "probes/runtime/rbac.py": {"apply", "apply_network_policies", "_replace_policy", "revoke"},
     "probes/runtime/replacement.py": {"_place"},

@@ -1,0 +1,34 @@
+"""Replay the trials of `make prove ARGS=--incidents`, and judge them as that does. A folder is PROFILE/FAULT."""
+
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from meshproof.lab.faults import catalogue
+from meshproof.lab.faults.incidents import incidents, unready_by_network
+from meshproof.lab.faults.model import together
+from meshproof.lab.tools.cause_review import review_incident
+from meshproof.lab.topology import TOPOLOGIES
+from tests.cases.real_faults.test_real_faults import replay
+
+RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/fleet.json"))
+
+EXIT_CODES = {"down-api-server-": 11, "down-cilium-operator-": 0}
+"""By the start of a fault's name, if it is not 1. Without Cilium's operator, all that a run measures still works."""
+
+
+@cache
+def faults_of(profile):
+    lab = TOPOLOGIES[profile]("demo", database=True)
+    return {each.name: each for each in (*catalogue(lab), *incidents(lab), *unready_by_network(lab))}
+
+
+@pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_the_causes_are_what_was_planted(recording, tmp_path, fast_python):
+    fault = together(*(faults_of(recording.parent.name)[name] for name in recording.name.split("+")))
+    exit_code = next((code for start, code in EXIT_CODES.items() if recording.name.startswith(start)), 1)
+
+    report = replay(recording, "", tmp_path, exit_code)
+
+    assert review_incident(fault, report) == (True, []), "\n".join(report["screen"])
