@@ -15,7 +15,7 @@ from meshproof.lab.faults.control import COMMAND_TIMEOUT, wait_for
 from meshproof.lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Step
 from meshproof.lab.faults.steps.calico import create_policy, disable_session
 from meshproof.lab.faults.steps.cloud import router_location
-from meshproof.lab.faults.steps.database_client import pod_path
+from meshproof.lab.faults.steps.database_client import has_failed_over, pod_path
 from meshproof.lab.faults.steps.node import (
     chain,
     drop_in_region,
@@ -260,7 +260,7 @@ def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
 def _of_nodes(region: LabRegion) -> Iterator[Fault]:
     """Yield the faults of a region, its API server, the database's node, and the probe pod on that node."""
     worker = region.nodes[-1]
-    yield _fault("region-off", NODES, (PowerOff(region),), (region.name, "lost"))
+    yield _fault("region-off", NODES, (PowerOff(region),), (region.name, "lost"), has_failed_over(region.name))
     for name, refuse in (("api-server-silent", False), ("api-server-refuses", True)):
         yield _fault(name, NODES, (block_api_server(region, refuse=refuse),), (region.name, "API server"))
     hung = hang_process(worker, "kubelet")

@@ -30,8 +30,8 @@ requirements:
     remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.
     layer: control
     symptom_of: [session-loss]
-    # A pod whose agent has not programmed it reaches nothing, or has no policy.
-    causes: [session-loss, declared-flows-denied, undeclared-flows-allowed, NET-POD-009, NET-POD-008]
+    # A pod whose agent has not programmed it reaches nothing.
+    causes: [session-loss, NET-POD-009, NET-POD-008]
 
   MESH-CP-002:
     title: Every cluster is connected to the datastore of every other cluster.

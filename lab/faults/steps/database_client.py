@@ -114,6 +114,21 @@ def standby_regions(control: Control) -> Sequence[str]:
     return [region for region in regions if region != leader]
 
 
+def has_failed_over(lost: str) -> Confirm:
+    """Confirm that neither the primary nor its synchronous standby is in a lost region. That takes Patroni's TTL."""
+
+    def confirm(control: Control) -> bool:
+        if database_of(control.plan).engine == COCKROACHDB:
+            return True
+        other = next(region.name for region in control.plan.regions if region.name != lost)
+        members = call_patroni(control, other, "/cluster").get("members", ())
+        roles = {each.get("role") for each in members if each.get("state") in _HEALTHY_STATES}
+        is_listed = any(each["name"].partition(".")[2] == lost for each in members)
+        return not is_listed and roles >= {"leader", "sync_standby"}
+
+    return confirm
+
+
 def database_health_error(control: Control) -> str:
     """Return why the database is not healthy and fully replicated, or "" if it is."""
     plan = database_of(control.plan)

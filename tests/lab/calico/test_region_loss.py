@@ -1,11 +1,15 @@
 """A run with the file from `init` reports a region that is powered off, and verifies the others."""
 
 import shutil
+from datetime import timedelta
+from functools import partial
 
 import pytest
 
 from meshproof.gathering.lifecycle import is_terminating
 from meshproof.kube.labels import OWNED
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.steps.database_client import has_failed_over
 from meshproof.lab.faults.steps.region import PowerOff
 from tests.lab.drafts import init
 
@@ -27,6 +31,7 @@ def test_a_lost_region_is_the_root_cause(lab, control, admins, meshproof, tmp_pa
     before = own_objects()
     try:
         PowerOff(lost).apply(control)
+        wait_for(partial(has_failed_over(lost.name), control), timedelta(minutes=2), "the database to fail over")
         run = meshproof("run", tmp_path / "prod.yaml", "-n0", "--port-scan=none", f"--reports={tmp_path}")
     finally:
         PowerOff(lost).heal(control, None)
@@ -34,6 +39,6 @@ def test_a_lost_region_is_the_root_cause(lab, control, admins, meshproof, tmp_pa
     screen = " ".join(run.stdout.rpartition("] teardown")[2].split())
     assert run.returncode == 1, run.stdout + run.stderr
     assert f"{lost.name}: the region is lost" in screen
-    assert f"has a quorum in {others[0].name} and {others[1].name}" in screen
+    assert f"has a quorum in {others[0].name} and {others[1].name}" in screen, run.stdout
     assert "Left behind" not in screen
     assert own_objects() <= before

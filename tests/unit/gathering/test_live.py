@@ -93,6 +93,9 @@ def calls(monkeypatch) -> list[str]:
     monkeypatch.setattr(deploy, "wait_ready", stub("listening", deployed))
     monkeypatch.setattr(deploy, "remove", stub("remove"))
     monkeypatch.setattr(Clusters, "each_region", lambda *_: [])
+    # Their threads would outlive a test, and send requests to the doubles of later ones.
+    monkeypatch.setattr("meshproof.gathering.live.ChangeMonitor.start", Mock())
+    monkeypatch.setattr("meshproof.gathering.live.ClusterWatch.start", Mock())
     return calls
 
 
@@ -247,6 +250,7 @@ def test_keep_skips_teardown(run, calls):
 def test_allow_disruption_adds_capability(run, calls):
     live = source(calls, disruption="double")
     assert {capability.value for capability in live.open(run, NoProgress()).capabilities} == {"disruption"}
+    live.close(run)
 
 
 def test_rejects_allow_disruption_for_other_environment(run, calls):

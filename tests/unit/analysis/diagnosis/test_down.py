@@ -79,6 +79,12 @@ def test_an_agent_explains_missing_sandboxes_on_its_node(state):
     assert causes(findings | {CNI: down(state, NODE)}) == [CNI]
 
 
+@pytest.mark.parametrize("policy", ["NET-POL-005", "NET-POL-011"])
+def test_an_agent_explains_the_policy_of_its_region_only(policy):
+    assert causes({CNI: down(State.INITIALIZING, NODE), policy: failed(A)}) == [CNI]
+    assert causes({CNI: down(State.INITIALIZING, NODE), policy: failed(B)}) == [CNI, policy]
+
+
 def test_dns_that_is_down_explains_a_database_that_crashes():
     assert causes({DNS: down(State.CRASHING), DATABASE: down(State.CRASHING)}) == [DNS]
 
