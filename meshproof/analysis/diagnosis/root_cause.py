@@ -39,6 +39,8 @@ _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
 _NODES, _CNI = "NET-ADDR-013", "MESH-CP-001"
 """The requirements that report a region or node, and a component of the CNI, as down."""
 
+_UNMATCHED_SELECTOR = "NET-POL-004"
+
 
 @dataclass(frozen=True)
 class LocatedFinding:
@@ -438,6 +440,8 @@ def _depends_on(effect: Violation, down: Violation) -> bool:
         return effect.effects != () and effect.state is None and _overlaps(down, effect)
     if _is_agent(down) and effect.requirement.layer is Layer.POLICY and effect.requirement.symptom_of:
         return _may_affect(down, effect)  # without it, a new pod reaches nothing, or has no policy
+    if effect.requirement.id == _UNMATCHED_SELECTOR:
+        return _may_affect(down, effect)  # a pod without an address is no endpoint
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
     return not links.isdisjoint(_broken_by(down.requirement)) and _may_affect(down, effect)

@@ -85,6 +85,10 @@ def test_an_agent_explains_the_policy_of_its_region_only(policy):
     assert causes({CNI: down(State.INITIALIZING, NODE), policy: failed(B)}) == [CNI, policy]
 
 
+def test_a_selector_for_pods_that_are_down_is_no_cause():
+    assert causes({DNS: down(State.NO_SANDBOX), "NET-POL-004": failed(A)}) == [DNS]
+
+
 def test_dns_that_is_down_explains_a_database_that_crashes():
     assert causes({DNS: down(State.CRASHING), DATABASE: down(State.CRASHING)}) == [DNS]
 
