@@ -277,6 +277,7 @@ class LiveSource:
     def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
         """Bring the probe pods up to date, decide which measurements stand, and have the database waited for again."""
         self.clusters(run, fleet).repetition += 1
+        self._dead_paths = None if "reachability" in names else frozenset()  # a change may have ended the known ones
         (run.facts / database_readiness.SETTLED).unlink(missing_ok=True)
         with _lock_probe_set(run):
             self._replace_probes(run, fleet, redeploy=True, reconnect="idle" in names)
@@ -290,16 +291,14 @@ class LiveSource:
         measurements = self._measurements.setdefault(family, MeasurementCache(families()[family].depends_on))
         clusters = self.clusters(run, fleet).with_measurements(measurements)
         if families()[family].cross_region or "reachability" in families()[family].after:
-            clusters.dead_paths = self._known_dead_paths(run, fleet)
+            clusters.dead_paths = self._known_dead_paths(run)
         try:
             return observe(family, clusters, probe_set)
         finally:
             self._flush_changes()  # a check must not find the facts before the changes
 
-    def _known_dead_paths(self, run: Run, fleet: Fleet) -> NodePaths:
-        """Call it after `reachability` is gathered. A repetition assumes none: a change may have ended them."""
-        if self.clusters(run, fleet).repetition:
-            return frozenset()
+    def _known_dead_paths(self, run: Run) -> NodePaths:
+        """Call it after `reachability` is gathered."""
         if self._dead_paths is None:
             matrix = _gathered(run, "reachability", ReachabilityMatrix)
             self._dead_paths = find_dead_paths(matrix) if matrix else frozenset()

@@ -140,6 +140,17 @@ def test_passes_required_capabilities_to_provider(run, calls):
     assert live.provider.needs == {Capability.DATABASE, Capability.BGP}
 
 
+@pytest.mark.parametrize(("repeated", "known"), [("reachability", {"still dead"}), ("dns", set())])
+def test_a_repetition_relies_only_on_dead_paths_that_it_has_measured(run, calls, monkeypatch, repeated, known):
+    monkeypatch.setattr("meshproof.gathering.live._gathered", Mock())
+    monkeypatch.setattr("meshproof.gathering.live.find_dead_paths", Mock(side_effect=[{"dead"}, {"still dead"}]))
+    monkeypatch.setattr(LiveSource, "_replace_probes", Mock())
+    live = source(calls)
+    assert live._known_dead_paths(run) == {"dead"}
+    live.prepare_repetition([repeated], run, FLEET)
+    assert live._known_dead_paths(run) == known
+
+
 def test_records_retry_count(run, calls, monkeypatch):
     monkeypatch.setattr(Clusters, "retries", 3)
     live = source(calls)
