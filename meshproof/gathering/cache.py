@@ -179,7 +179,6 @@ class FactCache:
                 self.periods[family] = start, time.monotonic()
 
     def _await_dead_paths(self) -> None:
-        self.await_families(["reachability"])  # in a repetition, the earlier matrix is still there
         with suppress(RequirementInconclusive):
             self.read("reachability")
 
