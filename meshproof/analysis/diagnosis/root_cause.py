@@ -438,8 +438,8 @@ def _depends_on(effect: Violation, down: Violation) -> bool:
     """Return whether a violation is a symptom of something that is down."""
     if effect.requirement is down.requirement:
         return effect.effects != () and effect.state is None and _overlaps(down, effect)
-    if _is_agent(down) and effect.requirement.layer is Layer.POLICY and effect.requirement.symptom_of:
-        return _may_affect(down, effect)  # without it, a new pod reaches nothing, or has no policy
+    if down.requirement.id == _CNI and effect.requirement.layer is Layer.POLICY and effect.requirement.symptom_of:
+        return _may_affect(down, effect)  # without it, policy does not learn of a new pod
     if effect.requirement.id == _UNMATCHED_SELECTOR:
         return _may_affect(down, effect)  # a pod without an address is no endpoint
     # A pod's own state can follow only from the network that it uses.
