@@ -101,16 +101,21 @@ def member_tags(control: Control, tag: str) -> list[Any]:
     return [(member.get("tags") or {}).get(tag) for member in list_members(control)]
 
 
+def _region_of(member: dict[str, Any]) -> str:
+    """Patroni's members are named POD.REGION."""
+    return str(member["name"]).partition(".")[2]
+
+
 def primary_region(control: Control) -> str:
     """Return the primary's region, or "" if there is no primary."""
     leaders = (member for member in list_members(control) if member.get("role") in ("leader", "primary", "master"))
-    return next((member["name"].partition(".")[2] for member in leaders), "")
+    return next((_region_of(member) for member in leaders), "")
 
 
 def standby_regions(control: Control) -> Sequence[str]:
     """Return the regions of the standbys."""
     leader = primary_region(control)
-    regions = [member["name"].partition(".")[2] for member in list_members(control)]
+    regions = [_region_of(member) for member in list_members(control)]
     return [region for region in regions if region != leader]
 
 
@@ -123,7 +128,7 @@ def has_failed_over(lost: str) -> Confirm:
         other = next(region.name for region in control.plan.regions if region.name != lost)
         members = call_patroni(control, other, "/cluster").get("members", ())
         roles = {each.get("role") for each in members if each.get("state") in _HEALTHY_STATES}
-        is_listed = any(each["name"].partition(".")[2] == lost for each in members)
+        is_listed = any(_region_of(each) == lost for each in members)
         return not is_listed and roles >= {"leader", "sync_standby"}
 
     return confirm

@@ -422,13 +422,10 @@ def _keeps_from_starting(cause: Violation, effect: Violation) -> bool:
     return _lacks_agent(effect, cause)
 
 
-def _is_agent(down: Violation) -> bool:
-    return down.requirement.id == _CNI and not down.symptom_of  # the other components use a network themselves
-
-
 def _lacks_agent(effect: Violation, cause: Violation) -> bool:
     """Return whether `cause` is the CNI's agent on a node where `effect` needs it."""
-    if not _is_agent(cause) or cause == effect:
+    is_agent = cause.requirement.id == _CNI and not cause.symptom_of  # the other components use a network themselves
+    if not is_agent or cause == effect:
         return False
     needs_agent = effect.state in (State.NO_SANDBOX, State.NO_ROUTING_DAEMON)
     return needs_agent and any(a.shares_path(b) for a, b in product(cause.extents, effect.extents))
@@ -438,13 +435,15 @@ def _depends_on(effect: Violation, down: Violation) -> bool:
     """Return whether a violation is a symptom of something that is down."""
     if effect.requirement is down.requirement:
         return effect.effects != () and effect.state is None and _overlaps(down, effect)
+    if not _may_affect(down, effect):
+        return False
     if down.requirement.id == _CNI and effect.requirement.layer is Layer.POLICY and effect.requirement.symptom_of:
-        return _may_affect(down, effect)  # without it, policy does not learn of a new pod
+        return True  # without it, policy does not learn of a new pod
     if effect.requirement.id == _UNMATCHED_SELECTOR:
-        return _may_affect(down, effect)  # a pod without an address is no endpoint
+        return True  # a pod without an address is no endpoint
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
-    return not links.isdisjoint(_broken_by(down.requirement)) and _may_affect(down, effect)
+    return not links.isdisjoint(_broken_by(down.requirement))
 
 
 def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
