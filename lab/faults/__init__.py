@@ -47,7 +47,7 @@ def catalogue(lab: LabTopology) -> tuple[Fault, ...]:
             f"lab {lab.name} has no faults: it is {lab.profile} with {len(lab.regions)} regions; "
             f"start {' or '.join(CATALOGUES)} with 3 regions and without --images"
         )
-    return tuple(_with_same_paths(fault) for area in AREAS for fault in _discover(f"{__name__}.{area}", lab))
+    return tuple(_with_same_paths(fault) for area in AREAS for fault in discover_faults(f"{__name__}.{area}", lab))
 
 
 def supported_faults(lab: LabTopology) -> list[Fault]:
@@ -68,12 +68,13 @@ def _with_same_paths(fault: Fault) -> Fault:
     return replace(fault, follows=fault.follows.union(*(more for ids, more in SAME_PATHS if failing & ids)))
 
 
-def _discover(name: str, lab: LabTopology) -> Iterator[Fault]:
+def discover_faults(name: str, lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults of a module, or of all modules of a package, that apply to the lab's CNI."""
     if _CNI_MODULES.get(name.rpartition(".")[2], lab.cni) is not lab.cni:
         return
     if hasattr(module := import_module(name), "__path__"):
         for child in iter_modules(module.__path__, f"{name}."):
-            yield from _discover(child.name, lab)
+            yield from discover_faults(child.name, lab)
     if hasattr(module, "faults"):
         yield from module.faults(lab)
 

@@ -14,6 +14,7 @@ from meshproof.lab.faults.expectations import HARM_SHOWN_BY, HARMLESS
 from meshproof.lab.topology import LabRegion, LabTopology
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Plan
+from meshproof.model.setup import SetupStep
 from meshproof.model.verdict import Finding
 
 
@@ -222,6 +223,7 @@ class Fault:
         waived: ids that the run's environment file waives, because the guard would refuse the check's disruption.
         hop: if set, what a trace must name: a node, "REGION/POD" or "network".
         names: regular expressions that the text of the first cause must match; see `incidents`.
+        left_out: the step of the set-up that it leaves out or mistypes; see `setup`.
         parts: the independent faults that it consists of; see `together`.
     """
 
@@ -239,6 +241,7 @@ class Fault:
     waived: tuple[str, ...] = ()
     hop: str = ""
     names: tuple[str, ...] = ()
+    left_out: SetupStep | None = None
     parts: tuple["Fault", ...] = ()
 
     @property

@@ -8,6 +8,7 @@ from typing import Literal, Protocol
 
 from meshproof.model.availability import State
 from meshproof.model.layer import Layer
+from meshproof.model.setup import Correction
 from meshproof.model.subjects import Location
 
 
@@ -131,6 +132,7 @@ class Finding:
             By default, a violation has those of its requirement, and a gap has none.
         refutes: the only questions that it answers with no, of those that list its requirement in `refuted_by`.
         state: that of a subject that is down, whose layer is `Layer.AVAILABILITY`.
+        correction: the step of building the mesh that is missing or wrong, if the facts show one.
         decision: set by the run, in `meshproof.model.decision`.
     """
 
@@ -148,6 +150,7 @@ class Finding:
     refutes: tuple[str, ...] | None = None
     remedy: str = ""
     state: State | None = None
+    correction: Correction | None = None
     decision: Decision | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:

@@ -41,13 +41,14 @@ from meshproof.model.facts import (
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.layer import Layer
+from meshproof.model.setup import Correction
 from meshproof.model.subjects import Location, NodeRef, PodRef
 from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
-from meshproof.reporting.confirm import confirm_command, list_pods_command, show_setting_command
+from meshproof.reporting.confirm import confirm_command, correction_script, list_pods_command, show_setting_command
 from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import FactReader, read_optional
 from meshproof.reporting.model import (
@@ -430,4 +431,16 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "confirm": report.confirm(row, cause.findings),
         "remedy": _remedy(check, cause.findings, _traced_remedy(cause, row.requirement)),
         "explains": list(cause.explains),
+        **_correction_data([each.correction for each in findings if each.correction], report),
+    }
+
+
+def _correction_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:
+    if not (corrections and report.fleet):
+        return {}
+    commands = (command for each in corrections for command in each.commands)
+    return {
+        "step": corrections[0].step,
+        "is_inferred": corrections[0].is_inferred,
+        "apply": correction_script(commands, report.fleet, report.inventory),
     }

@@ -1,7 +1,7 @@
-"""Fill in the catalogue's read-only commands that confirm a violation (docs/internals/catalogue.md)."""
+"""Fill in the commands that confirm a violation (docs/internals/catalogue.md), and those that correct it."""
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from meshproof.analysis.routing.expected import is_reflector
@@ -10,11 +10,15 @@ from meshproof.model.facts import Inventory, Node, Pod
 from meshproof.model.fleet import LAB_LABEL, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
+from meshproof.model.setup import Kubectl
 from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Setting
 
 _AGENTS = {"calico": ("calico-node", "calico-node"), "cilium": ("cilium", "cilium-agent")}
 """By placeholder, the k8s-app label and the container of the CNI's agent."""
+
+_END = "EOF"
+"""Ends a here-document. No manifest has this line: YAML indents every further line of a value."""
 
 
 def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, inventory: Inventory) -> str:
@@ -42,6 +46,15 @@ def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -
     if setting.namespace:
         kubectl += ["-n", setting.namespace]
     return " || ".join(shlex.join([*kubectl, "get", each, setting.name, "-o", "yaml"]) for each in setting.resources)
+
+
+def correction_script(commands: Iterable[Kubectl], fleet: Fleet, inventory: Inventory) -> str:
+    """Return the distinct commands as lines for a POSIX shell. A manifest is a here-document without expansion."""
+    lines = []
+    for each in dict.fromkeys(commands):
+        line = shlex.join([*_kubectl(fleet, inventory, each.region), *each.arguments])
+        lines.append(f"{line} <<'{_END}'\n{each.stdin}{_END}" if each.stdin else line)
+    return "\n".join(lines)
 
 
 def list_pods_command(place: Place, fleet: Fleet, inventory: Inventory) -> str:

@@ -19,6 +19,7 @@ from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
+from meshproof.model.setup import SetupStep
 from meshproof.model.subjects import InOutage
 from meshproof.model.verdict import Finding, Outcome, Setting
 from meshproof.storage.evidence import EvidenceRecord
@@ -230,6 +231,9 @@ class RootCauseEntry(_Model):
     explains: tuple[str, ...]
     setting: Setting | None = None
     confirm: str = Field(default="", description="A read-only command that shows the setting or the violating state.")
+    step: SetupStep | None = Field(default=None, description="The step of building the mesh that is missing or wrong.")
+    is_inferred: bool = Field(default=True, description="False if an object shows that step to be missing or wrong.")
+    apply: str = Field(default="", description="Shell commands that perform the remedy. meshproof never runs them.")
 
     @property
     def text_label(self) -> str:
@@ -238,8 +242,8 @@ class RootCauseEntry(_Model):
 
     @property
     def is_known(self) -> bool:
-        """Whether the run has read the cause: a setting, or something that is down."""
-        return bool(self.setting) or self.layer is Layer.AVAILABILITY
+        """Whether the run has read the cause: a setting, the object of a step, or something that is down."""
+        return bool(self.setting) or not self.is_inferred or self.layer is Layer.AVAILABILITY
 
 
 class ServiceImpact(_Model):

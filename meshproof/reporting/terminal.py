@@ -305,7 +305,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         priority, colour = _Priority.NORMAL, "yellow"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], 2, priority, colour)
-        yield _Field("  remedy", [cause.remedy], None, _Priority.LOW)
+        yield _Field("  remedy", [_remedy(cause)], None, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
@@ -335,7 +335,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
     yield _Field(f"  {cause.text_label}", [cause.text], None)
     yield _Field("  traced", [compliance.traced(cause)], 3, _Priority.HIGH)
-    yield _Field("  remedy", [cause.remedy], None)
+    yield _Field("  remedy", [_remedy(cause)], None)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
         yield _Field("  confirm", cause.confirm.splitlines(), 0, _Priority.NORMAL)
@@ -344,6 +344,10 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     if effects := compliance.consequences(cause):
         text = f"{format_counts(each.verdict for each in effects)}, in {_areas(compliance, effects)}"
         yield _Field("  explains", [text], 1, _Priority.LOW)
+
+
+def _remedy(cause: RootCauseEntry) -> str:
+    return f"{cause.remedy} The report has the commands." if cause.apply else cause.remedy
 
 
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:

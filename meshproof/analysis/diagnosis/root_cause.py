@@ -13,8 +13,12 @@ therefore divided into several violations if they can have different causes.
 What is down (`Layer.AVAILABILITY`) explains all that depends on it, and no network fault explains it. The exception
 is a state that the network can cause, such as a failing readiness probe: see `_follows_from_network`.
 
-A root cause is a violation that follows from nothing. What is down comes first, then the one that explains most
-others. Ties go to one that affects service, then to the lowest layer, then to one that names a setting.
+An object that shows a step of the set-up to be missing or wrong (`Finding.correction`) follows from nothing, and
+explains its linked effects whatever their layers are.
+
+A root cause is a violation that follows from nothing. What is down comes first, then the earliest step, then the one
+that explains most others. Ties go to one that affects service, then to the lowest layer, then to one that names a
+setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
@@ -31,6 +35,7 @@ from meshproof.model.catalogue import Level, Requirement
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
+from meshproof.model.setup import SetupStep
 from meshproof.model.subjects import Location, Traffic
 from meshproof.model.verdict import Finding, Setting, lowest_layer
 
@@ -62,6 +67,8 @@ class Violation:
         effects: `Finding.effects`, which is the same for all its findings.
         symptom_of: `Finding.symptom_of`, which is the same for all its findings.
         state: `Finding.state`, which is the same for all its findings.
+        step: that of `Finding.correction`, which is the same for all its findings.
+        is_read: an object shows that step to be missing or wrong.
         losses: where its paths lose packets; empty unless all of them were traced.
     """
 
@@ -73,6 +80,8 @@ class Violation:
     effects: tuple[str, ...] | None = None
     symptom_of: str = ""
     state: State | None = None
+    step: SetupStep | None = None
+    is_read: bool = False
     losses: frozenset[TracedLoss] = frozenset()
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
 
@@ -144,7 +153,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         has_limited_effects = item.effects is not None
         is_harmless = not item.requirement.affects_service
         ties = has_limited_effects, is_harmless, item.layer_index, item.setting is None
-        return not item.is_down, -len(effects[item]), *ties
+        position = item.step.position if item.step and not item.is_advisory else len(SetupStep)
+        return not item.is_down, position, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
@@ -218,7 +228,7 @@ def _grouping_key(part: Violation) -> Hashable:
     a finding about a path can therefore be different faults.
     """
     is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
-    return part.setting, part.effects, part.symptom_of, part.is_down, part.state, is_path
+    return part.setting, part.effects, part.symptom_of, part.is_down, part.state, part.step, part.is_read, is_path
 
 
 def locate_violation(
@@ -237,6 +247,7 @@ def _parts(
     """Yield a violation for each extent of a finding."""
     finding = located.finding
     root = finding.setting if finding.setting and finding.setting.is_root else None
+    correction = finding.correction
     for extent in topology.extents(located.location, data_path=requirement.per_path):
         yield Violation(
             requirement,
@@ -247,6 +258,8 @@ def _parts(
             effects=finding.effects,
             symptom_of=finding.symptom_of,
             state=finding.state,
+            step=correction.step if correction else None,
+            is_read=bool(correction and not correction.is_inferred),
             losses=frozenset(loss for loss in losses if loss.is_evidence_for(requirement, extent)),
             findings=(located,),
         )
@@ -336,6 +349,8 @@ def _violations_of_same_fault(first: Violation, unexplained: Sequence[Violation]
 
 
 def _may_be_same_fault(one: Violation, other: Violation) -> bool:
+    if other.is_read and other.step is not one.step:
+        return False
     if _have_different_settings(one, other):
         return False
     if one.layer_index != other.layer_index:
@@ -393,14 +408,16 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 
 def _explains(cause: Violation, effect: Violation) -> bool:
-    if effect.setting:
+    if effect.setting or effect.is_read:
         return False
     if effect.is_down:
         return cause.is_down and _keeps_from_starting(cause, effect)
     if cause.is_down:
         return _depends_on(effect, cause)
-    if cause.requirement is effect.requirement or not _may_affect(cause, effect):
+    if not _may_affect(cause, effect):
         return False
+    if cause.requirement is effect.requirement:
+        return cause.is_read
     if cause.is_advisory and not effect.is_advisory and not _is_evidence_of_harm(effect, cause):
         return False
     if effect.symptom_of:
@@ -409,7 +426,8 @@ def _explains(cause: Violation, effect: Violation) -> bool:
         return False
     if _directly_linked(cause, effect):
         return True
-    return cause.layer_index < effect.layer_index and effect.requirement.id in cause.requirement.higher_layer_effects
+    is_below = cause.is_read or cause.layer_index < effect.layer_index
+    return is_below and effect.requirement.id in cause.requirement.higher_layer_effects
 
 
 def _keeps_from_starting(cause: Violation, effect: Violation) -> bool:

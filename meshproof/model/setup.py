@@ -1,0 +1,64 @@
+"""The steps by which a mesh is built, and the correction of one that is missing or wrong (docs/guides/building.md)."""
+
+from dataclasses import dataclass
+from enum import Enum
+
+
+class SetupStep(str, Enum):
+    """The steps of all supported designs, in the order in which to correct them. A design has only some."""
+
+    CIDRS = "distinct CIDRs"
+    PEERINGS = "peerings"
+    PEERING_ROUTES = "routes over the peerings"
+    BGP_FIREWALL = "firewall for BGP"
+    AS_NUMBERS = "AS numbers"
+    ROUTE_REFLECTORS = "route reflectors"
+    BGP_PEERS = "remote BGPPeers"
+    IP_POOLS = "IPPools for remote CIDRs"
+    SERVICE_CIDRS = "advertised Service CIDRs"
+    CLUSTER_IDS = "cluster names and ids"
+    MESH_CA = "one CA for the mesh"
+    MESH_API_SERVER = "mesh API server"
+    MESH_FIREWALL = "firewall for the mesh API server"
+    MESH_CONNECTIONS = "connections between the clusters"
+    TUNNEL_FIREWALL = "firewall for the tunnel"
+    POD_ROUTES = "routes for the pod CIDRs"
+    POD_FIREWALL = "firewall for the pod CIDRs"
+    DNS_FORWARDING = "DNS forwarding"
+    CERTIFICATES = "database certificates"
+    JOIN_LIST = "join list"
+    CLUSTER_INIT = "cockroach init"
+    POLICY = "network policy"
+
+    @property
+    def position(self) -> int:
+        """Its index, earliest first."""
+        return list(SetupStep).index(self)
+
+
+@dataclass(frozen=True)
+class Kubectl:
+    """A kubectl command for a region's cluster. Reports print it; meshproof never runs it.
+
+    Attributes:
+        arguments: those after the options that select the cluster.
+        stdin: a manifest, for "-f -".
+    """
+
+    region: str
+    arguments: tuple[str, ...]
+    stdin: str = ""
+
+
+@dataclass(frozen=True)
+class Correction:
+    """The step that a finding shows to be missing or wrong.
+
+    Attributes:
+        commands: what performs it. They change only the fields that the finding is about.
+        is_inferred: the step follows from measurements, not from an object. Another violation can then explain it.
+    """
+
+    step: SetupStep
+    commands: tuple[Kubectl, ...] = ()
+    is_inferred: bool = False
