@@ -89,7 +89,7 @@ class Draft:
     Attributes:
         problems: what the user must complete.
         unsupported: why the design cannot be verified.
-        notes: how the flows differ from the baseline.
+        notes: the missing steps of the set-up, and how the flows differ from the baseline.
     """
 
     text: str
@@ -130,11 +130,11 @@ def draft_environment(
     regions = _name_regions(surveys)
     database = database_section(regions)
     sections = [list(render(top)), *_sections(regions, database, login or {})]
-    notes: tuple[str, ...] = ()
+    notes = tuple(one_line(f"{survey.context}: {note}") for survey in surveys for note in survey.notes)
     if database:
         policy = _fitted_policy(policy_section(regions, database), sections, regions)
         sections.append(_policy_lines(policy))
-        notes = tuple(map(one_line, policy.notes))
+        notes += tuple(map(one_line, policy.notes))
     problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
     unsupported = tuple(map(one_line, describe_unsupported(surveys)))

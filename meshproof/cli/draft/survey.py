@@ -36,6 +36,7 @@ class Survey:
         members: the database's pods.
         remotes: by the kind of object that names them, one name for each remote cluster.
         problems: what could not be read or is not supported.
+        notes: the steps of the set-up that it lacks, and what the file assumes in their place.
     """
 
     cluster: Cluster
@@ -51,6 +52,7 @@ class Survey:
     used: dict[str, list[IPv4Network]] = field(default_factory=dict)
     remotes: dict[str, set[str]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
     @property
     def context(self) -> str:
