@@ -79,13 +79,33 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
     return is_found, [each["requirement"] for each in others]
 
 
+def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
+    """Judge the causes in a compliance.json, given a fault with `left_out`.
+
+    Returns:
+        Whether the run failed, with that step and the fault's `names` in its first cause; and the requirements of the
+        other causes that fail the gate although no object shows a step.
+    """
+    if not (first := report["root_cause"]):
+        return False, []
+    text = " ".join(first[key] for key in ("observed", "text", "remedy"))
+    is_found = first["step"] == fault.left_out and all(re.search(name, text) for name in fault.names)
+    others = [each["requirement"] for each in report["other_causes"] if each["is_inferred"]]
+    return is_found and report["run"]["exit"] == 1, [each for each in others if each in report["gate"]["blocking"]]
+
+
 def run_confirm(command: str) -> CommandOutput | None:
     """Run a report's `confirm` as a user's shell would. Return None, and run nothing, if it does not stay in a lab."""
     parts = re.split(r"\n| \|\| | && ", command)
     if not all(part.startswith(LAB_EXEC) for part in parts):
         return None
+    return run_script(command, len(parts))
+
+
+def run_script(command: str, parts: int = 1) -> CommandOutput:
+    """Run a shell command in which `meshproof` is that of this source tree. Each of its parts extends the timeout."""
     script = f'meshproof() {{ {shlex.quote(sys.executable)} -m meshproof "$@"; }}\n{command}'
-    limit = ("timeout", str(COMMAND_TIMEOUT.total_seconds() * len(parts)))  # it ends the whole process group
+    limit = ("timeout", str(COMMAND_TIMEOUT.total_seconds() * parts))  # it ends the whole process group
     result = subprocess.run(
         [*limit, "sh", "-c", script],
         cwd=IMPORT_ROOT,

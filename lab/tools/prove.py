@@ -40,6 +40,7 @@ from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.generated import PREFIX, generate
 from meshproof.lab.faults.incidents import incidents, unready_by_network
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault, together
+from meshproof.lab.faults.setup import missing_steps
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
@@ -47,6 +48,7 @@ from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.tools.cause_review import (
     judge_confirm,
     review_incident,
+    review_setup,
     run_confirm,
     stable_difference,
     wrong_places,
@@ -54,6 +56,7 @@ from meshproof.lab.tools.cause_review import (
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
 from meshproof.lab.tools.placement import judge_placement
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
+from meshproof.lab.tools.remedies import printed_steps
 from meshproof.lab.tools.trial_batches import one_per_requirement, suits_default_tier, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES, LabRegion, LabTopology
@@ -265,11 +268,15 @@ class TrialLab:
     @contextmanager
     def as_user(self) -> Iterator[None]:
         """Run the block's trials with the access that the README's commands give. Raises FaultError."""
-        with default_access(self.control, self._reports / "access") as self.access:
+        previous = self.access
+        with (
+            tempfile.TemporaryDirectory(dir=self._reports) as folder,
+            default_access(self.control, Path(folder)) as self.access,
+        ):
             try:
                 yield
             finally:
-                self.access = None
+                self.access = previous
 
     def run_suites(self, *selection: str) -> SuiteRun:
         """Run the suites on the lab with additional pytest arguments.
@@ -378,8 +385,11 @@ class TrialLab:
             self.reusable = True
             for part in fault.parts or (fault,):
                 wait_for(partial(part.confirm, self.control), CONFIRM_TIMEOUT, f"{part.name} to take effect")
-            with self._events(fault.name):
+            with self._events(fault.name), self.as_user() if fault.left_out else nullcontext():
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
+                if fault.left_out:
+                    self._save_evidence(run, fault.name, run.blocking)
+                    self._follow_remedy(fault, run)
             if self.access and not fault.names:
                 self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
@@ -391,6 +401,23 @@ class TrialLab:
         except FaultError as failure:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         return run, error
+
+    def _follow_remedy(self, fault: Fault, run: SuiteRun) -> None:
+        """Apply any objects and rules that the first cause prints. Raises FaultError unless a run then passes."""
+        if not (run.causes and (steps := printed_steps(run.causes[0], self._topology))):
+            return
+        remedy = PlantedFault(replace(fault, steps=tuple(steps)), self.control)
+        try:
+            remedy.apply()
+            self.control.wait_healthy(HEAL_TIMEOUT)
+            await_database(self.control)
+            after = self.run_suites()
+        finally:
+            remedy.heal()
+        if after.report["run"]["exit"]:
+            directory = self._save_evidence(after, f"{fault.name}-corrected", after.blocking)
+            raise FaultError(f"the run after the printed remedy failed: {after.blocking}; see {directory}")
+        print(f"{fault.name}: the run after the printed remedy passed", flush=True)
 
     def _run_confirms(self, run: SuiteRun) -> dict[str, CommandOutput | None]:
         """Wait for the end of the run's pods first: their routes and addresses would differ without any fault."""
@@ -420,6 +447,10 @@ class TrialLab:
         return nullcontext() if self._seed is None else random_events(self.control, f"{self._seed}/{trial}")
 
     def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
+        if fault.left_out:
+            is_named, others = review_setup(fault, run.report)
+            causes = [cause["requirement"] for cause in run.blocking_causes]
+            return replace(trial, detected=is_named, unexpected=others, causes=causes, default_tier=True)
         found = all(run.has_found(each) for each in fault.parts or (fault,))
         layers = [cause["layer"] for cause in run.causes]
         told_apart = bool(fault.parts) and len(layers) == len(fault.parts)
@@ -507,6 +538,8 @@ class TrialLab:
         if (recording := self._reports / RECORDING).exists():
             shutil.copytree(recording, directory / RECORDING)
             shutil.copy(self._reports / "output.txt", directory)
+        if self.access:
+            shutil.copy(self.access.environment, directory)
         (directory / "unexpected.txt").write_text(run.describe(requirements))
         return directory
 
@@ -536,7 +569,7 @@ def prove(
     for key in record.pending:
         queues.setdefault((key[0], default_tier or faults[key].database), deque()).append(faults[key])
     for kind, queue in queues.items():
-        needs_baseline = not narrow
+        needs_baseline = not (narrow or queue[0].left_out)  # these run `init` themselves, and end with a pass
         try:
             while queue:
                 with temporary_lab(kind) as name:
@@ -598,6 +631,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--shuffle", metavar="SEED", help="order the faults at random, also for --sample")
     parser.add_argument("--default-tier", action="store_true", help="run as a user does, with the file from init")
     parser.add_argument("--incidents", action="store_true", help="the table of what can be down, at the default tier")
+    parser.add_argument("--setup", action="store_true", help="the steps of the set-up, each left out before init runs")
     parser.add_argument("--each-requirement", action="store_true", help="only one fault for each requirement")
     parser.add_argument("--batch", type=int, default=1, metavar="N", help="up to N independent faults per narrow run")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
@@ -619,6 +653,8 @@ def _select_faults(options: argparse.Namespace) -> Faults:
         table = [(each.profile, fault) for each in _labs(options) for fault in incidents(each)]
         selected += [(each.profile, fault) for each in _labs(options) for fault in unready_by_network(each)]
         selected = selected + table if options.fault else table
+    if options.setup:
+        selected = [(each.profile, fault) for each in _labs(options) for fault in missing_steps(each)]
     if options.fault:
         selected += _generated(options)
         selected += list(_combinations(options.fault, selected))
@@ -677,7 +713,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
     options.default_tier |= options.incidents
-    if options.default_tier and (options.narrow or options.batch > 1):
+    if (options.default_tier or options.setup) and (options.narrow or options.batch > 1):
         parser.error("--default-tier runs all checks, so it excludes --narrow and --batch")
     if options.seeds:
         seeds = range(min(options.seeds), max(options.seeds) + 1)
@@ -688,7 +724,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         faults = _select_faults(options)
         record = ProofRecord(options.reports, list(faults))
         if options.resume:
-            record.resume(narrow=options.narrow, default_tier=options.default_tier)
+            record.resume(narrow=options.narrow, default_tier=options.default_tier or options.setup)
     except (ProvisionError, ValueError) as error:
         print(error, file=sys.stderr)
         return 4

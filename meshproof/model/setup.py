@@ -8,8 +8,7 @@ class SetupStep(str, Enum):
     """The steps of all supported designs, in the order in which to correct them. A design has only some."""
 
     CIDRS = "distinct CIDRs"
-    PEERINGS = "peerings"
-    PEERING_ROUTES = "routes over the peerings"
+    PEERINGS = "peerings and their routes"
     BGP_FIREWALL = "firewall for BGP"
     AS_NUMBERS = "AS numbers"
     ROUTE_REFLECTORS = "route reflectors"

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Self
 
+from meshproof.analysis.diagnosis.missing_steps import InferredStep, with_inferred_step
 from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import (
     LocatedFinding,
@@ -14,10 +15,9 @@ from meshproof.analysis.diagnosis.root_cause import (
     find_root_causes,
     locate_violation,
 )
-from meshproof.analysis.diagnosis.traced_losses import traced_losses
+from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.model.catalogue import FILE, Catalogue, Question, Requirement
 from meshproof.model.decision import decide_outcome
-from meshproof.model.facts.trace import Trace
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
@@ -285,7 +285,8 @@ def aggregate_results(
     deselected: Sequence[SelectedCheck] = (),
     requested: Sequence[str] = (),
     topology: Topology | None = None,
-    traces: Sequence[Trace] = (),
+    losses: Sequence[TracedLoss] = (),
+    steps: Sequence[InferredStep] = (),
 ) -> RunResults:
     """Combine the selected checks and their results into one result per requirement.
 
@@ -300,7 +301,8 @@ def aggregate_results(
         deselected: the checks that the command line excluded.
         requested: the values of `--requirement`, unless paths on the command line may exclude their checks.
         topology: None if the clusters are unknown.
-        traces: those of the flows that failed.
+        losses: where the traces of the failed flows lose packets.
+        steps: the steps of the set-up that measurements suggest to be missing.
     """
     results = _results_by_requirement(catalogue, selected, phase_results, lost=lost, fleet=fleet, problem=problem)
     omitted = [check for check in deselected if check.requirement in results]
@@ -313,7 +315,7 @@ def aggregate_results(
         else:
             rows.append(_unselected_row(each, fleet, narrowed=narrowed and each.id not in included))
     topology = topology or Topology()
-    violated = _divide_violations(catalogue, rows, topology, traces)
+    violated = _divide_violations(catalogue, rows, topology, losses, steps)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
     causes = find_root_causes(violated)
     return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
@@ -418,16 +420,22 @@ def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable
 
 
 def _divide_violations(
-    catalogue: Catalogue, rows: Sequence[RequirementResult], topology: Topology, traces: Sequence[Trace]
+    catalogue: Catalogue,
+    rows: Sequence[RequirementResult],
+    topology: Topology,
+    losses: Sequence[TracedLoss],
+    steps: Sequence[InferredStep],
 ) -> list[Violation]:
     """Return the violations, divided into the parts that can have different causes."""
     outcomes = {row.requirement.id: row.verdict for row in rows}
     findings = {
-        catalogue.with_controls(row.requirement, outcomes): _violations(row)
+        catalogue.with_controls(row.requirement, outcomes): [
+            with_inferred_step(row.requirement.id, each, steps) for each in _violations(row)
+        ]
         for row in rows
         if row.verdict is Outcome.VIOLATED
     }
-    return divide_findings(findings, topology, traced_losses(traces))
+    return divide_findings(findings, topology, losses)
 
 
 def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:

@@ -17,6 +17,7 @@ from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.service.state import DatabaseState, database_state, state_of_pods
 from meshproof.analysis.trace import places_of
+from meshproof.analysis.underlay.firewall_rules import MAX_RULES, tunnel_traffic
 from meshproof.kube.redaction import redact
 from meshproof.logs import ignore_errors
 from meshproof.model.catalogue import FILE, Requirement
@@ -43,7 +44,7 @@ from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.layer import Layer
 from meshproof.model.setup import Correction
 from meshproof.model.subjects import Location, NodeRef, PodRef
-from meshproof.model.verdict import Outcome, Setting, conclude
+from meshproof.model.verdict import Finding, Outcome, Setting, conclude
 from meshproof.model.version import VERSION
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import Measured, answer_questions
@@ -64,6 +65,7 @@ from meshproof.reporting.model import (
     label_result,
 )
 from meshproof.reporting.outages import outages_data, survival_data
+from meshproof.reporting.steps import confirmed_steps
 from meshproof.reporting.traces.entries import write_traces
 from meshproof.storage.evidence import EvidenceRecord, describe_file
 from meshproof.storage.facts import facts_file
@@ -398,7 +400,7 @@ def _remedy(check: CheckResult | None, findings: Sequence[LocatedFinding] = (), 
     return findings[0].finding.remedy_or(default) if findings else default
 
 
-def _traced_remedy(cause: RootCause, requirement: Requirement) -> str:
+def _traced_remedy(cause: RootCause, requirement: Requirement, tunnel: str) -> str:
     """Return what to check at the one place that loses all traced flows; "" if the findings say more than that."""
     if not requirement.end_to_end or any(each.finding.layer for each in cause.findings):
         return ""
@@ -406,10 +408,13 @@ def _traced_remedy(cause: RootCause, requirement: Requirement) -> str:
     if len(places) != 1:
         return ""
     place = places.pop()
+    # A filter on the outer packets loses all pod traffic of a path, and shows no layer.
+    may_be_tunnel = tunnel and not cause.layer and all(each.all_traffic for each in cause.losses)
+    first = f"Check that the tunnel ({tunnel}) is allowed, and then" if may_be_tunnel else "Check"
     if place is None:
-        return "Check the security groups, network ACLs, route tables and links between the reported nodes."
+        return f"{first} the security groups, network ACLs, route tables and links between the reported nodes."
     where = f"in the pod {PodRef(place.region, place.pod)}" if place.pod else f"on {NodeRef(place.region, place.node)}"
-    return f"Check {_TO_CHECK.get(cause.layer, _TO_CHECK[None])} {where}."
+    return f"{first} {_TO_CHECK.get(cause.layer, _TO_CHECK[None])} {where}."
 
 
 def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
@@ -417,9 +422,11 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     row = report.gate.results.row(cause.requirement)
     check, findings = row.deciding_check, list(dict.fromkeys(each.finding for each in cause.findings))
     observed, text = row.reason, check.cause if check else ""
-    if check and len(findings) < len(check.violations):
+    is_step = any(each.correction for each in findings)
+    if check and (is_step or len(findings) < len(check.violations)):
         part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
+    tunnel = tunnel_traffic(report.fleet.plan) if report.fleet else ""
     return {
         "layer": cause.layer,
         "requirement": cause.requirement,
@@ -429,18 +436,28 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "observed": observed,
         "where": list(dict.fromkeys(each.subject for each in findings if each.subject)),
         "confirm": report.confirm(row, cause.findings),
-        "remedy": _remedy(check, cause.findings, _traced_remedy(cause, row.requirement)),
+        "remedy": _step_remedy(findings)
+        or _remedy(check, cause.findings, _traced_remedy(cause, row.requirement, tunnel)),
         "explains": list(cause.explains),
         **_correction_data([each.correction for each in findings if each.correction], report),
     }
 
 
+def _step_remedy(findings: Sequence[Finding]) -> str:
+    """Return the remedies of all findings of a step; "" if its commands say the rest, or if it is no step."""
+    if not all(each.correction and not each.correction.commands for each in findings):
+        return ""
+    return " ".join(list(dict.fromkeys(each.remedy_or("") for each in findings))[:MAX_RULES]).strip()
+
+
 def _correction_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:
     if not (corrections and report.fleet):
         return {}
+    met = {row.requirement.id for row in report.gate.results.with_outcome(Outcome.MET)}
     commands = (command for each in corrections for command in each.commands)
     return {
         "step": corrections[0].step,
+        "confirmed_steps": confirmed_steps(report.fleet.plan, corrections[0].step, met),
         "is_inferred": corrections[0].is_inferred,
         "apply": correction_script(commands, report.fleet, report.inventory),
     }

@@ -232,8 +232,15 @@ class RootCauseEntry(_Model):
     setting: Setting | None = None
     confirm: str = Field(default="", description="A read-only command that shows the setting or the violating state.")
     step: SetupStep | None = Field(default=None, description="The step of building the mesh that is missing or wrong.")
+    confirmed_steps: tuple[SetupStep, ...] = Field(default=(), description="Earlier steps that the run has confirmed.")
     is_inferred: bool = Field(default=True, description="False if an object shows that step to be missing or wrong.")
     apply: str = Field(default="", description="Shell commands that perform the remedy. meshproof never runs them.")
+
+    @property
+    def step_text(self) -> str:
+        """The step, and those that are done; "" if the cause is no step."""
+        done = f"; confirmed: {', '.join(each.value for each in self.confirmed_steps)}" if self.confirmed_steps else ""
+        return f"{self.step.value}{done}" if self.step else ""
 
     @property
     def text_label(self) -> str:

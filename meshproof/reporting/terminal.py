@@ -334,6 +334,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
         yield _Field("  violates", [f"{row.id}; {row.gate}"], 2)
         yield _Field("  risk", [row.risk], None, _Priority.HIGH)
     yield _Field(f"  {cause.text_label}", [cause.text], None)
+    yield _Field("  step", [cause.step_text], 2, _Priority.HIGH)
     yield _Field("  traced", [compliance.traced(cause)], 3, _Priority.HIGH)
     yield _Field("  remedy", [_remedy(cause)], None)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.

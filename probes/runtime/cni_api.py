@@ -11,6 +11,7 @@ from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import command_of
 from meshproof.kube.errors import ApiError, ProbeError, suppress_status
+from meshproof.model.facts.inventory import CALICO_API
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE
 
 STORED_GROUP, SERVED_GROUP = CALICO_GROUPS
@@ -57,6 +58,11 @@ def calico_objects(cluster: Cluster, group: str, plural: str) -> list[KubeObject
             return calico_objects(cluster, STORED_GROUP, plural)
         raise
     return [with_stored_metadata(item) for item in items]
+
+
+def api_version_of(item: KubeObject) -> str:
+    """Return the API version of a listed Calico object. Calico's API server omits it from the items of a list."""
+    return str(item.get("apiVersion") or CALICO_API)
 
 
 def with_stored_metadata(item: KubeObject) -> KubeObject:

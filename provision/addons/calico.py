@@ -3,11 +3,19 @@
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from ipaddress import IPv4Address
-from itertools import count
 
 import yaml
 
+from meshproof.analysis.routing.calico_objects import (
+    RECOMMENDED_REFLECTORS,
+    REFLECTOR_ANNOTATION,
+    label_selector,
+    local_peer_spec,
+    reflector_cluster_id,
+    reflector_label,
+    remote_peer_spec,
+    remote_pool_spec,
+)
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import Encapsulation, Plan, RegionPlan
 from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
@@ -23,13 +31,10 @@ CRD_CHART, NATIVE_CRD_CHART = "crd.projectcalico.org.v1", "projectcalico.org.v3"
 API_VERSION = "projectcalico.org/v3"
 API_SERVER = "Calico's API server"
 NAMESPACE = "calico-system"
-REFLECTORS = 2
-"""Per cluster. The loss of a sole reflector would withdraw all inter-region routes (NET-ROUTE-004)."""
 
 _POOL_CRDS = {CRD_CHART: "ippools.crd.projectcalico.org", NATIVE_CRD_CHART: "ippools.projectcalico.org"}
 _IN_NODE = ("exec", "daemonset/calico-node", "-n", NAMESPACE, "-c", "calico-node", "--")
 _CREDENTIAL = "bgp-password"
-_FIRST_CLUSTER_ID = IPv4Address("244.0.0.1")
 
 
 def install(cluster: AddonCluster) -> None:
@@ -88,15 +93,11 @@ def configure_bgp(cluster: AddonCluster) -> None:
     if installation.settings.bgp_password:
         cluster.apply(_password_objects((installation.certs / BGP_PASSWORD).read_bytes()))
     names = [node.name for node in select_reflectors(region, installation.nodes[region.name])]
-    cluster.kubectl("label", "--overwrite", "node", *names, "=".join(_reflector_label(region)))
+    cluster.kubectl("label", "--overwrite", "node", *names, "=".join(reflector_label(region)))
     # Peers first: a node leaves the mesh as soon as it has a cluster id, and Calico's API server is a pod.
     cluster.apply([*remote_networks(cluster.plan, region), *bgp_peers(installation, region)], served_by=API_SERVER)
-    regions = cluster.plan.regions
-    candidates = (str(_FIRST_CLUSTER_ID + n) for n in count(regions.index(region), len(regions)))
-    cluster_id = region.cluster_id or next(each for each in candidates if each not in {r.cluster_id for r in regions})
-    cluster.kubectl(
-        "annotate", "--overwrite", "node", *names, f"projectcalico.org/RouteReflectorClusterID={cluster_id}"
-    )
+    cluster_id = reflector_cluster_id(cluster.plan, region)
+    cluster.kubectl("annotate", "--overwrite", "node", *names, f"{REFLECTOR_ANNOTATION}={cluster_id}")
     cluster.apply([bgp_configuration(cluster.plan, region)], served_by=API_SERVER)
 
 
@@ -167,7 +168,7 @@ def helm_values(plan: Plan, region: RegionPlan, *, has_routing_mode: bool) -> Ma
 
 
 def select_reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """Return the nodes that the plan names; else those with its label, filled up to `REFLECTORS`.
+    """Return the nodes that the plan names; else those with its label, filled up to two.
 
     Raises:
         ProvisionError: a named node does not exist.
@@ -179,18 +180,17 @@ def select_reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[
         )
     if region.route_reflector_nodes:
         return [node for node in nodes if node.name in region.route_reflector_nodes]
-    labelled = [node for node in nodes if _reflector_label(region) in node.labels.items()]
-    return [*labelled, *(node for node in nodes if node not in labelled)][: max(REFLECTORS, len(labelled))]
+    labelled = [node for node in nodes if reflector_label(region) in node.labels.items()]
+    return [*labelled, *(node for node in nodes if node not in labelled)][: max(RECOMMENDED_REFLECTORS, len(labelled))]
 
 
 def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
     """Yield disabled IPPools, for routing without SNAT, and any subnets from which Felix accepts IP-in-IP."""
     others, tunneled = plan.others(region.name), plan.encapsulation is Encapsulation.IPIP
-    mode = "Always" if tunneled else "Never"
     for other in others:
         cidrs = {"pods": other.pod_cidr} | ({"services": other.service_cidr} if plan.services_routed else {})
         for kind, cidr in cidrs.items():
-            spec = {"cidr": str(cidr), "ipipMode": mode, "natOutgoing": False, "disabled": True}
+            spec = remote_pool_spec(cidr, "ipip" if tunneled else "none")
             yield manifest(API_VERSION, "IPPool", f"{other.name}-{kind}", spec=spec)
     if tunneled:
         subnets = [str(cidr) for other in others for cidr in other.node_cidrs]
@@ -199,16 +199,11 @@ def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
 
 def bgp_peers(installation: Installation, region: RegionPlan) -> Iterator[Manifest]:
     """Yield BGPPeers: iBGP from every node to the reflectors, and eBGP from these to every remote reflector."""
-    selector = "{} == '{}'".format(*_reflector_label(region))
-    specs: dict[str, Manifest] = {"route-reflectors": {"nodeSelector": "all()", "peerSelector": selector}}
+    selector = label_selector(region)
+    specs: dict[str, Manifest] = {"route-reflectors": local_peer_spec(selector)}
     for other in installation.plan.others(region.name):
         for node in select_reflectors(other, installation.nodes[other.name]):
-            specs[f"{other.name}-{node.name}"] = {
-                "nodeSelector": selector,
-                "peerIP": str(node.address),
-                "asNumber": other.as_number,
-                "keepOriginalNextHop": True,
-            }
+            specs[f"{other.name}-{node.name}"] = remote_peer_spec(selector, node.address, other)
     password = {"password": {"secretKeyRef": {"name": _CREDENTIAL, "key": "password"}}}
     for name, spec in specs.items():
         yield manifest(
@@ -221,11 +216,6 @@ def bgp_configuration(plan: Plan, region: RegionPlan) -> Manifest:
     advertised = [{"cidr": str(region.service_cidr)}] if plan.services_routed else []
     spec = {"asNumber": region.as_number, "nodeToNodeMeshEnabled": False, "serviceClusterIPs": advertised}
     return manifest(API_VERSION, "BGPConfiguration", "default", spec=spec)
-
-
-def _reflector_label(region: RegionPlan) -> tuple[str, str]:
-    key, _, value = (region.route_reflector_selector or "route-reflector=true").partition("=")
-    return key, value
 
 
 def _password_objects(password: bytes) -> list[Manifest]:

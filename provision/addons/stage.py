@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.placement import MIN_REGIONS
+from meshproof.analysis.routing.calico_objects import RECOMMENDED_REFLECTORS
 from meshproof.model.cidr import covers
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.formatting import format_list
@@ -201,7 +202,7 @@ def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, st
     """Yield (requirement, cause, remedy) for each violation that follows from the file alone."""
     selected, budgets, database = selected_addons(environment), environment.budgets, environment.database
     for region in environment.regions:
-        if "cni" in selected and (len(region.route_reflector_nodes) or region.node_count) < calico.REFLECTORS:
+        if "cni" in selected and (len(region.route_reflector_nodes) or region.node_count) < RECOMMENDED_REFLECTORS:
             cause = f"a single route reflector or clustermesh-apiserver in {region.name}"
             yield "NET-ROUTE-004", cause, "raise node_count or list a second node in route_reflectors"
         if "dns" in selected and region.node_count < 2:

@@ -19,6 +19,7 @@ from meshproof import (
 from meshproof.analysis.reachability.matrix import MatrixView, check_source_preserved
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.analysis.underlay.firewall_rules import tunnel_traffic
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.formatting import grouped, missing_pair_gaps, qualify_name
@@ -120,7 +121,17 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
         measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
         violations=view.violations(tallies),
         gaps=dict.fromkeys(gaps),
+        remedy=_tunnel_remedy(plan),
         warnings=view.ping_warnings(tallies) + view.retry_warnings() + view.sampling_warnings(),
+    )
+
+
+def _tunnel_remedy(plan: Plan) -> str | None:
+    if not (traffic := tunnel_traffic(plan)):
+        return None
+    return (
+        f"Allow the tunnel ({traffic}) between the reported nodes, in firewalls and on the nodes. If it is allowed, "
+        "check their routes to the pods (`ip route get`) and their packet filters."
     )
 
 

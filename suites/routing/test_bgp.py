@@ -17,6 +17,7 @@ from meshproof.analysis.routing.bgp import (
     is_local,
     peer_covers,
 )
+from meshproof.analysis.routing.calico_objects import RECOMMENDED_REFLECTORS
 from meshproof.analysis.routing.expected import (
     ExpectedSession,
     expected_ibgp_sessions,
@@ -24,6 +25,7 @@ from meshproof.analysis.routing.expected import (
     list_border_nodes,
     list_reflectors,
 )
+from meshproof.analysis.routing.peerings import Peerings
 from meshproof.analysis.routing.stability import FLAPPING_RESTARTS, RECENT, changed_within
 from meshproof.analysis.routing.transit import RegionPair, refuted_questions, transit_only
 from meshproof.model.cidr import covers
@@ -40,15 +42,12 @@ from meshproof.model.facts.shared_rows import reporting_nodes
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import BgpTopology, Plan
+from meshproof.model.plan import BgpTopology, Plan, RegionPlan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
 from meshproof.suites import skips
 
-RECOMMENDED_REFLECTORS = 2
-
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
-
-_WRONG_AS_REMEDY = "Set the peer ASN to the planned one or, if the plan is wrong, correct `regions[].as_number`."
 
 
 @requirement("NET-ROUTE-002", skip_if=[_FULL_MESH], refutes_without=["routing"])
@@ -95,26 +94,18 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
     violations: list[Finding] = []
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
     examined = 0
+    peerings = Peerings(plan, inventory, configuration)
     for region in plan.regions:
         nodes = [node for node in inventory.counted_nodes if node.region == region.name]
         reflector_nodes = [node for node in nodes if is_reflector(region, node)]
         if nodes and not reflector_nodes:
-            selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)
-            violations.append(
-                Finding(
-                    ClusterRef(region.name),
-                    f"a route reflector ({selector})",
-                    f"none of its {pluralize(len(nodes), 'node')} is a route reflector",
-                    "without a reflector the cluster exchanges no routes",
-                )
-            )
+            violations.append(_no_reflector(region, len(nodes), peerings))
         for node in reflector_nodes:
             examined += 1
             cluster_id = ids.get((node.region, node.name))
             subject = "reflector " + NodeRef(node.region, node.name)
             if cluster_id is None:
-                cause = "a node without a cluster id does not reflect routes"
-                violations.append(Finding(subject, "a route reflector cluster id", "no cluster id", cause))
+                violations.append(_no_cluster_id(subject, region, peerings))
                 continue
             clusters_by_id[cluster_id].add(region.name)
             if region.cluster_id is not None and cluster_id != region.cluster_id:
@@ -136,6 +127,31 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
         violations=violations,
         gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
         reference_gaps=inventory.in_listed_regions(configuration.gaps),
+    )
+
+
+def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding:
+    selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)
+    finding = Finding(
+        ClusterRef(region.name),
+        expected=f"a route reflector ({selector})",
+        observed=f"none of its {pluralize(nodes, 'node')} is a route reflector",
+        cause="without a reflector the cluster exchanges no routes",
+    )
+    if not (names := format_list(node.name for node in peerings.speakers(region))):
+        return finding
+    remedy = f"In {region.name}, give {names} the label {selector} and a route reflector cluster id."
+    return replace(finding, remedy=remedy, correction=peerings.set_up_reflectors(region))
+
+
+def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Finding:
+    return Finding(
+        subject,
+        expected="a route reflector cluster id",
+        observed="no cluster id",
+        cause="a node without a cluster id does not reflect routes",
+        remedy=f"Annotate the route reflectors of {region.name} with a cluster id.",
+        correction=peerings.set_up_reflectors(region),
     )
 
 
@@ -182,7 +198,7 @@ def test_ibgp_sessions_are_established(
     """Verify the iBGP sessions of each node with its route reflectors, or in the full mesh (NET-ROUTE-005)."""
     peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     expected = f"every node has an Established iBGP session with each {peer} of its cluster"
-    index = _SessionIndex(plan, routing, configuration)
+    index = _SessionIndex(Peerings(plan, inventory, configuration), routing)
     sessions = [each for each in expected_ibgp_sessions(plan, inventory) if routing.sampled([each.node, each.peer])]
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
@@ -217,7 +233,7 @@ def test_ebgp_sessions_are_established(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify that every route reflector, or one node of a full mesh, peers with each remote cluster (NET-ROUTE-006)."""
-    index = _SessionIndex(plan, routing, configuration)
+    index = _SessionIndex(Peerings(plan, inventory, configuration), routing)
     peerings = list(_cluster_peerings(plan, inventory, index))
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
@@ -317,7 +333,7 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
     named = {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
     disconnected = set(permutations(observed, 2)) - named
-    violations += _missing_peerings(plan, observed, peered, disconnected, role)
+    violations[:0] = _missing_peerings(Peerings(plan, inventory, configuration), observed, peered, disconnected, role)
     return conclude(
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=len(peerings),
@@ -340,16 +356,23 @@ def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Findin
 
 
 def _missing_peerings(
-    plan: Plan, observed: set[str], peered: set[RegionPair], disconnected: set[RegionPair], role: str
+    peerings: Peerings, observed: set[str], peered: set[RegionPair], disconnected: set[RegionPair], role: str
 ) -> Iterator[Finding]:
-    for region, other in plan.ordered_pairs():
-        if region.name in observed and other.name in observed and (region.name, other.name) not in peered:
-            yield Finding(
-                ClusterRef(region.name),
-                f"a peering with {other.name}",
-                f"no BGPPeer names a {role} of {other.name}",
-                refutes=refuted_questions(plan, (region.name, other.name), disconnected),
-            )
+    for region, other in peerings.plan.ordered_pairs():
+        if not {region.name, other.name} <= observed or (region.name, other.name) in peered:
+            continue
+        finding = Finding(
+            ClusterRef(region.name),
+            expected=f"a peering with {other.name}",
+            observed=f"no BGPPeer names a {role} of {other.name}",
+            refutes=refuted_questions(peerings.plan, (region.name, other.name), disconnected),
+        )
+        correction = peerings.peer_with(region, other)
+        if correction.commands:  # otherwise the BGPPeer exists, and its node is not a route reflector yet
+            addresses = format_list(node.internal_ip for node in peerings.speakers(other))
+            remedy = f"Give {region.name} a BGPPeer for {addresses}, with AS {other.as_number} and keepOriginalNextHop."
+            finding = replace(finding, remedy=remedy, correction=correction)
+        yield finding
 
 
 @dataclass(frozen=True)
@@ -364,14 +387,16 @@ class _SessionFault:
     misconfigured: bool = False
     remedy: str = ""
     refutes: tuple[str, ...] | None = None
+    correction: Correction | None = None
 
 
 class _SessionIndex:
     """Observed BGP sessions, indexed by node."""
 
-    def __init__(self, plan: Plan, routing: Routing, configuration: MeshConfiguration) -> None:
-        self._plan = plan
-        self._peerings = configuration.peerings
+    def __init__(self, topology: Peerings, routing: Routing) -> None:
+        self._topology = topology
+        self._plan = topology.plan
+        self._peerings = topology.configuration.peerings
         self._sessions = grouped(((session.region, session.node), session) for session in routing.sessions)
         self._with_routes = reporting_nodes(routing.routes)
         self._gaps = routing.gaps_in("sessions")
@@ -411,8 +436,8 @@ class _SessionIndex:
             session = replace(session, peer_as=self._configured_as(node, peer))
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
             observed = f"configured for AS {session.peer_as}, {describe_state(session)}"
-            cause = self._wrong_as(node, peer, session.peer_as, planned.peer_as)
-            return _SessionFault(node, peer, expected, observed, cause, misconfigured=True, remedy=_WRONG_AS_REMEDY)
+            fault = _SessionFault(node, peer, expected, observed, None, misconfigured=True)
+            return self._with_wrong_as(fault, node, peer, session.peer_as, planned.peer_as)
         if session.restarts >= FLAPPING_RESTARTS:
             observed = f"flapping: it had just restarted, and did so {pluralize(session.restarts, 'more time')}"
             cause = (
@@ -421,36 +446,54 @@ class _SessionIndex:
             return _SessionFault(node, peer, f"{expected} that stays up", observed, cause)
         if session.established:
             return None
-        if wrong_as := self._wrong_as_at_peer(planned):
-            return _SessionFault(node, peer, expected, describe_state(session), wrong_as, remedy=_WRONG_AS_REMEDY)
-        return _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
+        fault = _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
+        return self._with_wrong_as_at_peer(fault)
 
-    def _wrong_as_at_peer(self, planned: ExpectedSession) -> str:
+    def _with_wrong_as_at_peer(self, fault: _SessionFault) -> _SessionFault:
         """The other end is not reported itself while it has a session with another reflector of this cluster."""
-        node, peer = planned.node, planned.peer
+        node, peer = fault.node, fault.peer
         own_as, configured = self._plan.region(node.region).as_number, self._configured_as(peer, node)
         if own_as and configured and configured != own_as:
-            return self._wrong_as(peer, node, configured, own_as)
-        return ""
+            return self._with_wrong_as(fault, peer, node, configured, own_as)
+        return fault
 
-    def _wrong_as(self, node: Node, peer: Node, configured: int | None, planned: int) -> str:
+    def _with_wrong_as(
+        self, fault: _SessionFault, node: Node, peer: Node, configured: int | None, planned: int
+    ) -> _SessionFault:
+        """Add the cause and the remedy to a fault, given the end that has the wrong ASN for its peer."""
         cause = f"the peer ASN is {configured}, but {planned} is planned"
-        peerings = (each for each in self._peerings if each.as_number == configured)
-        names = [each.name for each in peerings if peer_covers(each, node, peer)]
-        if names:
-            cause += f": see spec.asNumber of the BGPPeer {format_list(names)} in {node.region}"
-        return cause
+        wrong = [each for each in self._peerings if each.as_number == configured and peer_covers(each, node, peer)]
+        if not wrong:
+            return replace(fault, cause=cause, remedy=f"Give {peer.name} the planned AS {planned}.")
+        where = f"the BGPPeer {format_list(each.name for each in wrong)} in {node.region}"
+        commands = tuple(command for each in wrong for command in self._topology.patch(each, {"asNumber": planned}))
+        return replace(
+            fault,
+            cause=f"{cause}: see spec.asNumber of {where}",
+            remedy=f"Set `asNumber: {planned}` in {where}.",
+            correction=Correction(SetupStep.AS_NUMBERS, commands),
+        )
 
     def _missing(self, node: Node, peer: Node, expected: str) -> _SessionFault:
         observed = "session not configured"
         if not any(peer_covers(peering, node, peer) for peering in self._peerings):
-            cause = f"no BGPPeer of {node.region} selects these two nodes"
-        elif self.routing.from_node_status:
+            return self._without_peering(node, peer, expected, observed)
+        if self.routing.from_node_status:
             observed = "session disabled or not configured"
             cause = "a matching BGPPeer exists, but the session is disabled in BIRD, or calico-node has not applied it"
         else:
             cause = "a matching BGPPeer exists, but calico-node has not applied it"
         return _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
+
+    def _without_peering(self, node: Node, peer: Node, expected: str, observed: str) -> _SessionFault:
+        """NET-ROUTE-007 has the correction between clusters."""
+        cause = f"no BGPPeer of {node.region} selects these two nodes"
+        fault = _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
+        if node.region != peer.region or self._plan.bgp is BgpTopology.FULL_MESH:
+            return fault
+        correction = self._topology.set_up_reflectors(self._plan.region(node.region))
+        remedy = f"Give {node.region} a BGPPeer that connects all nodes to its route reflectors."
+        return replace(fault, remedy=remedy, correction=correction if correction.commands else None)
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
         """Return the ASN in the BGPPeers for the peer's address, if they agree."""
@@ -474,6 +517,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             Layer.SESSION,
             remedy=fault.remedy,
             refutes=fault.refutes,
+            correction=fault.correction,
         )
         for fault, nodes in sorted(groups.items(), key=lambda group: (not group[0].misconfigured, -len(group[1])))
     ]

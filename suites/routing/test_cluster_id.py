@@ -2,8 +2,10 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
+from meshproof.analysis.routing.calico_objects import correct_as_number
 from meshproof.model.facts import (
     MeshConfiguration,
     MeshIdentity,
@@ -53,9 +55,21 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
     for kind, value in _planned_identity(plan, region).items():
         if actual.get(kind) != value:
             observed = f"{kind} {actual[kind]}" if kind in actual else f"no {kind}"
-            yield Finding(
+            finding = Finding(
                 ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
             )
+            yield _with_as_remedy(finding, plan, identity) if kind == AS else finding
+
+
+def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity) -> Finding:
+    planned = plan.region(identity.region).as_number
+    remedy = f"Set `asNumber: {planned}` in the BGPConfiguration default of {identity.region}; its sessions restart."
+    if identity.has_default_as:
+        cause = "no BGPConfiguration sets an ASN, so the cluster has Calico's default"
+    else:
+        cause = f"its BGPConfiguration differs from the planned AS {planned}"
+        remedy += " If the cluster is right, correct `regions[].as_number`."
+    return replace(finding, cause=cause, remedy=remedy, correction=correct_as_number(plan, identity))
 
 
 def _overridden_asns(planned: Mapping[str, RegionPlan], configuration: MeshConfiguration) -> Iterator[Finding]:

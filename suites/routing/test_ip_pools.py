@@ -7,6 +7,7 @@ from ipaddress import IPv4Network, collapse_addresses
 from itertools import chain
 
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, requirement
+from meshproof.analysis.routing.calico_objects import Spec, create_calico_object, patch_calico_object, remote_pool_spec
 from meshproof.analysis.routing.expected import effective_mode, planned_nodes
 from meshproof.analysis.routing.settings import calico_setting, pool_without_tunnel
 from meshproof.model.cidr import covers, overlaps
@@ -19,6 +20,7 @@ from meshproof.model.facts import (
     Forwarding,
     Inventory,
     MeshConfiguration,
+    MeshIdentity,
     ReachabilityMatrix,
 )
 from meshproof.model.facts.findings import gap_findings, missing_node_gaps
@@ -35,6 +37,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.suites import skips
 
@@ -66,9 +69,13 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
             found.examined += 1
             subject = RegionRef(region.name) + f": pool for {cidr}, the {kind} CIDR of " + RegionRef(other.name)
             matching = [pool for pool in local if pool.cidr == cidr or (pool in disabled and pool.cidr.overlaps(cidr))]
-            found.violations += _missing_pool(subject, cidr, matching)
+            if not covers(collapse_addresses(pool.cidr for pool in matching), cidr):
+                spec = remote_pool_spec(cidr, *_encapsulation(plan, other, addressing))
+                found.violations.append(_missing_pool(subject, f"{other.name}-{kind}s", spec, local, matching))
             for pool in matching:
-                found.violations += _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=other)
+                deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=other)
+                spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, other, addressing))
+                found.violations += (_with_pool_patch(each, pool, spec) for each in deviations)
         found.add(_check_extra_pools(plan, region, disabled, list(remote_cidrs)))
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
@@ -92,14 +99,31 @@ def _remote_cidrs(plan: Plan, region: RegionPlan) -> dict[IPv4Network, tuple[str
     return cidrs
 
 
-def _missing_pool(subject: str, cidr: IPv4Network, matching: Sequence[AddressPool]) -> Iterator[Finding]:
-    if not covers(collapse_addresses(pool.cidr for pool in matching), cidr):
-        yield Finding(
-            subject,
-            "a disabled pool",
-            f"IPPools for only {format_list(pool.cidr for pool in matching)}" if matching else "IPPool not found",
-            "routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
-        )
+def _missing_pool(
+    subject: str, name: str, spec: Spec, local: Sequence[AddressPool], matching: Sequence[AddressPool]
+) -> Finding:
+    """Calico rejects a pool that overlaps another, and a change of a pool's CIDR."""
+    observed, remedy = "IPPool not found", f"Create a disabled IPPool for {spec['cidr']} in {local[0].region}."
+    commands = [create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})]
+    if matching:
+        observed = f"IPPools for only {format_list(pool.cidr for pool in matching)}"
+        remedy += f" First delete {format_list(pool.name for pool in matching)}, which it replaces."
+        commands.clear()
+    return Finding(
+        subject,
+        expected="a disabled pool",
+        observed=observed,
+        cause="routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
+        remedy=remedy,
+        correction=Correction(SetupStep.IP_POOLS, tuple(commands)),
+    )
+
+
+def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
+    fields = {"vxlanMode": "Never"} | {key: value for key, value in spec.items() if key != "cidr"}
+    correction = Correction(SetupStep.IP_POOLS, (patch_calico_object(pool, "IPPool", pool.name, fields),))
+    remedy = f"Correct the IPPool {pool.name} in {pool.region} to {finding.expected}."
+    return replace(finding, remedy=remedy, correction=correction)
 
 
 def _check_extra_pools(
@@ -255,8 +279,7 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
         if identity.region not in planned:
             continue
         observed_regions.add(identity.region)
-        accepted = identity.accepted_tunnel_sources
-        violations += _source_deviations(ClusterRef(identity.region), accepted, plan, inventory, identity.region)
+        violations += _cluster_setting_deviations(plan, inventory, identity)
     overridden = dict(_node_setting_deviations(plan, inventory, configuration))
     violations += chain(*overridden.values())
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
@@ -310,6 +333,21 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         return not (row.members and local) or overlaps(remote[row.region], *row.members)
 
     return node_tables(forwarding.filter_sets, merge, can_deviate)
+
+
+def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: MeshIdentity) -> list[Finding]:
+    """Felix filters tunnel packets itself, so a subnet that its list lacks is a missing firewall rule."""
+    subject, accepted = ClusterRef(identity.region), identity.accepted_tunnel_sources
+    findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
+    if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
+        return findings
+    spec = {"externalNodesList": [str(cidr) for cidr in (*accepted, *missing)]}
+    correction = Correction(
+        SetupStep.TUNNEL_FIREWALL, (patch_calico_object(identity, "FelixConfiguration", "default", spec),)
+    )
+    remedy = f"Add {format_list(missing)} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
+    corrected = [replace(each, remedy=remedy, correction=correction) for each in findings[: len(missing)]]
+    return corrected + findings[len(missing) :]
 
 
 def _node_setting_deviations(
@@ -385,8 +423,7 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
 def _source_deviations(
     subject: str, accepted: tuple[IPv4Network, ...], plan: Plan, inventory: Inventory, region: str
 ) -> list[Finding]:
-    others = (other for other in plan.others(region) if not _lists_every_node(accepted, other, inventory))
-    remote_cidrs = {cidr: other.name for other in others for cidr in other.node_cidrs}
+    """Return a finding for each of `_missing_sources`, and then one for each unplanned source."""
     missing = [
         Finding(
             subject,
@@ -394,8 +431,7 @@ def _source_deviations(
             f"allowed tunnel sources: {format_list(accepted) or 'none'}",
             f"all tunnel packets from {name} are dropped on ingress",
         )
-        for subnet, name in remote_cidrs.items()
-        if not any(subnet.subnet_of(source) for source in collapse_addresses(accepted))
+        for subnet, name in _missing_sources(accepted, plan, inventory, region).items()
     ]
     excess = [
         Finding(
@@ -408,6 +444,15 @@ def _source_deviations(
         if not covers(collapse_addresses(plan.node_cidrs), source)
     ]
     return missing + excess
+
+
+def _missing_sources(
+    accepted: tuple[IPv4Network, ...], plan: Plan, inventory: Inventory, region: str
+) -> dict[IPv4Network, str]:
+    """Return the remote node subnets that are not accepted, each with its region."""
+    others = (other for other in plan.others(region) if not _lists_every_node(accepted, other, inventory))
+    subnets = {cidr: other.name for other in others for cidr in other.node_cidrs}
+    return {cidr: name for cidr, name in subnets.items() if not covers(collapse_addresses(accepted), cidr)}
 
 
 def _lists_every_node(accepted: tuple[IPv4Network, ...], region: RegionPlan, inventory: Inventory) -> bool:

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from meshproof import NodeRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.probed_routes import ProbedAddresses, probe_gaps, probed_addresses
+from meshproof.analysis.routing.calico_objects import correct_service_cidrs
 from meshproof.analysis.routing.expected import RemoteBlock, planned_nodes, prefix_table, remote_blocks, remote_filter
 from meshproof.analysis.routing.settings import (
     MISSING_ROUTE_REMEDY,
@@ -229,12 +230,15 @@ def test_nodes_have_learned_remote_service_cidrs(
     for nodes, names in group_by_location(missing):
         for region in map(plan.region, names):
             setting = settings.withholding(nodes, region.service_cidr, region.name)
-            if region.name in advertised and region.service_cidr not in advertised[region.name]:
-                setting = unadvertised_services(region)
+            identity, correction = configuration.identity(region.name), None
+            if identity and region.service_cidr not in identity.advertised_service_cidrs:
+                setting, correction = unadvertised_services(region), correct_service_cidrs(plan, identity)
             target = f"{region.service_cidr}, service CIDR of " + RegionRef(region.name)
             subject = PathRef(describe_nodes(nodes, inventory), target)
             expected = f"a route to a node of {region.name}"
-            violations.append(Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting))
+            violations.append(
+                Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting, correction=correction)
+            )
     return conclude(
         expected="every node has learned a route to the service CIDR of each other cluster",
         examined=len(required),

@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, Subject, requirement
+from meshproof.analysis.routing.calico_objects import correct_service_cidrs
 from meshproof.analysis.routing.expected import (
     RemoteBlock,
     address_hosts,
@@ -159,8 +160,10 @@ def test_nodes_have_routes_to_remote_services(
     violations = []
     unadvertised: dict[str, Setting | None] = {}
     for region in plan.regions:
-        if region.name in advertised and region.service_cidr not in advertised[region.name]:
-            unadvertised[region.name] = unadvertised_services(region) if plan.cni is Cni.CALICO_BGP else None
+        identity = configuration.identity(region.name)
+        if identity and region.service_cidr not in identity.advertised_service_cidrs:
+            is_calico = plan.cni is Cni.CALICO_BGP
+            unadvertised[region.name] = unadvertised_services(region) if is_calico else None
             violations.append(
                 Finding(
                     ClusterRef(region.name),
@@ -168,6 +171,7 @@ def test_nodes_have_routes_to_remote_services(
                     f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
                     layer=Layer.RIB,
                     setting=unadvertised[region.name],
+                    correction=correct_service_cidrs(plan, identity) if is_calico else None,
                 )
             )
     fib = _Fib(plan, inventory, addressing, forwarding, routing, configuration)

@@ -40,6 +40,7 @@ from meshproof.model.fleet import Fleet, VantageKind
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import Encapsulation, Plan, RegionPlan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.scenarios.peering_loss import PeeringOutage
 from meshproof.storage.evidence import Evidence
@@ -55,11 +56,14 @@ class _Findings:
     violations: list[Finding] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
-    def add(self, subject: str, expected: str, problems: Iterable[PathProblem]) -> None:
+    def add(
+        self, subject: str, expected: str, problems: Iterable[PathProblem], correction: Correction | None = None
+    ) -> None:
         for each in problems:
-            (self.gaps if each.unknown else self.violations).append(
-                Finding(subject, expected, each.observed, each.cause)
-            )
+            if each.unknown:
+                self.gaps.append(Finding(subject, expected, each.observed, each.cause))
+            else:
+                self.violations.append(Finding(subject, expected, each.observed, each.cause, correction=correction))
 
 
 def _observed_regions(networks: CloudNetworks) -> set[str]:
@@ -124,7 +128,8 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
         used.update(routes)
         subject = "peering of " + RegionRef(region.name) + " with " + RegionRef(other.name) + f" ({region.name} end)"
         expected_end = f"an active connection to {format_list(other.node_cidrs)}"
-        findings.add(subject, expected_end, _connection_problems(plan, node_networks, region, other, list(routes)))
+        problems = _connection_problems(plan, node_networks, region, other, list(routes))
+        findings.add(subject, expected_end, problems, Correction(SetupStep.PEERINGS))
     known = {region.name for region in plan.regions}
     return conclude(
         expected=expected,
@@ -202,6 +207,7 @@ def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) ->
                     RegionRef(region.name) + f": route table {table.name}, {part} of " + RegionRef(other.name),
                     f"a route to {other.name} via a peering or transit gateway",
                     trace_to_region(node_networks, region.name, other.name, part, route),
+                    Correction(SetupStep.PEERINGS),
                 )
         _add_blackhole_routes(findings, plan, region, table)
     return conclude(

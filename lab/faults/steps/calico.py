@@ -54,6 +54,13 @@ def disable_session(node: LabNode, peer: LabNode) -> RunCommand:
     return run_in_node(node, (*BIRDCL, "disable", session_name(peer)), (*BIRDCL, "enable", session_name(peer)))
 
 
+def restart_sessions(one: LabRegion, other: LabRegion) -> tuple[RunCommand, ...]:
+    """Return steps that restart both ends of the session between two regions, also when they are healed."""
+    ends = (one.nodes[0], other.nodes[0]), (other.nodes[0], one.nodes[0])
+    restarts = ((node, (*BIRDCL, "restart", session_name(peer))) for node, peer in ends)
+    return tuple(run_in_node(node, restart, restart) for node, restart in restarts)
+
+
 def restart_session_every(node: LabNode, peer: LabNode, *, seconds: int) -> RunProcess:
     """Return a step that restarts a node's BGP session now, and then periodically."""
     restart = in_node(node, *BIRDCL, "restart", session_name(peer))

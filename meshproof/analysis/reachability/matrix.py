@@ -353,7 +353,7 @@ class MatrixView:
             return _Hint(
                 f"no probe pod of {region} has any connectivity. They are new, so the CNI may have stopped setting up "
                 "new pods, while older ones still work",
-                f"Read the logs of the CNI's agents in {region}, and with Calico those of Typha, for a lost connection "
+                f"Read the logs of the CNI's components in {region} for a lost connection "
                 "to the API server. If they have none, look for a policy or a firewall that applies to all its pods.",
             )
         if hosts_connect == {True}:

@@ -23,6 +23,8 @@ _CAUSES = (
     ("Neighbor lost", "the peer became unreachable on the underlay"),
 )
 _CONNECTING_STATES = {"Active", "Connect", "OpenSent", "OpenConfirm"}
+_ANSWERS = ("Received:", "Error:", "refused", "reset by peer", "closed")
+"""Parts of a "Last error" that BIRD has only after a packet from the peer."""
 
 
 def describe_state(session: BgpSession) -> str:
@@ -40,6 +42,11 @@ def down_cause(session: BgpSession) -> str | None:
     if session.state in _CONNECTING_STATES:
         return "the peer does not respond: its BIRD is down, or TCP 179 is blocked"
     return None
+
+
+def is_unanswered(session: BgpSession) -> bool:
+    """Return whether a session waits for its TCP connection, and BIRD reports no answer from the peer."""
+    return session.state in ("Active", "Connect") and not any(each in session.error for each in _ANSWERS)
 
 
 def peer_covers(peering: BgpPeering, node: Node, peer: Node) -> bool:

@@ -72,7 +72,7 @@ def unadvertised_services(region: RegionPlan) -> Setting:
         "default",
         path="spec.serviceClusterIPs",
         effect=f"lacks {region.service_cidr}",
-        remedy="Check `regions[].service_cidr` in the environment file. If correct, add it to `serviceClusterIPs`.",
+        remedy=f"Add {region.service_cidr} to `serviceClusterIPs` in the BGPConfiguration default of {region.name}.",
     )
 
 

@@ -1,5 +1,7 @@
 """Identify the CNI that connects a cluster to the others, and read its settings."""
 
+import re
+from collections.abc import Sequence
 from http import HTTPStatus
 from statistics import mode
 
@@ -18,6 +20,7 @@ from meshproof.cli.draft.survey import Survey, labels_of
 from meshproof.kube.cluster import KubeObject
 from meshproof.kube.errors import ProbeError, suppress_status
 from meshproof.model.cidr import ADDRESS_BITS, covers, overlaps
+from meshproof.model.facts import BgpPeering
 from meshproof.model.plan import REFLECTOR_LABEL, BgpTopology, Cni
 from meshproof.probes.observers.calico.addressing import read_pool
 from meshproof.probes.observers.calico.configuration import read_configuration
@@ -45,6 +48,8 @@ _OVERLAYS = {
     "Flannel with VXLAN": ("flannel.alpha.coreos.com/backend-type", "vxlan"),
 }
 """Pod networks that end at the cluster, with the node label or annotation that identifies each."""
+
+_LABEL_SELECTOR = re.compile(rf"(has\()?{REFLECTOR_LABEL}\b")
 
 
 def read_cni(survey: Survey) -> None:
@@ -101,9 +106,11 @@ def _calico_objects(survey: Survey, plural: str) -> list[KubeObject]:
 
 
 def _read_pools(survey: Survey) -> None:
+    items = _calico_objects(survey, "ippools")
+    survey.disabled_pools = ipv4_cidrs(item["spec"]["cidr"] for item in items if item["spec"].get("disabled"))
     enabled = [
         item
-        for item in _calico_objects(survey, "ippools")
+        for item in items
         if not item["spec"].get("disabled") and item["spec"].get("allowedUses") != ["LoadBalancer"]
     ]
     source = "enabled IPPools"
@@ -145,12 +152,13 @@ def _read_bgp(survey: Survey) -> None:
     survey.region["as_number"] = MISSING
     survey.cni["bgp"] = assumed(BgpTopology.ROUTE_REFLECTORS.value, "the BGP configuration was not read")
     configuration = read_configuration(survey.cluster)
+    survey.bgp = configuration
     identity, overrides = configuration.identities[0], configuration.node_overrides
     asns = [each.as_number for each in overrides if each.as_number]
     survey.region["as_number"] = (
         observed(mode(asns), "Node annotations")
         if 2 * len(asns) > len(survey.nodes)
-        else observed(identity.as_number, "BGPConfiguration")
+        else observed(identity.as_number, "Calico's default" if identity.has_default_as else "BGPConfiguration")
     )
     # A peering with a router or switch does not keep the next hop.
     peers = {each.as_number for each in configuration.peerings if each.peer_ip and each.keep_next_hop}
@@ -163,12 +171,14 @@ def _read_bgp(survey: Survey) -> None:
     topology = BgpTopology.FULL_MESH if identity.full_node_mesh and not reflectors else BgpTopology.ROUTE_REFLECTORS
     survey.cni["bgp"] = observed(topology.value, "BGPConfiguration and Node annotations")
     if reflectors:
-        _record_reflectors(survey, reflectors)
+        _record_reflectors(survey, reflectors, configuration.peerings)
 
 
-def _record_reflectors(survey: Survey, cluster_ids: dict[str, str]) -> None:
+def _record_reflectors(survey: Survey, cluster_ids: dict[str, str], peerings: Sequence[BgpPeering]) -> None:
     labelled = {node["metadata"]["name"] for node in survey.nodes if labels_of(node).get(REFLECTOR_LABEL) == "true"}
-    selection = {"label": f"{REFLECTOR_LABEL}=true"} if labelled >= set(cluster_ids) else {"nodes": sorted(cluster_ids)}
+    awaits_label = not labelled and any(_LABEL_SELECTOR.match(each.peer_selector or "") for each in peerings)
+    by_label = awaits_label or labelled >= set(cluster_ids)
+    selection = {"label": f"{REFLECTOR_LABEL}=true"} if by_label else {"nodes": sorted(cluster_ids)}
     survey.region["route_reflectors"] = observed(selection, "Nodes with a route reflector cluster ID")
     if len(ids := set(cluster_ids.values())) == 1:
         survey.region["cluster_id"] = observed(ids.pop(), "Node annotations")

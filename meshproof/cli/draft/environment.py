@@ -9,6 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from meshproof.analysis.cni_state import ETCD_ROLE
+from meshproof.cli.draft.bgp import relate_bgp
 from meshproof.cli.draft.cidrs import (
     IPV6_PODS,
     compare_addresses,
@@ -119,6 +120,7 @@ def draft_environment(
     omit_remote_pools(surveys)
     estimate_cidrs(surveys)
     compare_addresses(surveys)
+    relate_bgp(surveys)
     relate_dns(surveys)
     _relate_ipv6(surveys)
     _compare_localities(surveys)

@@ -17,6 +17,7 @@ from meshproof.kube.errors import ApiError, ProbeError
 from meshproof.kube.nodes import list_nodes
 from meshproof.kube.redaction import redact
 from meshproof.kube.view import PODS, SERVICES
+from meshproof.model.facts import MeshConfiguration
 from meshproof.model.fleet import Fleet
 from meshproof.probes.observers.inventory import TERMINAL_PHASES
 from meshproof.probes.runtime.clusters import Clusters
@@ -34,6 +35,7 @@ class Survey:
         region: its item of `regions`; `cni`, `dns` and `database` are merged with those of the other clusters.
         used: by the key of a CIDR in `region`, the addresses and blocks that the CIDR must contain.
         members: the database's pods.
+        bgp: Calico's configuration, if it uses BGP; `disabled_pools` has the CIDRs of its disabled IPPools.
         remotes: by the kind of object that names them, one name for each remote cluster.
         problems: what could not be read or is not supported.
         notes: the steps of the set-up that it lacks, and what the file assumes in their place.
@@ -45,6 +47,8 @@ class Survey:
     services: list[KubeObject] = field(default_factory=list)
     members: list[KubeObject] = field(default_factory=list)
     corefile: Corefile = field(default_factory=lambda: Corefile(()))
+    bgp: MeshConfiguration | None = None
+    disabled_pools: list[IPv4Network] = field(default_factory=list)
     region: Entries = field(default_factory=dict)
     cni: Entries = field(default_factory=dict)
     dns: Entries = field(default_factory=dict)

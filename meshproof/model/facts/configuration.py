@@ -5,6 +5,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.model.availability import Down
 from meshproof.model.facts.gap import FactFamily, Gap
+from meshproof.model.facts.inventory import CALICO_API
 
 
 @dataclass(frozen=True)
@@ -21,6 +22,9 @@ class MeshIdentity:
         program_cluster_routes: that field of Calico's BGPConfiguration; "" if it is unset.
         node_tunnel_sources: (node, CIDRs) where the FelixConfiguration `node.NAME` replaces `accepted_tunnel_sources`.
         max_clusters: Cilium's `max-connected-clusters`, which sets the width of the cluster id in an identity.
+        has_bgp_configuration: whether Calico's BGPConfiguration `default` exists.
+        has_default_as: nothing sets `as_number`, so it is Calico's default.
+        api_version: that in which the cluster serves Calico's objects.
     """
 
     region: str
@@ -34,6 +38,9 @@ class MeshIdentity:
     program_cluster_routes: str = ""
     node_tunnel_sources: tuple[tuple[str, tuple[IPv4Network, ...]], ...] = ()
     max_clusters: int | None = None
+    has_bgp_configuration: bool = True
+    has_default_as: bool = False
+    api_version: str = CALICO_API
 
 
 @dataclass(frozen=True)
@@ -52,7 +59,7 @@ class BgpPeering:
 
     `peer_ip` or `peer_selector` selects the remote end, and `node` or `node_selector` the local end (all nodes if both
     are None). `authenticated` is true if a TCP MD5 password is configured (RFC 2385). `filters` are the names of its
-    BGPFilters, in order.
+    BGPFilters, in order. `secret_ref` has the name and the key of the Secret with that password.
     """
 
     region: str
@@ -65,6 +72,7 @@ class BgpPeering:
     keep_next_hop: bool = False
     authenticated: bool = False
     filters: tuple[str, ...] = ()
+    secret_ref: tuple[str, str] | None = None
 
 
 @dataclass(frozen=True)
@@ -105,6 +113,10 @@ class MeshConfiguration(FactFamily):
     gaps: tuple[Gap, ...] = ()
     filters: tuple[BgpFilter, ...] = ()
     """They only name the cause of a missing route, so one that could not be read is no gap."""
+
+    def identity(self, region: str) -> MeshIdentity | None:
+        """Return the first identity of a region; None if its configuration was not read."""
+        return next((each for each in self.identities if each.region == region), None)
 
 
 @dataclass(frozen=True)

@@ -9,6 +9,9 @@ from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.unreachable import UnreachableCluster
 
+CALICO_API = "projectcalico.org/v3"
+"""The API in which Calico's objects are meant to be changed. A cluster may serve only their CRDs."""
+
 
 @dataclass(frozen=True)
 class Node:
@@ -189,6 +192,7 @@ class AddressPool:
         block_size: the prefix length of its blocks.
         load_balancer: it provides addresses for LoadBalancer Services only, and none for pods or tunnels.
         export_disabled: Calico's `disableBGPExport`.
+        api_version: that in which the cluster serves it, if it is Calico's.
     """
 
     region: str
@@ -201,6 +205,7 @@ class AddressPool:
     block_size: int
     load_balancer: bool = False
     export_disabled: bool = False
+    api_version: str = CALICO_API
 
     @property
     def allocates_to_pods(self) -> bool:

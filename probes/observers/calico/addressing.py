@@ -8,7 +8,7 @@ from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Addressing, AddressPool, Gap, IpamBlock
 from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import calico_group, calico_objects
+from meshproof.probes.runtime.cni_api import api_version_of, calico_group, calico_objects
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_BLOCK_SIZE = 26
@@ -63,6 +63,7 @@ def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -
         encapsulation_mode=MODES.get(mode, mode),
         block_size=spec.get("blockSize") or DEFAULT_BLOCK_SIZE,
         load_balancer=load_balancer,
+        api_version=api_version_of(item),
         export_disabled=bool(spec.get("disableBGPExport")),
     )
 

@@ -4,18 +4,18 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 
+from meshproof.analysis.routing.calico_objects import REFLECTOR_ANNOTATION
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors
 from meshproof.model.facts import BgpFilter, BgpFilterRule, BgpPeering, MeshConfiguration, MeshIdentity, NodeOverride
 from meshproof.probes.observers.observer import merge_regions
 from meshproof.probes.runtime.clusters import Clusters
-from meshproof.probes.runtime.cni_api import calico_group, calico_node_pods, calico_objects
+from meshproof.probes.runtime.cni_api import api_version_of, calico_group, calico_node_pods, calico_objects
 from meshproof.probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_AS = 64512
 AS_ANNOTATION = "projectcalico.org/ASNumber"
-REFLECTOR_ANNOTATION = "projectcalico.org/RouteReflectorClusterID"
 TUNNEL_SOURCES_VARIABLE = "FELIX_EXTERNALNODESCIDRLIST"
 
 
@@ -37,8 +37,12 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
     nodes = cluster.items("/api/v1/nodes")
     felix = calico_objects(cluster, group, "felixconfigurations")
     environment = felix_environment(calico_node_pods(cluster))
-    bgp = _default_spec(calico_objects(cluster, group, "bgpconfigurations"))
-    identity = read_identity(cluster.region, bgp, _default_spec(felix), environment)
+    bgp = calico_objects(cluster, group, "bgpconfigurations")
+    identity = replace(
+        read_identity(cluster.region, _default_spec(bgp), _default_spec(felix), environment),
+        has_bgp_configuration=any(each["metadata"]["name"] == "default" for each in bgp),
+        api_version=api_version_of(next(iter(felix + bgp), {})),
+    )
     if not environment.get(TUNNEL_SOURCES_VARIABLE):  # it takes precedence over every object
         identity = replace(identity, node_tunnel_sources=tuple(read_node_tunnel_sources(felix)))
     overrides = (override for node in nodes if (override := read_override(cluster.region, node)))
@@ -94,6 +98,7 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     return MeshIdentity(
         region=region,
         as_number=parse_asn(bgp.get("asNumber")) or DEFAULT_AS,
+        has_default_as=not parse_asn(bgp.get("asNumber")),
         full_node_mesh=bgp.get("nodeToNodeMeshEnabled", True),
         advertised_service_cidrs=_advertised(bgp, "serviceClusterIPs"),
         accepted_tunnel_sources=_parse_cidrs(sources),
@@ -128,6 +133,7 @@ def read_peering(region: str, item: KubeObject) -> BgpPeering:
     spec = item["spec"]
     peer = (spec.get("peerIP") or "").strip()
     address = peer.rsplit(":", 1)[0] if peer.count(":") == 1 else peer
+    secret = (spec.get("password") or {}).get("secretKeyRef") or {}
     return BgpPeering(
         region=region,
         name=item["metadata"]["name"],
@@ -137,7 +143,8 @@ def read_peering(region: str, item: KubeObject) -> BgpPeering:
         peer_selector=spec.get("peerSelector") or None,
         as_number=parse_asn(spec.get("asNumber")),
         keep_next_hop=bool(spec.get("keepOriginalNextHop")) or spec.get("nextHopMode") == "Keep",
-        authenticated=bool((spec.get("password") or {}).get("secretKeyRef")),
+        authenticated=bool(secret),
+        secret_ref=(secret.get("name", ""), secret.get("key", "")) if secret else None,
         filters=tuple(spec.get("filters") or ()),
     )
 

@@ -8,7 +8,7 @@ import pytest
 
 from meshproof.analysis.diagnosis.overlap import End, Extent, Topology, merge_extents
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, Violation, find_root_causes
-from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.analysis.diagnosis.traced_losses import TracedLoss, traced_losses
 from meshproof.analysis.trace import Hop, Loss, LossKind
 from meshproof.lab.topology import TOPOLOGIES
 from meshproof.model.catalogue import load_catalogue
@@ -57,7 +57,14 @@ def causes(violations, *, others=Outcome.MET, traces=(), topology=TOPOLOGY):
         checks.append(CheckResult(entry.id, entry.id, "call", outcome, "", 0, violations=found))
     selected = [SelectedCheck(each.nodeid, each.requirement, needs_environment=True) for each in checks]
     results = aggregate_results(
-        load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False, traces=traces, topology=topology
+        load_catalogue(),
+        selected,
+        checks,
+        lost={},
+        fleet=None,
+        narrowed=False,
+        losses=traced_losses(traces),
+        topology=topology,
     )
     return sorted(each.requirement for each in (results.root_cause, *results.other_causes))
 

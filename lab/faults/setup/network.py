@@ -1,0 +1,37 @@
+"""The steps of the set-up in the cloud's network, each left out in one region."""
+
+from collections.abc import Iterator
+
+from meshproof.lab.faults.model import Fault, Step
+from meshproof.lab.faults.steps.calico import restart_sessions
+from meshproof.lab.faults.steps.cloud import ChangeVpcRoute, SetLinkDown, add_rule, edit_security_group, with_sources
+from meshproof.lab.faults.steps.setup import left_out
+from meshproof.lab.faults.steps.tunnel import tunnel_of
+from meshproof.lab.topology import AZURE, LabRegion, LabTopology
+from meshproof.model.facts import SecurityRule
+from meshproof.model.plan import Cni
+from meshproof.model.setup import SetupStep
+
+
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults, all between the first and the last region."""
+    first, _, third = lab.regions
+    sessions = restart_sessions(first, third) if lab.cni is Cni.CALICO_BGP else ()
+    pair = f"Peer the networks of {first.name} with {third.name}"
+    yield left_out("peering", SetupStep.PEERINGS, (SetLinkDown(first, third.name), *sessions), pair)
+    unrouted = ChangeVpcRoute(first, str(third.plan.network), None)
+    yield left_out("peering-route", SetupStep.PEERINGS, (unrouted, *sessions), pair)
+
+    tunnel = tunnel_of(lab)
+    traffic = f"UDP {tunnel.port}" if tunnel.port else f"IP protocol {tunnel.protocol}"
+    yield left_out("tunnel-firewall", SetupStep.TUNNEL_FIREWALL, (_close_tunnel(lab, third),), f"Allow {traffic} from")
+
+
+def _close_tunnel(lab: LabTopology, region: LabRegion) -> Step:
+    """A network security group allows all peered networks unless a rule denies them."""
+    if lab.cloud != AZURE:
+        return edit_security_group(lab, region, with_sources("ipip", str(region.plan.node_cidr)))
+    tunnel = tunnel_of(lab)
+    remote = tuple(each.plan.node_cidr for each in lab.regions if each is not region)
+    ports = (tunnel.port, tunnel.port) if tunnel.port else None
+    return add_rule(lab, region, SecurityRule("Deny", False, tunnel.protocol, remote, ports, priority=400))

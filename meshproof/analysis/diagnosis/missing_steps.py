@@ -1,0 +1,213 @@
+"""Infer a missing peering, route or firewall rule from what passes between two regions and what does not.
+
+Without cloud facts, no object shows these steps. Any packet that was answered shows that the networks are connected,
+so a failure beside it is that of one protocol.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import combinations
+
+from meshproof.analysis.diagnosis.partition import cross_region_probes
+from meshproof.analysis.diagnosis.root_cause import LocatedFinding
+from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.analysis.routing.bgp import is_unanswered
+from meshproof.analysis.trace import Hop
+from meshproof.analysis.underlay.firewall_rules import ALL_TRAFFIC, BGP, allow_rules, tunnel_traffic
+from meshproof.analysis.underlay.nodes import UNFILTERED
+from meshproof.model.facts import (
+    BgpSession,
+    Inventory,
+    PortRole,
+    ProbeOutcome,
+    ProbeProtocol,
+    ProbeScope,
+    ReachabilityMatrix,
+    Routing,
+    Underlay,
+    UnderlayPortProbe,
+)
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import Cni, Plan
+from meshproof.model.setup import Correction, SetupStep
+
+Direction = tuple[str, str]
+"""The source and the target region."""
+
+Pair = frozenset[str]
+
+_PODS, _SESSIONS = "NET-POD-002", "NET-ROUTE-006"
+_NODES = ("NET-UNDR-006", "NET-UNDR-011")
+
+
+@dataclass(frozen=True)
+class InferredStep:
+    """A step that is likely missing between some pairs of regions, and the requirements that measure its absence."""
+
+    step: SetupStep
+    pairs: frozenset[Pair]
+    requirements: tuple[str, ...]
+    cause: str
+    remedy: str
+
+
+def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterable[InferredStep]) -> LocatedFinding:
+    """Return a finding with the first of the steps that accounts for it. What an object shows is not replaced."""
+    finding, location = located.finding, located.location
+    if finding.setting or finding.state or (finding.correction and not finding.correction.is_inferred):
+        return located
+    ends = {frozenset((a.region, b.region)) for a in location.places for b in location.targets}
+    for each in steps:
+        if requirement in each.requirements and ends and ends <= each.pairs:
+            correction = Correction(each.step, is_inferred=True)
+            return replace(
+                located, finding=replace(finding, cause=each.cause, remedy=each.remedy, correction=correction)
+            )
+    return located
+
+
+@dataclass(frozen=True)
+class RegionTraffic:
+    """What a run sent between regions. A family that was not gathered is empty, and is no evidence."""
+
+    plan: Plan
+    inventory: Inventory
+    reachability: ReachabilityMatrix
+    routing: Routing
+    underlay: Underlay
+    losses: Sequence[TracedLoss] = ()
+
+    def infer_steps(self) -> list[InferredStep]:
+        """Return the steps that are likely missing, earliest first."""
+        steps = [self._peerings(), self._bgp_firewall()]
+        if self.plan.vpc_routes_pods:
+            steps += (self._pod_routes(), self._pod_firewall())
+        elif tunnel_traffic(self.plan):
+            steps.append(self._tunnel_firewall())
+        return [each for each in steps if each.pairs]
+
+    def _peerings(self) -> InferredStep:
+        pairs = (self._without_bgp | self._without_ports) - self._connected
+        remedy = self._connect(pairs, "node_cidrs")
+        if self.plan.cni is Cni.CALICO_BGP and pairs & self._without_bgp:
+            remedy += f" If that is done: {allow_rules(self.plan, BGP, self._directions(pairs))}"
+        elif ports := self._mesh_ports(pairs):
+            remedy += f" If that is done, allow TCP {format_list(ports)} between them."
+        cause = "nothing passes between the nodes of these regions: a peering, one of its routes, or a firewall"
+        return InferredStep(SetupStep.PEERINGS, pairs, (*_NODES, _SESSIONS), cause, remedy)
+
+    def _bgp_firewall(self) -> InferredStep:
+        pairs = self._without_bgp & self._connected
+        cause = f"a firewall drops {BGP}: both ends have their BGPPeer, and other traffic passes between these regions"
+        remedy = allow_rules(self.plan, BGP, self._directions(pairs))
+        return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, remedy)
+
+    def _tunnel_firewall(self) -> InferredStep:
+        """Replies use the tunnel too, so a rule that is missing at one end cuts both directions."""
+        pairs = frozenset(pair for pair in self._cut & self._connected if not self._is_lost_on_a_node(pair))
+        traffic = tunnel_traffic(self.plan)
+        cause = f"a firewall drops the tunnel ({traffic}): the nodes of these regions reach each other, but no pods do"
+        remedy = allow_rules(self.plan, traffic, self._directions(pairs))
+        return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS,), cause, remedy)
+
+    def _pod_routes(self) -> InferredStep:
+        """A route that is missing at one end also loses the replies, unlike a stateful firewall."""
+        pairs = frozenset(pair for pair in self._cut if not self._is_lost_on_a_node(pair))
+        rules = allow_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
+        cause = "no pod of these regions reaches the other: a peering or a route is missing, or both firewalls drop it"
+        remedy = f"{self._connect(pairs, 'pod_cidrs')} If that is done: {rules}"
+        return InferredStep(SetupStep.POD_ROUTES, pairs, (_PODS,), cause, remedy)
+
+    def _pod_firewall(self) -> InferredStep:
+        blocked = [each for each in self._blocked if each[::-1] in self._open]
+        cause = "a stateful firewall admits no new connection: the reverse direction works, so the routes exist"
+        remedy = allow_rules(self.plan, ALL_TRAFFIC, sorted(blocked), cidrs="pod_cidrs")
+        return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, remedy)
+
+    def _connect(self, pairs: Collection[Pair], cidrs: str) -> str:
+        """Return the remedy for networks that are not connected. `cidrs` names an attribute of a region."""
+        links = [(a, b) for a, b in combinations(self.plan.regions, 2) if {a.name, b.name} in pairs]
+        regions = dict.fromkeys(region for link in links for region in link)
+        peerings = format_list(f"{a.name} with {b.name}" for a, b in links)
+        routes = format_list((f"{format_list(getattr(each, cidrs))} to {each.name}" for each in regions), len(regions))
+        return f"Peer the networks of {peerings}, and at the far end of each peering, route {routes}."
+
+    def _directions(self, pairs: Collection[Pair]) -> list[Direction]:
+        return [(a.name, b.name) for a, b in self.plan.ordered_pairs() if {a.name, b.name} in pairs]
+
+    def _is_lost_on_a_node(self, pair: Pair) -> bool:
+        """Return whether the traces of a pair show a route or a filter of a node, and rule out the network."""
+        losses = [each.loss for each in self.losses if {each.flow.source.region, each.flow.target.region} == pair]
+        return bool(losses) and all(each.layer and Hop.NETWORK not in each.hops for each in losses)
+
+    @cached_property
+    def _pod_probes(self) -> set[tuple[Direction, bool]]:
+        return {((a.region, b.region), passed) for a, b, _, passed in cross_region_probes(self.reachability)}
+
+    @cached_property
+    def _open(self) -> set[Direction]:
+        return {direction for direction, passed in self._pod_probes if passed}
+
+    @cached_property
+    def _blocked(self) -> set[Direction]:
+        """The directions in which every probe failed, between regions whose own pod network works."""
+        local = self.reachability.select(ProbeScope.INSIDE_CLUSTER, ProbeProtocol.TCP)
+        regions = [each.region for each in self.reachability.endpoints]
+        broken = {regions[source] for source, _ in local.pairs} - {regions[source] for source, _ in local.open_pairs}
+        return {each for each, _ in self._pod_probes if broken.isdisjoint(each)} - self._open
+
+    @cached_property
+    def _cut(self) -> frozenset[Pair]:
+        return _pairs(each for each in self._blocked if each[::-1] in self._blocked)
+
+    @cached_property
+    def _sessions(self) -> dict[Direction, list[BgpSession]]:
+        owners = {node.internal_ip: node.region for node in self.inventory.registered_nodes if node.internal_ip}
+        known = (each for each in self.routing.sessions if each.peer_address in owners)
+        return dict(grouped(((each.region, owners[each.peer_address]), each) for each in known))
+
+    @cached_property
+    def _without_bgp(self) -> frozenset[Pair]:
+        """The pairs in which both ends try to open their sessions, and none gets an answer."""
+        silent = {each for each, sessions in self._sessions.items() if all(map(is_unanswered, sessions))}
+        return _pairs(each for each in silent if each[::-1] in silent)
+
+    @cached_property
+    def _without_ports(self) -> frozenset[Pair]:
+        """The pairs without pod traffic in which connections to nodes fail in both directions."""
+        failed = {_direction(each) for each in self._port_probes if each.outcome not in UNFILTERED}
+        return _pairs(each for each in failed if each[::-1] in failed) & self._cut
+
+    @cached_property
+    def _port_probes(self) -> list[UnderlayPortProbe]:
+        probes = (*self.underlay.port_probes, *self.underlay.pod_port_probes)
+        return [each for each in probes if each.outcome is not ProbeOutcome.INCONCLUSIVE]
+
+    def _mesh_ports(self, pairs: Collection[Pair]) -> list[int]:
+        probes = (each for each in self._port_probes if each.role is PortRole.MESH_CONTROL_PLANE)
+        return sorted({each.port for each in probes if frozenset(_direction(each)) in pairs})
+
+    @cached_property
+    def _connected(self) -> frozenset[Pair]:
+        """The pairs between whose networks some packet was answered.
+
+        A BGP session stays Established until its hold timer expires, so failed connections outweigh it.
+        """
+        established = (each for each, sessions in self._sessions.items() if any(one.established for one in sessions))
+        return _pairs(self._answered()) | (_pairs(established) - self._without_ports)
+
+    def _answered(self) -> Iterator[Direction]:
+        yield from self._open
+        yield from (_direction(each) for each in self._port_probes if each.outcome in UNFILTERED)
+        for source, target, _, passed in cross_region_probes(self.reachability, on_host=True):
+            if passed:
+                yield source.region, target.region
+
+
+def _direction(probe: UnderlayPortProbe) -> Direction:
+    return probe.source.region, probe.target.region
+
+
+def _pairs(directions: Iterable[Direction]) -> frozenset[Pair]:
+    return frozenset(frozenset(each) for each in directions if each[0] != each[1])

@@ -1,0 +1,43 @@
+"""Word the firewall rules that a mesh needs, with the values of its plan."""
+
+from collections.abc import Iterable
+
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import Encapsulation, Encryption, Plan
+
+BGP, ALL_TRAFFIC = "TCP 179", "all traffic"
+
+MAX_RULES = 4
+"""The number of destinations that a remedy spells out."""
+
+
+def tunnel_traffic(plan: Plan) -> str:
+    """Return the outer packets of pod traffic between clusters, such as "UDP 8472"; "" if there are none."""
+    if plan.cni_settings.encryption is Encryption.WIREGUARD:
+        return f"UDP {plan.wireguard_port}"
+    if plan.encrypted:
+        return "IP protocol 50"  # ESP, RFC 4303
+    if plan.encapsulation is Encapsulation.IPIP:
+        return "IP protocol 4"
+    return f"UDP {plan.tunnel_port}" if plan.tunnel_port else ""
+
+
+def allow_rules(plan: Plan, traffic: str, directions: Iterable[tuple[str, str]], *, cidrs: str = "node_cidrs") -> str:
+    """Return a sentence for each target, such as "Allow TCP 179 from 10.1.0.0/24 and 10.2.0.0/24 to 10.0.0.0/24.".
+
+    Args:
+        plan: has the regions.
+        traffic: the protocol and its port.
+        directions: the names of (source, target) regions.
+        cidrs: the attribute of a region that has the addresses.
+    """
+
+    def addresses(regions: Iterable[str]) -> str:
+        listed = dict.fromkeys(cidr for name in regions for cidr in getattr(plan.region(name), cidrs))
+        return format_list(listed, limit=len(listed))
+
+    sources = grouped((target, source) for source, target in directions)
+    rules = [f"Allow {traffic} from {addresses(sources[target])} to {addresses([target])}." for target in sources]
+    if others := list(sources)[MAX_RULES:]:
+        rules[MAX_RULES:] = [f"Do the same for {format_list(others)}."]
+    return " ".join(rules)

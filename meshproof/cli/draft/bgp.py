@@ -1,0 +1,83 @@
+"""Tell the design of a BGP mesh from steps that are still missing, by comparing the clusters with each other."""
+
+from collections.abc import Iterator, Sequence
+from itertools import combinations, count
+
+from meshproof.cli.draft.cidrs import SERVICES
+from meshproof.cli.draft.document import assumed
+from meshproof.cli.draft.survey import Survey
+from meshproof.model.cidr import overlaps
+from meshproof.model.facts import MeshConfiguration
+from meshproof.model.plan import BgpTopology
+from meshproof.probes.observers.calico.configuration import DEFAULT_AS
+from meshproof.probes.observers.inventory import read_node
+
+_Speaker = tuple[Survey, MeshConfiguration]
+
+
+def relate_bgp(surveys: Sequence[Survey]) -> None:
+    """Replace the values that show only an unfinished set-up, and note each replacement."""
+    speakers = [(survey, survey.bgp) for survey in surveys if survey.bgp]
+    _complete_as_numbers(speakers)
+    _complete_reflectors([survey for survey, _ in speakers])
+    _complete_service_routes(speakers)
+
+
+def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
+    """Clusters may share an ASN, even the default, if their BGPPeers agree with it."""
+    unnumbered = []
+    for survey, configuration in speakers:
+        own, named = survey.region["as_number"].value, list(_named_by_peers(survey, speakers))
+        is_unset = configuration.identities[0].has_default_as and own == DEFAULT_AS
+        if len(set(named)) == 1 and named[0] != own and (is_unset or len(named) > 1):
+            _assume_as_number(survey, named[0], "the BGPPeers of the other clusters")
+        elif is_unset and not named:
+            unnumbered.append(survey)
+    for survey in reversed(unnumbered):  # the first can keep the default
+        used = [other.region["as_number"].value for other, _ in speakers]
+        if used.count(DEFAULT_AS) > 1:
+            free = DEFAULT_AS + [other for other, _ in speakers].index(survey)
+            _assume_as_number(survey, next(each for each in count(free) if each not in used), "a free private ASN")
+
+
+def _named_by_peers(survey: Survey, speakers: Sequence[_Speaker]) -> Iterator[int]:
+    """Yield the ASNs that each other cluster's BGPPeers have for the nodes of this one."""
+    addresses = {read_node("", node).internal_ip for node in survey.nodes}
+    for other, configuration in speakers:
+        peerings = (each for each in configuration.peerings if each.peer_ip and each.peer_ip in addresses)
+        if other is not survey:
+            yield from {each.as_number for each in peerings if each.as_number}
+
+
+def _assume_as_number(survey: Survey, number: int, source: str) -> None:
+    survey.notes.append(f"it has AS {survey.region['as_number'].value}; the file assumes AS {number}, from {source}")
+    survey.region["as_number"] = assumed(number, source)
+
+
+def _complete_reflectors(surveys: Sequence[Survey]) -> None:
+    """A design has one topology, and a full mesh is what Calico starts with."""
+    if not any("route_reflectors" in survey.region for survey in surveys):
+        return
+    for survey in surveys:
+        if "route_reflectors" not in survey.region:
+            survey.cni["bgp"] = assumed(BgpTopology.ROUTE_REFLECTORS.value, "other clusters have route reflectors")
+            survey.notes.append("it has no route reflector yet; the file assumes that it gets some, as others have")
+
+
+def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
+    """Services are meant to be routed once a cluster advertises its CIDR, or has an IPPool for that of another."""
+    surveys = [survey for survey, _ in speakers]
+    pairs = [(one.used.get(SERVICES, ()), other.used.get(SERVICES, ())) for one, other in combinations(surveys, 2)]
+    if any(overlaps(one, *other) for one, other in pairs):
+        return
+    silent = [survey for survey in surveys if not survey.cni["services_routed"].value]
+    if len(silent) == len(surveys) and not any(_has_remote_service_pool(each, surveys) for each in surveys):
+        return
+    for survey in silent:
+        survey.cni["services_routed"] = assumed(True, "the mesh is prepared for routed Service CIDRs")
+        survey.notes.append("it does not advertise its Service CIDR yet; the file assumes that it will")
+
+
+def _has_remote_service_pool(survey: Survey, surveys: Sequence[Survey]) -> bool:
+    remote = [cidr for other in surveys if other is not survey for cidr in other.used.get(SERVICES, ())]
+    return any(pool in remote for pool in survey.disabled_pools)

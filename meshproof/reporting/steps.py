@@ -1,0 +1,38 @@
+"""Say which steps of the set-up a run has confirmed (docs/guides/building.md)."""
+
+from collections.abc import Collection
+
+from meshproof.model.plan import Cni, Plan
+from meshproof.model.setup import SetupStep
+
+_SESSIONS, _PODS = "NET-ROUTE-006", "NET-POD-002"
+
+_Steps = dict[SetupStep, tuple[str, ...]]
+"""The steps of a design, each with the requirements of which any one, if it is met, confirms it."""
+
+_ALL: _Steps = {
+    SetupStep.CIDRS: ("NET-ADDR-005",),
+    SetupStep.PEERINGS: ("NET-UNDR-006", _SESSIONS, _PODS),
+    SetupStep.DNS_FORWARDING: ("NET-DNS-006",),
+}
+_BY_CNI: dict[Cni, _Steps] = {
+    Cni.CALICO_BGP: {
+        SetupStep.BGP_FIREWALL: (_SESSIONS,),
+        SetupStep.AS_NUMBERS: ("NET-ROUTE-001",),
+        SetupStep.ROUTE_REFLECTORS: ("NET-ROUTE-003",),
+        SetupStep.BGP_PEERS: ("NET-ROUTE-007",),
+        SetupStep.IP_POOLS: ("NET-ROUTE-013",),
+    },
+    Cni.CILIUM_CLUSTERMESH: {
+        SetupStep.CLUSTER_IDS: ("NET-ROUTE-001",),
+        SetupStep.MESH_CONNECTIONS: (_SESSIONS,),
+    },
+}
+
+
+def confirmed_steps(plan: Plan, missing: SetupStep, met: Collection[str]) -> list[SetupStep]:
+    """Return the steps before a missing one that the met requirements confirm, earliest first."""
+    data_path = SetupStep.POD_ROUTES if plan.vpc_routes_pods else SetupStep.TUNNEL_FIREWALL
+    steps = _ALL | _BY_CNI.get(plan.cni, {}) | {data_path: (_PODS,)}
+    earlier = list(SetupStep)[: missing.position]
+    return [step for step in earlier if any(each in met for each in steps.get(step, ()))]
