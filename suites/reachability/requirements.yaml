@@ -111,8 +111,8 @@ requirements:
         A probe or its control failed, the Service could not be created, a region sent no query or, without routed
         services, the responding cluster is unknown.
     remedy: >-
-      Check `cni.services_routed` and `regions[].dns_address` in the environment file. If the file is correct, check the
-      routes to the service CIDRs, kube-proxy or its replacement, and the endpoints of kube-dns.
+      Check the routes to the service CIDRs, kube-proxy or its replacement, and the endpoints of kube-dns. If Services
+      are not routed by design, correct `cni.services_routed` in the environment file.
     layer: service
     end_to_end: true
     symptom_of: [pod-traffic-loss]
@@ -366,8 +366,11 @@ requirements:
       inconclusive: A node's sysctls or Cilium's maps could not be read.
     remedy: >-
       Check `budgets.keepalive` in the environment file. Then raise `conntrack.tcpEstablishedTimeout` or
-      `conntrack.maxPerCore` of kube-proxy, or the sysctls on the node. For a BPF map, raise
-      `bpf-ct-timeout-regular-tcp` and `bpf-ct-timeout-service-tcp`, or `bpf-map-dynamic-size-ratio`.
+      `conntrack.maxPerCore` of kube-proxy, or the sysctls on the node.
+    cni_remedy:
+      cilium: >-
+        For a BPF map, raise `bpf-ct-timeout-regular-tcp` and `bpf-ct-timeout-service-tcp`, or
+        `bpf-map-dynamic-size-ratio`.
     layer: underlay
     explains: [NET-POD-015, NET-POD-020]
 

@@ -47,9 +47,8 @@ requirements:
       violated: The setting is `true` or unset, or a node has a mesh session in any state.
       inconclusive: A cluster's configuration could not be read, or a query to BIRD failed.
     remedy: >-
-      Check `regions[].route_reflectors` in the environment file. If the file is correct, set `nodeToNodeMeshEnabled:
-      false` in BGPConfiguration/default once the route reflector sessions are Established. If Calico has no route
-      reflectors by design, set `cni.bgp` in the file.
+      Set `nodeToNodeMeshEnabled: false` in BGPConfiguration/default once the route reflector sessions are Established.
+      If Calico has no route reflectors by design, set `cni.bgp` in the environment file.
     layer: control
 
   NET-ROUTE-003:
@@ -92,9 +91,7 @@ requirements:
       inconclusive: A cluster's inventory or component status (Cilium) could not be read.
     remedy: Add a second instance on another node, or accept the risk with a waiver.
     cni_remedy:
-      calico: >-
-        Check `regions[].route_reflectors` in the environment file; a new route reflector needs its BGPPeers. If there
-        are no route reflectors by design, set `cni.bgp` in the file.
+      calico: A new route reflector needs its BGPPeers in the other clusters.
       cilium: Scale clustermesh-apiserver to two replicas.
     layer: control
     affects_service: false
@@ -123,9 +120,7 @@ requirements:
         sufficient, because it stays Established until its hold timer expires (240 s by default).
     remedy: Find out why the session is down or restarts.
     cni_remedy:
-      calico: >-
-        Check `regions[].route_reflectors` and `as_number` in the environment file, then calico-node on the peer, the
-        BGPPeer selectors and TCP 179 between the nodes.
+      calico: Check calico-node on the peer, the BGPPeer selectors, and TCP 179 between the nodes.
       cilium: Run `cilium-dbg status --verbose` in the agent.
     layer: session
     symptom_of: [session-loss]
@@ -156,9 +151,7 @@ requirements:
         has no route reflector.
     remedy: Restore the connection between the clusters.
     cni_remedy:
-      calico: >-
-        Check the BGPPeers of both, TCP 179 between the route reflectors, and `regions[].as_number` in the environment
-        file.
+      calico: Check the BGPPeers of both, and TCP 179 between the route reflectors.
       cilium: >-
         Run `cilium-dbg troubleshoot clustermesh` in the agent. With KVStoreMesh, an agent connects only to its own
         cluster: run `clustermesh-apiserver kvstoremesh-dbg troubleshoot` in the container `kvstoremesh`. Check
@@ -190,9 +183,7 @@ requirements:
         only to DNS.
     remedy: Point the peering at the current address of the remote cluster.
     cni_remedy:
-      calico: >-
-        Check `regions[].route_reflectors` in the environment file, then set `peerIP` to the InternalIP of the remote
-        route reflector.
+      calico: Set `peerIP` to the InternalIP of a remote route reflector, or delete a BGPPeer that is no longer needed.
       cilium: Update the Helm values `clustermesh.config.clusters[].ips` and `port`.
     layer: control
     causes: [session-loss]

@@ -65,18 +65,20 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
             continue
         disabled = [pool for pool in local if pool.disabled and not pool.load_balancer]
         remote_cidrs = _remote_cidrs(plan, region)
+        unplanned = _unplanned_pools(region, disabled, list(remote_cidrs))
         for cidr, (kind, other) in remote_cidrs.items():
             found.examined += 1
             subject = RegionRef(region.name) + f": pool for {cidr}, the {kind} CIDR of " + RegionRef(other.name)
             matching = [pool for pool in local if pool.cidr == cidr or (pool in disabled and pool.cidr.overlaps(cidr))]
             if not covers(collapse_addresses(pool.cidr for pool in matching), cidr):
                 spec = remote_pool_spec(cidr, *_encapsulation(plan, other, addressing))
-                found.violations.append(_missing_pool(subject, f"{other.name}-{kind}s", spec, local, matching))
+                missing = _missing_pool(subject, f"{other.name}-{kind}s", spec, local, matching)
+                found.violations.append(_suspect_file(missing, f"{kind}_cidr") if unplanned else missing)
             for pool in matching:
                 deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=other)
                 spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, other, addressing))
                 found.violations += (_with_pool_patch(each, pool, spec) for each in deviations)
-        found.add(_check_extra_pools(plan, region, disabled, list(remote_cidrs)))
+        found.add(_check_extra_pools(plan, unplanned))
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
         examined=found.examined,
@@ -126,14 +128,23 @@ def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding
     return replace(finding, remedy=remedy, correction=correction)
 
 
-def _check_extra_pools(
-    plan: Plan, region: RegionPlan, disabled: Sequence[AddressPool], remote_cidrs: Sequence[IPv4Network]
-) -> Findings:
+def _suspect_file(finding: Finding, key: str) -> Finding:
+    """Where the cluster has another CIDR in place of a planned one, either of the two can be mistyped."""
+    check = f"Check `regions[].{key}` in the environment file, since the cluster has an unplanned CIDR instead."
+    return replace(finding, remedy=f"{check} {finding.remedy}")
+
+
+def _unplanned_pools(
+    region: RegionPlan, disabled: Sequence[AddressPool], remote_cidrs: Sequence[IPv4Network]
+) -> list[AddressPool]:
+    planned = [*collapse_addresses(remote_cidrs), *region.pod_cidrs]
+    return [pool for pool in disabled if not covers(planned, pool.cidr)]
+
+
+def _check_extra_pools(plan: Plan, unplanned: Sequence[AddressPool]) -> Findings:
     found = Findings()
-    for pool in disabled:
-        if covers(collapse_addresses(remote_cidrs), pool.cidr) or covers(region.pod_cidrs, pool.cidr):
-            continue
-        extra = ObjectRef(region.name, f"pool {pool.name}, {pool.cidr}")
+    for pool in unplanned:
+        extra = ObjectRef(pool.region, f"pool {pool.name}, {pool.cidr}")
         if pool.encapsulation != Encapsulation.NONE.value and overlaps(plan.node_cidrs, pool.cidr):
             cause = "BGP can route the tunnel's own endpoints into the tunnel"
             found.violations.append(
@@ -347,7 +358,8 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     )
     remedy = f"Add {format_list(missing)} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
     corrected = [replace(each, remedy=remedy, correction=correction) for each in findings[: len(missing)]]
-    return corrected + findings[len(missing) :]
+    excess = findings[len(missing) :]
+    return [_suspect_file(each, "node_cidr") if excess else each for each in corrected] + excess
 
 
 def _node_setting_deviations(

@@ -232,7 +232,7 @@ def test_nodes_have_learned_remote_service_cidrs(
             setting = settings.withholding(nodes, region.service_cidr, region.name)
             identity, correction = configuration.identity(region.name), None
             if identity and region.service_cidr not in identity.advertised_service_cidrs:
-                setting, correction = unadvertised_services(region), correct_service_cidrs(plan, identity)
+                setting, correction = unadvertised_services(region, identity), correct_service_cidrs(plan, identity)
             target = f"{region.service_cidr}, service CIDR of " + RegionRef(region.name)
             subject = PathRef(describe_nodes(nodes, inventory), target)
             expected = f"a route to a node of {region.name}"

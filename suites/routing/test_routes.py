@@ -163,7 +163,7 @@ def test_nodes_have_routes_to_remote_services(
         identity = configuration.identity(region.name)
         if identity and region.service_cidr not in identity.advertised_service_cidrs:
             is_calico = plan.cni is Cni.CALICO_BGP
-            unadvertised[region.name] = unadvertised_services(region) if is_calico else None
+            unadvertised[region.name] = unadvertised_services(region, identity) if is_calico else None
             violations.append(
                 Finding(
                     ClusterRef(region.name),

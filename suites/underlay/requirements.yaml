@@ -25,9 +25,8 @@ requirements:
         A region's route tables, gateways or instances could not be read. Also if the default route targets an
         appliance, or a VPN, transit, private NAT or regional NAT gateway.
     remedy: >-
-      Check `regions[].node_cidr` in the environment file. If the file is correct, route 0.0.0.0/0 to a NAT gateway in a
-      public subnet, or to the internet gateway and assign public addresses. Waive this requirement if the nodes have no
-      internet access by design.
+      Route 0.0.0.0/0 to a NAT gateway in a public subnet, or to the internet gateway and assign public addresses. Waive
+      this requirement if the nodes have no internet access by design.
     layer: underlay
     causes: [NET-POD-009, NET-DNS-012]
 
@@ -55,8 +54,8 @@ requirements:
         A region's VPC, peerings or peering options could not be read. Also if the path uses an appliance or VPN instead
         of a peering, or a transit gateway that could not be read.
     remedy: >-
-      Check `regions[].network` and `node_cidr` in the environment file. If the file is correct, accept the peering or
-      attachment, or recreate it. On Azure, enable both options with `az network vnet peering update`.
+      Create or accept the reported peering or attachment. On Azure, enable both options with `az network vnet peering
+      update`. If it connects another network, check `regions[].network` and `node_cidr` in the environment file.
     layer: underlay
     causes: [underlay-outage]
 
@@ -86,8 +85,8 @@ requirements:
         A region's route tables or peerings could not be read. Also if the path uses an appliance or VPN instead of a
         peering, or a transit gateway that could not be read.
     remedy: >-
-      Check `regions[].node_cidr` in the environment file. If the file is correct, correct or delete the reported route.
-      Identify a peering by its remote VPC, because its name may be misleading.
+      Route the reported CIDR over the peering with its region, in the reported route table. Identify a peering by its
+      remote VPC, because its name may be misleading.
     layer: underlay
     causes: [underlay-outage]
 
@@ -275,9 +274,7 @@ requirements:
       inconclusive: >-
         The external probes did not run, an address did not respond to the administrator's control probe, or a capture
         has no control packet. With cloud facts, also if an instance or security group is missing.
-    remedy: >-
-      Check `regions[].node_cidr` in the environment file. If the file is correct, restrict the source of the security
-      group rule to the node CIDRs, or delete the rule.
+    remedy: Restrict the source of the security group rule to the node CIDRs, or delete the rule.
     layer: underlay
     affects_service: false
     # A security group that is open to the internet exposes the tunnel and DNS ports.
@@ -325,9 +322,7 @@ requirements:
       violated: >-
         An instance has the check on, and a pool of its cluster sends unencapsulated packets that the VPC would drop.
       inconclusive: A region's instances, the state of the check or the IP pools could not be read.
-    remedy: >-
-      Check `cni.encapsulation` in the environment file. If the file is correct, set the pool's encapsulation mode to
-      `Always`, or disable the source/destination check on every instance.
+    remedy: Set the pool's encapsulation mode to `Always`, or disable the source/destination check on every instance.
     layer: underlay
     causes: [pod-traffic-loss, wrong-path, NET-ROUTE-008, NET-ROUTE-013, NET-MTU-006]
 

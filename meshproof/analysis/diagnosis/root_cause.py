@@ -13,8 +13,8 @@ therefore divided into several violations if they can have different causes.
 What is down (`Layer.AVAILABILITY`) explains all that depends on it, and no network fault explains it. The exception
 is a state that the network can cause, such as a failing readiness probe: see `_follows_from_network`.
 
-An object that shows a step of the set-up to be missing or wrong (`Finding.correction`) follows from nothing, and
-explains its linked effects whatever their layers are.
+An object that shows a step of the set-up to be missing or wrong (`Finding.correction`) follows only from the address
+plan, and explains its linked effects whatever their layers are.
 
 A root cause is a violation that follows from nothing. What is down comes first, then the earliest step, then the one
 that explains most others. Ties go to one that affects service, then to the lowest layer, then to one that names a
@@ -408,10 +408,12 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 
 def _explains(cause: Violation, effect: Violation) -> bool:
-    if effect.setting or effect.is_read:
+    if effect.setting:
         return False
     if effect.is_down:
         return cause.is_down and _keeps_from_starting(cause, effect)
+    if effect.is_read and not _supplies_values(cause, effect):
+        return False
     if cause.is_down:
         return _depends_on(effect, cause)
     if not _may_affect(cause, effect):
@@ -428,6 +430,11 @@ def _explains(cause: Violation, effect: Violation) -> bool:
         return True
     is_below = cause.is_read or cause.layer_index < effect.layer_index
     return is_below and effect.requirement.id in cause.requirement.higher_layer_effects
+
+
+def _supplies_values(cause: Violation, step: Violation) -> bool:
+    """The objects of a step are judged by the address plan, so they can look wrong if that is."""
+    return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
 def _keeps_from_starting(cause: Violation, effect: Violation) -> bool:

@@ -13,7 +13,16 @@ from ipaddress import IPv4Network
 from meshproof.analysis.routing.bgp import is_local, peer_covers
 from meshproof.analysis.routing.expected import RemoteBlock
 from meshproof.model.cidr import covers
-from meshproof.model.facts import Addressing, BgpFilterRule, Inventory, MeshConfiguration, Node, ProbeEndpoint, Routing
+from meshproof.model.facts import (
+    Addressing,
+    BgpFilterRule,
+    Inventory,
+    MeshConfiguration,
+    MeshIdentity,
+    Node,
+    ProbeEndpoint,
+    Routing,
+)
 from meshproof.model.facts.shared_rows import distinct_rows
 from meshproof.model.formatting import NodeKey, format_list, grouped
 from meshproof.model.plan import RegionPlan
@@ -64,15 +73,18 @@ def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network
     return None
 
 
-def unadvertised_services(region: RegionPlan) -> Setting:
+def unadvertised_services(region: RegionPlan, identity: MeshIdentity) -> Setting:
     """Return `serviceClusterIPs` of a cluster that does not advertise its service CIDR."""
+    remedy = f"Add {region.service_cidr} to `serviceClusterIPs` in the BGPConfiguration default of {region.name}."
+    if identity.advertised_service_cidrs:
+        remedy = f"Check `regions[].service_cidr` in the environment file, since another CIDR is advertised. {remedy}"
     return calico_setting(
         region.name,
         "BGPConfiguration",
         "default",
         path="spec.serviceClusterIPs",
         effect=f"lacks {region.service_cidr}",
-        remedy=f"Add {region.service_cidr} to `serviceClusterIPs` in the BGPConfiguration default of {region.name}.",
+        remedy=remedy,
     )
 
 
