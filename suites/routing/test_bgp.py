@@ -49,6 +49,8 @@ from meshproof.suites import skips
 
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
 
+_WRONG_AS_REMEDY = "Check `regions[].as_number` in the environment file. Then give both ends the planned ASNs."
+
 
 @requirement("NET-ROUTE-002", skip_if=[_FULL_MESH], refutes_without=["routing"])
 def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
@@ -463,13 +465,16 @@ class _SessionIndex:
         """Add the cause and the remedy to a fault, given the end that has the wrong ASN for its peer."""
         cause = f"the peer ASN is {configured}, but {planned} is planned"
         wrong = [each for each in self._peerings if each.as_number == configured and peer_covers(each, node, peer)]
-        if not wrong:
-            return replace(fault, cause=cause, remedy=f"Give {peer.name} the planned AS {planned}.")
         where = f"the BGPPeer {format_list(each.name for each in wrong)} in {node.region}"
+        if wrong:
+            cause += f": see spec.asNumber of {where}"
+        remote = self._topology.configuration.identity(peer.region)
+        if not wrong or (remote and remote.as_number != planned):  # the BGPPeer may be right, and the plan wrong
+            return replace(fault, cause=cause, remedy=_WRONG_AS_REMEDY)
         commands = tuple(command for each in wrong for command in self._topology.patch(each, {"asNumber": planned}))
         return replace(
             fault,
-            cause=f"{cause}: see spec.asNumber of {where}",
+            cause=cause,
             remedy=f"Set `asNumber: {planned}` in {where}.",
             correction=Correction(SetupStep.AS_NUMBERS, commands),
         )

@@ -68,7 +68,7 @@ def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity) -> Fin
         cause = "no BGPConfiguration sets an ASN, so the cluster has Calico's default"
     else:
         cause = f"its BGPConfiguration differs from the planned AS {planned}"
-        remedy += " If the cluster is right, correct `regions[].as_number`."
+        remedy = f"Check `regions[].as_number` in the environment file. {remedy}"
     return replace(finding, cause=cause, remedy=remedy, correction=correct_as_number(plan, identity))
 
 

@@ -79,8 +79,7 @@ def test_route_fault_explains_only_matching_paths(route, pods, linked):
 def test_remedy_names_environment_file_key_first(key, value):
     first, *others = SYNTHETIC.plan.regions
     world = replace(SYNTHETIC, plan=replace(SYNTHETIC.plan, regions=(replace(first, **{key: value}), *others)))
-    remedies = [
-        verdict.remedy for name, verdict in verdicts(world).items() if verdict.remedy and name != "NET-ROUTE-004"
-    ]
+    violated = [verdict for name, verdict in verdicts(world).items() if verdict.remedy and name != "NET-ROUTE-004"]
+    remedies = [verdict.findings[0].remedy_or(verdict.remedy) for verdict in violated]
     assert remedies
     assert [remedy for remedy in remedies if key.removesuffix("s") not in remedy.partition("environment file")[0]] == []
