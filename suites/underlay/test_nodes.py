@@ -272,7 +272,10 @@ def test_pods_reach_the_mesh_control_plane(
         return not_tested(expected, "needs a pod that may connect to a remote mesh control plane", opt_in=True)
     violations = list(_filtered_ports(plan, inventory, Routing((), ()), underlay, results))
     failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
-    if failed <= find_dead_paths(reachability):
+    dead = find_dead_paths(reachability)
+    if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
+        violations = [_as_symptom_of_pod_traffic(each) for each in violations]
+    elif failed <= dead:
         violations = [replace(each, cause=_PATH_DOWN, remedy=_PATH_DOWN_REMEDY) for each in violations]
     return conclude(
         expected=expected,
@@ -282,6 +285,20 @@ def test_pods_reach_the_mesh_control_plane(
         violations=violations,
         gaps=gaps,
     )
+
+
+def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collection[NodePair]) -> bool:
+    """Return whether each node whose NodePort fails has no pod traffic with a node of its cluster that answers."""
+    answering = {each.target for each, result in results.items() if result and result[0] in UNFILTERED}
+    silent = {each.target for each in results} - answering
+    return bool(silent) and all(
+        any(node[0] == other[0] and (node, other) in dead for other in answering) for node in silent
+    )
+
+
+def _as_symptom_of_pod_traffic(finding: Finding) -> Finding:
+    cause = "a NodePort forwards to a pod on another node, which this node does not reach"
+    return replace(finding, cause=cause, symptom_of="NET-POD-006", effects=())
 
 
 class _Connection(NamedTuple):

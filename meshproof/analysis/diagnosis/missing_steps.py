@@ -37,7 +37,7 @@ Direction = tuple[str, str]
 
 Pair = frozenset[str]
 
-_PODS, _SESSIONS = "NET-POD-002", "NET-ROUTE-006"
+_PODS, _LOCAL_PODS, _SESSIONS = "NET-POD-002", "NET-POD-006", "NET-ROUTE-006"
 _NODES = ("NET-UNDR-006", "NET-UNDR-011")
 
 
@@ -105,15 +105,17 @@ class RegionTraffic:
 
     def _tunnel_firewall(self) -> InferredStep:
         """Replies use the tunnel too, so a rule that is missing at one end cuts both directions."""
-        pairs = frozenset(pair for pair in self._cut & self._connected if not self._is_lost_on_a_node(pair))
+        pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut & self._connected))
+        within = sorted(region for region in self._without_local_traffic if any(region in pair for pair in pairs))
         traffic = tunnel_traffic(self.plan)
         cause = f"a firewall drops the tunnel ({traffic}): the nodes of these regions reach each other, but no pods do"
-        remedy = allow_rules(self.plan, traffic, self._directions(pairs))
-        return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS,), cause, remedy)
+        remedy = allow_rules(self.plan, traffic, [*((each, each) for each in within), *self._directions(pairs)])
+        pairs |= {frozenset([each]) for each in within}
+        return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, remedy)
 
     def _pod_routes(self) -> InferredStep:
         """A route that is missing at one end also loses the replies, unlike a stateful firewall."""
-        pairs = frozenset(pair for pair in self._cut if not self._is_lost_on_a_node(pair))
+        pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut))
         rules = allow_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
         cause = "no pod of these regions reaches the other: a peering or a route is missing, or both firewalls drop it"
         remedy = f"{self._connect(pairs, 'pod_cidrs')} If that is done: {rules}"
@@ -136,10 +138,19 @@ class RegionTraffic:
     def _directions(self, pairs: Collection[Pair]) -> list[Direction]:
         return [(a.name, b.name) for a, b in self.plan.ordered_pairs() if {a.name, b.name} in pairs]
 
-    def _is_lost_on_a_node(self, pair: Pair) -> bool:
-        """Return whether the traces of a pair show a route or a filter of a node, and rule out the network."""
-        losses = [each.loss for each in self.losses if {each.flow.source.region, each.flow.target.region} == pair]
-        return bool(losses) and all(each.layer and Hop.NETWORK not in each.hops for each in losses)
+    def _may_be_lost_in_the_network(self, pair: Pair) -> bool:
+        """A CNI that no longer sets up new pods also cuts them off within their cluster. Only a trace rules it out."""
+        losses = [each.loss for each in self.losses if {each.flow.source.region, each.flow.target.region} <= pair]
+        if any(Hop.NETWORK in each.hops for each in losses):
+            return True
+        is_on_a_node = any(each.layer for each in losses)
+        return not is_on_a_node and pair.isdisjoint(self._without_local_traffic)
+
+    @cached_property
+    def _without_local_traffic(self) -> set[str]:
+        local = self.reachability.select(ProbeScope.INSIDE_CLUSTER, ProbeProtocol.TCP)
+        regions = [each.region for each in self.reachability.endpoints]
+        return {regions[source] for source, _ in local.pairs} - {regions[source] for source, _ in local.open_pairs}
 
     @cached_property
     def _pod_probes(self) -> set[tuple[Direction, bool]]:
@@ -151,11 +162,7 @@ class RegionTraffic:
 
     @cached_property
     def _blocked(self) -> set[Direction]:
-        """The directions in which every probe failed, between regions whose own pod network works."""
-        local = self.reachability.select(ProbeScope.INSIDE_CLUSTER, ProbeProtocol.TCP)
-        regions = [each.region for each in self.reachability.endpoints]
-        broken = {regions[source] for source, _ in local.pairs} - {regions[source] for source, _ in local.open_pairs}
-        return {each for each, _ in self._pod_probes if broken.isdisjoint(each)} - self._open
+        return {direction for direction, _ in self._pod_probes} - self._open
 
     @cached_property
     def _cut(self) -> frozenset[Pair]:
