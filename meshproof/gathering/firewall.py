@@ -28,16 +28,17 @@ _BLOCKED = frozenset({ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcom
 
 
 def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
-    """Return the fleet, marked as `firewalled` if the file leaves that open and measurements show it.
+    """Return the fleet, with `underlay.probe_traffic` as measurements show it.
 
-    Any doubt leaves the fleet as it is, so that the checks report the lost probes. DNS has its own checks either way.
+    It is marked as `firewalled` if the file leaves that open. A firewall that the file declares counts only if anything
+    passes it. In any doubt, the checks send their probes and report the lost ones. DNS has its own checks either way.
     """
     fleet, plan = clusters.fleet, clusters.fleet.plan
-    is_open_question = plan.cni is Cni.NATIVE and plan.underlay.probe_traffic is None
-    if (
-        not is_open_question
-        or not {Capability.PROBE_PODS, Capability.DATABASE_WORKLOAD} <= fleet.effective_capabilities
-    ):
+    if plan.cni is not Cni.NATIVE or Capability.PROBE_PODS not in fleet.effective_capabilities:
+        return fleet
+    if plan.underlay.probe_traffic is False:
+        return _verify_declared_firewall(clusters, probe_set)
+    if plan.underlay.probe_traffic or Capability.DATABASE_WORKLOAD not in fleet.effective_capabilities:
         return fleet
     with ignore_errors("looking for a firewall between the regions", ProbeError):
         are_probes_blocked = all(_is_cut_off(clusters, probe_set, region) for region in clusters.regions)
@@ -48,25 +49,67 @@ def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
     return fleet
 
 
+def _verify_declared_firewall(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
+    """Without this, clusters that have no route between them would pass, because no check would send anything."""
+    fleet, plan = clusters.fleet, clusters.fleet.plan
+    if not probe_set.on_pods() or len(clusters.regions) < 2:
+        return fleet
+    with ignore_errors("looking for traffic that passes the firewall between the regions", ProbeError):
+        if _does_database_respond(clusters, probe_set) or _does_probe_pass(clusters, probe_set):
+            return fleet
+    log.info("no packet has crossed between the regions, so they are probed although underlay.probe_traffic is false")
+    return replace(fleet, plan=replace(plan, underlay=replace(plan.underlay, probe_traffic=None)))
+
+
+def _does_probe_pass(clusters: Clusters, probe_set: ProbeSet) -> bool:
+    return any(ProbeOutcome.OPEN in _probe_other_regions(clusters, probe_set, region) for region in clusters.regions)
+
+
+def _does_database_respond(clusters: Clusters, probe_set: ProbeSet) -> bool:
+    """Return whether a database pod accepts or refuses a connection from another region. Its checks judge a refusal.
+
+    If clients must stay in their region, the checks of that policy send the database's own traffic instead.
+    """
+    if Capability.DATABASE_WORKLOAD not in clusters.fleet.effective_capabilities:
+        return False
+    for source, target in permutations(clusters.regions, 2):
+        outcomes = _connect_to_database(clusters, probe_set, source, target)
+        if outcomes is None or outcomes & {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}:
+            return True
+    return False
+
+
 def _is_cut_off(clusters: Clusters, probe_set: ProbeSet, region: str) -> bool:
     """Return whether a probe pod of the region is known to reach none in the other regions."""
-    targets = [pod.control for pod in probe_set.on_pods() if pod.region != region]
-    outcomes = _connect(clusters, probe_set.on_pods(), region, targets)
+    outcomes = _probe_other_regions(clusters, probe_set, region)
     return bool(outcomes) and outcomes <= _BLOCKED
+
+
+def _probe_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> set[ProbeOutcome]:
+    targets = [pod.control for pod in probe_set.on_pods() if pod.region != region]
+    return _connect(clusters, probe_set.on_pods(), region, targets)
 
 
 def _is_database_connected(clusters: Clusters, probe_set: ProbeSet) -> bool:
     """Return whether every region reaches the database of every other. The checks examine each node and port."""
-    plan, database = clusters.fleet.plan, database_of(clusters.fleet.plan)
     for source, target in permutations(clusters.regions, 2):
-        ports = [port for port in client_ports(plan, source, target) if port != database.console_port]
-        if not ports:
+        outcomes = _connect_to_database(clusters, probe_set, source, target)
+        if outcomes is None:
             return _is_database_healthy(clusters, probe_set)
-        members = [pod for pod in list_members(clusters.cluster(target), database) if pod.address]
-        targets = [(str(pod.address), port, "") for pod in members for port in ports]
-        if ProbeOutcome.OPEN not in _connect(clusters, probe_set.clients(), source, targets):
+        if ProbeOutcome.OPEN not in outcomes:
             return False
     return True
+
+
+def _connect_to_database(clusters: Clusters, probe_set: ProbeSet, source: str, target: str) -> set[ProbeOutcome] | None:
+    """Return the outcomes of a client's handshakes with another region's database pods; None if policy allows none."""
+    plan, database = clusters.fleet.plan, database_of(clusters.fleet.plan)
+    ports = [port for port in client_ports(plan, source, target) if port != database.console_port]
+    if not ports:
+        return None
+    members = [pod for pod in list_members(clusters.cluster(target), database) if pod.address]
+    targets = [(str(pod.address), port, "") for pod in members for port in ports]
+    return _connect(clusters, probe_set.clients(), source, targets)
 
 
 def _is_database_healthy(clusters: Clusters, probe_set: ProbeSet) -> bool:

@@ -21,6 +21,7 @@ PODS = tuple(
     for region in (1, 2)
     for node in (1, 2)
 )
+DECLARED = {"probe_traffic": False}
 
 
 def only_sql(_address, port):
@@ -73,6 +74,10 @@ def test_a_firewall_that_admits_the_database_needs_no_key(resolve, blocked):
         pytest.param(only_sql, {"pods": PODS[:2]}, id="a region without probe pods"),
         pytest.param(only_sql, {"has": ()}, id="no database"),
         pytest.param(only_sql, {"probe_traffic": True}, id="required by the file"),
+        pytest.param(lambda *_: "dropped", DECLARED, id="declared, and no route"),
+        pytest.param(lambda *_: "dropped", {**DECLARED, "has": ()}, id="declared, no route and no database"),
+        pytest.param(lambda *_: "refused", {**DECLARED, "has": ()}, id="declared, all rejected and no database"),
+        pytest.param(Mock(side_effect=ProbeError("exec failed")), DECLARED, id="declared, and an agent error"),
     ],
 )
 def test_reachability_is_still_checked(resolve, network, options):
@@ -87,6 +92,19 @@ def test_the_database_decides_if_clients_must_stay_in_their_region(resolve, monk
     monkeypatch.setattr(firewall, "client_ports", lambda *_: [])
     monkeypatch.setattr(firewall, "open_database", lambda *_: Mock(unhealthy_reason=lambda: problem))
     assert resolve(lambda *_: "dropped", has=[has]).firewalled is firewalled
+
+
+@pytest.mark.parametrize(
+    ("network", "options"),
+    [
+        pytest.param(only_sql, {}, id="the database passes"),
+        pytest.param(lambda _, port: "refused" if port == SQL else "dropped", {}, id="the database is down"),
+        pytest.param(lambda *_: "open", {"has": ()}, id="the probes pass"),
+        pytest.param(Mock(side_effect=AssertionError), {"pods": ()}, id="no selected check sends traffic"),
+    ],
+)
+def test_a_declared_firewall_stands_if_anything_passes_it(resolve, network, options):
+    assert REACHABILITY.skip_verdict(resolve(network, **options, **DECLARED)).outcome is Outcome.NOT_TESTED
 
 
 def test_lost_probes_bring_no_advice_to_turn_them_off():
