@@ -15,6 +15,7 @@ from meshproof.analysis.ttl import find_segment
 from meshproof.model.facts import ProbeOutcome, forwards
 from meshproof.model.facts.trace import (
     CapturePoint,
+    OtherPaths,
     Trace,
     TraceAttempt,
     TracedFlow,
@@ -151,7 +152,7 @@ def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> 
         kind = LossKind.REJECTED
     else:
         kind = LossKind.DROPPED
-        hops = _without_probe_pods(hops, probes)
+        hops = _without_healthy_node(_without_probe_pods(hops, probes), trace)
     if segment.misrouted:
         kind = LossKind.MISROUTED
     loss = Loss(kind, hops, reply, segment.layer, segment.transit_node)
@@ -162,6 +163,19 @@ def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, 
     """A probe pod has no filter and no route of its own that could drop a packet."""
     is_probe_pod = {Hop.SOURCE_POD: probes.from_probe_pod, Hop.TARGET_POD: probes.arrived is not None}
     return tuple(hop for hop in hops if not is_probe_pod.get(hop))
+
+
+def _without_healthy_node(hops: tuple[Hop, ...], trace: Trace) -> tuple[Hop, ...]:
+    """A node that reaches others is not the suspect, if the other end's node can be at fault and reaches none."""
+    paths = {Hop.SOURCE_NODE: trace.source_paths, Hop.TARGET_NODE: trace.target_paths}
+    if not any(_is_cut_off(each) for hop, each in paths.items() if hop in hops):
+        return hops
+    healthy = {hop for hop, each in paths.items() if each.working > each.failing}
+    return tuple(hop for hop in hops if hop not in healthy)
+
+
+def _is_cut_off(paths: OtherPaths) -> bool:
+    return paths.failing > 0 and paths.working == 0
 
 
 def place_of(flow: TracedFlow, hop: Hop) -> Place | None:

@@ -131,7 +131,7 @@ class _Tracing:
         """Remember a failed flow if one of the checks has a violation that concerns it."""
         requirements = {check.requirement for check in checks if check.concerns(failure.flow)}
         if requirements:
-            self._failures.setdefault(failure.flow, failure)
+            self._failures[failure.flow] = failure  # the matrix is read last, and knows the most about the flow
             self._requirements.setdefault(failure.flow, set()).update(requirements)
 
     def _trace_some(self) -> None:
@@ -147,7 +147,8 @@ class _Tracing:
 
         def trace(_cluster: Cluster, flow: TracedFlow) -> None:
             traced = trace_flow(self._clusters, self._probe_set, flow, senders[flow], node_addresses)
-            requirements = tuple(sorted(self._requirements[flow]))
+            failure, requirements = self._failures[flow], tuple(sorted(self._requirements[flow]))
+            traced = replace(traced, source_paths=failure.source_paths, target_paths=failure.target_paths)
             self.traces[flow] = replace(traced, policy=policies[flow], requirements=requirements)
 
         self.traces = dict.fromkeys(policies)

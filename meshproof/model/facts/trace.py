@@ -138,6 +138,14 @@ class TtlProbes:
 
 
 @dataclass(frozen=True)
+class OtherPaths:
+    """The paths between one end of a flow and the other nodes of the far end's cluster, for the same traffic."""
+
+    working: int = 0
+    failing: int = 0
+
+
+@dataclass(frozen=True)
 class Trace:
     """The captures of one flow or, if it has `ttl`, its probes with a low TTL.
 
@@ -148,6 +156,7 @@ class Trace:
         gaps: the nodes whose capture failed or was incomplete. None of their packets is included.
         policy: the decision of network policy, with its rules; "" if it is unknown.
         requirements: the violated requirements in whose facts the flow failed.
+        source_paths, target_paths: from the reachability matrix, if the flow failed there.
     """
 
     flow: TracedFlow
@@ -160,6 +169,8 @@ class Trace:
     policy: str = ""
     requirements: tuple[str, ...] = ()
     ttl: TtlProbes | None = None
+    source_paths: OtherPaths = OtherPaths()
+    target_paths: OtherPaths = OtherPaths()
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,8 @@
 """Find the flows that had to work and did not in the facts of a run."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -19,7 +20,7 @@ from meshproof.model.facts import (
     ReachabilityMatrix,
 )
 from meshproof.model.facts.flows import Flows
-from meshproof.model.facts.trace import TracedFlow
+from meshproof.model.facts.trace import OtherPaths, TracedFlow
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import NodeKey
 from meshproof.probes.observers.flows import probe_participant
@@ -34,10 +35,37 @@ _FAILED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcome.REFUSED)
 
 @dataclass(frozen=True)
 class FailedFlow:
-    """A flow, and a function that returns its `Trace.policy`."""
+    """A flow, and a function that returns its `Trace.policy`. The other attributes are those of `Trace`."""
 
     flow: TracedFlow
     policy: Callable[[], str]
+    source_paths: OtherPaths = field(default_factory=OtherPaths)
+    target_paths: OtherPaths = field(default_factory=OtherPaths)
+
+
+class _NodePaths:
+    """Whether any TCP or UDP probe failed, for each (source node, target node, protocol) of a reachability matrix."""
+
+    def __init__(self, facts: ReachabilityMatrix) -> None:
+        nodes = [None if end.on_host else (end.region, end.node) for end in facts.endpoints]
+        self.fails: dict[tuple[NodeKey, NodeKey, ProbeProtocol], bool] = {}
+        for each in facts.probes:
+            source, target = nodes[each.source], nodes[each.target]
+            is_usable = each.protocol is not ProbeProtocol.ICMP and each.outcome is not ProbeOutcome.INCONCLUSIVE
+            if source and target and source != target and is_usable:
+                path = source, target, each.protocol
+                self.fails[path] = self.fails.get(path, False) or each.outcome in _FAILED
+        self._sent = Counter((a, b[0], protocol, fails) for (a, b, protocol), fails in self.fails.items())
+        self._received = Counter((a[0], b, protocol, fails) for (a, b, protocol), fails in self.fails.items())
+
+    def others_from(self, source: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
+        """Count a node's paths to a region, except one that fails."""
+        return OtherPaths(self._sent[source, region, protocol, False], self._sent[source, region, protocol, True] - 1)
+
+    def others_to(self, target: NodeKey, region: str, protocol: ProbeProtocol) -> OtherPaths:
+        """Count a region's paths to a node, except one that fails."""
+        working, failing = (self._received[region, target, protocol, fails] for fails in (False, True))
+        return OtherPaths(working, failing - 1)
 
 
 class FailureFinder:
@@ -74,11 +102,12 @@ class FailureFinder:
                 yield FailedFlow(flow, partial(predictor.describe, probe))
 
     def _unreachable(self, facts: ReachabilityMatrix) -> Iterator[FailedFlow]:
-        nodes = [None if end.on_host else (end.region, end.node) for end in facts.endpoints]
-        failed = (each for each in facts.probes if each.outcome in _FAILED and each.protocol is not ProbeProtocol.ICMP)
-        for source, target, protocol in dict.fromkeys((nodes[x.source], nodes[x.target], x.protocol) for x in failed):
-            if source and target and source != target:
-                yield from self._between(source, target, protocol)
+        paths = _NodePaths(facts)
+        for source, target, protocol in (path for path, fails in paths.fails.items() if fails):
+            source_paths = paths.others_from(source, target[0], protocol)
+            target_paths = paths.others_to(target, source[0], protocol)
+            for failure in self._between(source, target, protocol):
+                yield replace(failure, source_paths=source_paths, target_paths=target_paths)
 
     def _lossy(self, facts: PacketLoss) -> Iterator[FailedFlow]:
         for each in (sample for sample in facts.samples if not sample.pair.on_host):

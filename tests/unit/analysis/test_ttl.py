@@ -9,7 +9,7 @@ from meshproof.analysis.diagnosis.overlap import End, Extent
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.trace import analyse_trace
 from meshproof.model.facts import IcmpMessage, ProbeOutcome
-from meshproof.model.facts.trace import FULL_TTL, ProbeRole, Trace, TraceAttempt, TtlProbe, TtlProbes
+from meshproof.model.facts.trace import FULL_TTL, OtherPaths, ProbeRole, Trace, TraceAttempt, TtlProbe, TtlProbes
 from meshproof.model.subjects import Place, Traffic
 from meshproof.reporting.traces.figure import draw_trace
 from meshproof.reporting.traces.text import format_trace
@@ -185,3 +185,22 @@ def test_one_lost_packet_is_no_loss():
 def test_figure_names_a_third_node():
     facts = trace("CC aa CC")
     assert ">r/c<" in draw_trace(facts, analyse_trace(facts))
+
+
+MANY_WORK, NONE_WORKS = OtherPaths(working=39), OtherPaths(failing=39)
+
+
+@pytest.mark.parametrize(
+    ("text", "source", "target", "hops"),
+    [
+        pytest.param("../.. aa/aa ../..", MANY_WORK, NONE_WORKS, "network target-node", id="target cut off"),
+        pytest.param("../.. aa/aa ../..", NONE_WORKS, MANY_WORK, "source-node network", id="source cut off"),
+        pytest.param("../.. aa/aa ../..", MANY_WORK, MANY_WORK, ANY, id="one pair"),
+        pytest.param("../.. aa/aa ../..", NONE_WORKS, NONE_WORKS, ANY, id="all pairs"),
+        pytest.param("../.. aa/aa ../..", MANY_WORK, OtherPaths(), ANY, id="no other source"),
+        pytest.param("../++ ../aa ../..", MANY_WORK, NONE_WORKS, "source-node", id="seen on the source node"),
+    ],
+)
+def test_node_that_reaches_others_is_not_the_suspect(text, source, target, hops):
+    facts = replace(trace(text), source_paths=source, target_paths=target)
+    assert list(analyse_trace(facts).loss.hops) == hops.split()

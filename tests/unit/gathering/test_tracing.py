@@ -15,7 +15,7 @@ from meshproof.cli.commands.run import RECORDING
 from meshproof.gathering import tracing
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Policies, ProbeOutcome, ReachabilityMatrix
-from meshproof.model.facts.trace import TRACES, Trace, Traces
+from meshproof.model.facts.trace import TRACES, OtherPaths, Trace, Traces
 from meshproof.model.fleet import Fleet
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -61,6 +61,24 @@ def test_a_failed_trace_costs_no_other(trace_with):
     assert [each.requirements for each in result.traces] == [("NET-POD-002",)] * (tracing.MAX_TRACES - 1)
     assert [gap.error for gap in result.gaps] == ["exec failed"]
     assert all(each.policy.startswith("policy allows it") for each in result.traces)
+
+
+def test_a_trace_has_the_other_paths_of_its_ends(trace_with, facts):
+    file = facts_file(facts, "reachability")
+    matrix = read_facts(file, ReachabilityMatrix)
+    pods = [end for end in matrix.endpoints if not end.on_host]
+    cut_off = pods[-1]
+
+    def outcome(probe):
+        is_lost = matrix.endpoints[probe.target] == cut_off and matrix.endpoints[probe.source].region != cut_off.region
+        return ProbeOutcome.DROPPED if is_lost else ProbeOutcome.OPEN
+
+    write_facts(file, replace(matrix, probes=tuple(replace(each, outcome=outcome(each)) for each in matrix.probes)))
+    others = len({end.node for end in pods if end.region == cut_off.region}) - 1
+    traces = trace_with(lambda flow: Trace(flow, ())).traces
+    assert {(each.source_paths, each.target_paths) for each in traces} == {
+        (OtherPaths(others, 0), OtherPaths(0, others))
+    }
 
 
 def test_a_stuck_trace_is_cancelled(trace_with, monkeypatch):
