@@ -61,6 +61,8 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     The second value is None if the direction is unknown. The request has then reached the segment. Either it is lost
     there, or its reply is lost anywhere on the way back.
     """
+    if is_translated(trace):
+        return Segment(), None
     flow = trace.flow
     failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
     probes = replace(probes, requests=usable_probes(probes.requests), replies=usable_probes(probes.replies))
@@ -77,6 +79,16 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     if probes.arrived == 0 or request.last < Position.RECEIVING_POD:
         return request, False
     return request, None
+
+
+def is_translated(trace: Trace) -> bool:
+    """Return whether the TTL probes show DNAT, as for a LoadBalancer or a NodePort.
+
+    A packet does not expire at its destination. After DNAT, however, every ICMP error has the original destination as
+    its sender, so that it shows no place. The controls have other ports, and may take another path.
+    """
+    expired = (each for each in trace.ttl.requests if each.expired and not each.by_option) if trace.ttl else ()
+    return any(each.role is ProbeRole.FLOW and each.sender == trace.flow.target_address for each in expired)
 
 
 def _ends_half_open_connection(reply: Segment) -> bool:

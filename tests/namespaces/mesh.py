@@ -3,6 +3,7 @@
 import subprocess
 from contextlib import ExitStack, contextmanager
 from copy import copy
+from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.kube.exec import ExecResult
@@ -38,6 +39,13 @@ sys.stdin.read()
 
 _NAMESPACES = {node_location(node): node.netns for node in LAB.nodes}
 _NAMESPACES |= {router_location(region): region.router for region in LAB.regions}
+
+
+class _Pod(ProbePod):
+    @property
+    def listener_name(self):
+        """A listener is bound to one address, so `Mesh.readdress` needs another."""
+        return f"{self.name}-{self.address}"
 
 
 class Mesh:
@@ -93,6 +101,14 @@ class Mesh:
         pods = tuple(group[region.name] for group in (self.pods, self._hosts) for region in plan.regions)
         return observer(clusters, ProbeSet(run="run", namespace="", expires="", pods=pods))
 
+    def readdress(self, node, address):
+        """Give the pod on a node another address, and return the pod."""
+        pod = self.pods[node.region]
+        self.ip(node.netns, f"route replace {address} dev cali0")
+        self.ip(pod.name, f"address add {address} dev eth0", f"address del {pod.address}/32 dev eth0")
+        self.pods[node.region] = self._listen(replace(pod, address=address))
+        return self.pods[node.region]
+
     def _in_region(self, region):
         cluster = copy(self)
         cluster.region = region
@@ -122,7 +138,7 @@ class Mesh:
             f"address add {address} dev eth0",
             f"route add default via {node.address} dev eth0 onlink",
         )
-        return self._listen(ProbePod(node.region, node.name, "", name, on_host=False, address=address))
+        return self._listen(_Pod(node.region, node.name, "", name, on_host=False, address=address))
 
     def _add_host_pod(self, node):
         return self._listen(ProbePod(node.region, node.name, "", node.netns, on_host=True, address=node.address))

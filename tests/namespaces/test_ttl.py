@@ -1,22 +1,26 @@
 """Traces without capture. tests/unit/analysis/test_ttl.py has the datapaths that these namespaces lack."""
 
 from dataclasses import replace
-from datetime import timedelta
+from ipaddress import IPv4Address
+from itertools import cycle
 
 import pytest
 
 from meshproof.analysis.trace import Hop, Loss, LossKind, analyse_trace
-from meshproof.lab.faults.steps.node import ip_add
+from meshproof.lab.faults.model import NftFilter
+from meshproof.lab.faults.steps.node import chain, ip_add
+from meshproof.lab.network.fabric import peering_ends
 from meshproof.model.facts import ProbeProtocol
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.layer import Layer
+from meshproof.model.plan import Encapsulation
 from meshproof.model.subjects import Place
-from meshproof.polling import poll
 from meshproof.probes.observers.trace.tracer import trace_flow
 from meshproof.reporting.traces.text import format_trace
 from tests.namespaces.mesh import LAB
-from tests.namespaces.test_trace import SOURCE, TARGET, rule
-from tests.namespaces.test_tunnels import FIRST, SECOND, A, B
+from tests.namespaces.test_trace import rule
+from tests.namespaces.test_tunnels import FIRST, SECOND, A, B, prepare_ends
+from tests.topologies import vary
 
 pytestmark = pytest.mark.needs_root
 
@@ -27,26 +31,33 @@ REQUEST, REPLY = "tcp dport 20000-25999", "tcp sport 20000-25999"
 SENT, RECEIVED, ALL = (Hop.SOURCE_NODE, Hop.NETWORK), (Hop.TARGET_NODE,), tuple(Hop)[1:-1]
 
 
+def pod_range(node):
+    """The upper half of a node's block, so that a route to it takes precedence."""
+    return list(node.block.subnets())[1]
+
+
+SOURCE, TARGET = pod_range(A), pod_range(B)
+
+
 @pytest.fixture(scope="module")
 def trace(mesh):
-    source, target = mesh.pods[A.region], mesh.pods[B.region]
-    for pod in mesh.pods.values():
-        for address in (SOURCE, TARGET):
-            mesh.run(pod.name, ["ping", "-c", "1", "-w", "30", str(address)])  # resolves the neighbours
+    """Each trace has new pod addresses, because a node limits its ICMP errors for each address."""
+    addresses = cycle(zip(SOURCE.hosts(), TARGET.hosts(), strict=True))
 
-    def run(*steps, protocol=TCP, without=None):
-        ends = Place(A.region, A.name, source.name), SOURCE, Place(B.region, B.name, target.name), TARGET
+    def run(*steps, protocol=TCP, without=None, plan=LAB.plan, to=None):
+        source, target = map(mesh.readdress, (A, B), next(addresses))
+        for pod in mesh.pods.values():
+            for end in (source, target):
+                mesh.run(pod.name, ["ping", "-c", "1", "-w", "30", str(end.address)])  # resolves the neighbours
+        to = to or (Place(B.region, B.name, target.name), target.address)
+        flow = TracedFlow(Place(A.region, A.name, source.name), source.address, *to, protocol, target.tcp_port)
 
         def observer(clusters, probes):
             probes = replace(probes, pods=tuple(pod for pod in probes.on_pods() if pod.region != without))
-            return trace_flow(clusters, probes, TracedFlow(*ends, protocol, target.tcp_port), source)
+            return trace_flow(clusters, probes, flow, source)
 
-        # The reset of a repeated SYN-ACK of the last trace would use up the one error per second that a route sends.
-        assert poll(
-            lambda: not mesh.run(target.name, ["ss", "-Htn", "state", "syn-recv"]).out, within=timedelta(minutes=2)
-        )
         with mesh.applied(*steps):
-            return mesh.observe(observer, LAB.plan, capabilities=())
+            return mesh.observe(observer, plan, capabilities=())
 
     return run
 
@@ -131,12 +142,70 @@ def test_reply_of_another_pod_cannot_be_followed(trace):
     assert summary.startswith(f"request or reply dropped after the request was seen on node {B.name}; from probes")
 
 
-def test_rate_limit_is_no_loss(trace, mesh):
-    """The node answers the first six probes, and not the controls."""
-    setting = "net.ipv4.icmp_ratelimit"
-    mesh.run(B.netns, ["sysctl", f"{setting}=1000"])
-    try:
-        facts = trace(rule(B.netns, f"{REQUEST} tcp sport & 1 == 0 drop"))
-    finally:
-        mesh.run(B.netns, ["sysctl", f"{setting}=0"])
-    assert Hop.TARGET_NODE in analyse_trace(facts).loss.hops
+@pytest.fixture
+def vxlan(mesh):
+    mac = "02:00:00:00:00:0{}".format
+    with mesh.applied(*prepare_ends(mesh, device="type vxlan id 6 dstport 4789", port=4789, pod_mtu=1450)):
+        for node, peer, own in ((A, B, 2), (B, A, 3)):
+            mesh.ip(
+                node.netns,
+                f"link set tunnel address {mac(own)}",
+                f"address add {node.tunnel_address} dev tunnel",
+                f"neigh add {peer.tunnel_address} lladdr {mac(own ^ 1)} dev tunnel",
+                f"route add {pod_range(peer)} via {peer.tunnel_address} dev tunnel onlink",
+            )
+            mesh.run(node.netns, f"bridge fdb add {mac(own ^ 1)} dev tunnel dst {peer.address}".split())
+        yield vary(LAB.plan, encapsulation=Encapsulation.VXLAN)
+
+
+@pytest.fixture
+def native(mesh):
+    """The routers forward the packets of the two pods, and their security groups are bypassed."""
+    steps = []
+    for region, node, peer in ((FIRST, A, B), (SECOND, B, A)):
+        (next_hop,) = (far.ip for other, _, far in peering_ends(LAB, region) if other.name == peer.region)
+        steps += (
+            ip_add(node.netns, "route", f"{pod_range(peer)} via {region.gateway}"),
+            ip_add(region.router, "route", f"{node.block} via {node.address}"),
+            ip_add(region.router, "route", f"{peer.block} via {next_hop}"),
+        )
+    rules = {region.router: mesh.run(region.router, ["nft", "list", "ruleset"]).out for region in (FIRST, SECOND)}
+    for router in rules:
+        mesh.run(router, ["nft", "flush", "ruleset"])
+    with mesh.applied(*steps):
+        yield vary(LAB.plan, encapsulation=Encapsulation.NONE)
+    for region in (FIRST, SECOND):
+        mesh.run(region.router, ["nft", "-f", "-"], text=rules[region.router])
+
+
+PROHIBIT = "reject with icmpx admin-prohibited"
+LOSSES_WITH_OWN_TTL = {
+    "source node drops": (rule(A.netns, f"{REQUEST} drop"), Loss(DROPPED, SENT, False)),
+    "target node drops": (rule(B.netns, f"{REQUEST} drop"), Loss(DROPPED, RECEIVED, False)),
+    "target node drops half": (rule(B.netns, f"{REQUEST} tcp sport & 1 == 0 drop"), Loss(DROPPED, RECEIVED, False)),
+    "host unreachable": (
+        rule(B.netns, f"{REQUEST} reject with icmp host-unreachable"),
+        Loss(REJECTED, RECEIVED, False),
+    ),
+    "target node rejects everything": (rule(B.netns, PROHIBIT), Loss(REJECTED, RECEIVED, False, Layer.POLICY)),
+    "source node rejects": (rule(A.netns, f"{REQUEST} {PROHIBIT}"), Loss(REJECTED, SENT[:1], False, Layer.POLICY)),
+    "target node rejects": (rule(B.netns, f"{REQUEST} {PROHIBIT}"), Loss(REJECTED, RECEIVED, False, Layer.POLICY)),
+    "source node rejects replies": (rule(A.netns, f"{REPLY} {PROHIBIT}"), Loss(REJECTED, SENT[:1], True, Layer.POLICY)),
+}
+
+
+@pytest.mark.parametrize("design", ["vxlan", "native"])
+@pytest.mark.parametrize(("step", "loss"), LOSSES_WITH_OWN_TTL.values(), ids=LOSSES_WITH_OWN_TTL)
+def test_loss_is_placed_if_a_ttl_expires_at_the_target_node(trace, request, design, step, loss):
+    facts = trace(step, plan=request.getfixturevalue(design))
+    assert analyse_trace(facts).loss == loss, "\n".join(format_trace(facts))
+
+
+def test_translated_destination_is_not_followed(trace):
+    address = IPv4Address("192.0.2.9")
+    translate = chain("prerouting", f"ip daddr {address} {REQUEST} dnat ip to {B.block[9]}", kind="nat")
+    facts = trace(NftFilter(A.netns, translate), rule(A.netns, f"{REQUEST} drop"), to=(Place(""), address))
+    assert list(format_trace(facts)) == [
+        "request or reply dropped at an unknown hop; 192.0.2.9 is translated to another address (DNAT), which a trace "
+        "does not follow; from probes with a low TTL; not captured"
+    ]

@@ -14,6 +14,7 @@ from meshproof.analysis.trace import (
     place_of,
     routes_at,
 )
+from meshproof.analysis.ttl import is_translated
 from meshproof.model.facts import ProbeOutcome
 from meshproof.model.facts.trace import Trace, TracedFlow, TracedPacket
 from meshproof.model.layer import Layer
@@ -30,7 +31,7 @@ def format_trace(trace: Trace) -> Iterator[str]:
     """Yield the summary, a line for each capture point or TTL, and the notes."""
     result = analyse_trace(trace)
     yield summarize_trace(trace, result)
-    rows = describe_ttls(trace.ttl) if trace.ttl else [_describe_point(trace, point) for point in result.points]
+    rows = _describe_path(trace, result)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  " + "  ".join(map(str.ljust, row, widths)).rstrip()
@@ -43,6 +44,12 @@ def format_trace(trace: Trace) -> Iterator[str]:
         yield f"  {trace.policy}"
 
 
+def _describe_path(trace: Trace, result: TraceResult) -> Sequence[tuple[str, ...]]:
+    if trace.ttl is None:
+        return [_describe_point(trace, point) for point in result.points]
+    return [] if is_translated(trace) else describe_ttls(trace.ttl)
+
+
 def summarize_trace(trace: Trace, result: TraceResult) -> str:
     """Return where the flow is lost, with the routing rule there and the first change, if any."""
     flow, loss, total = trace.flow, result.loss, len(trace.attempts)
@@ -52,6 +59,8 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     parts = [f"{_describe_loss(trace, loss)}{share}"]
     if result.error:
         parts.append(describe_error(result.error))
+    if is_translated(trace):
+        parts.append(f"{flow.target_address} is translated to another address (DNAT), which a trace does not follow")
     parts += (f"ip rule {rule}" for rule in _suspect_rules(trace, loss))
     if result.changes and flow.target.node:  # SNAT is usual on the way out of the clusters
         parts.append(f"changed: {_describe_change(flow, result.changes[0])}")

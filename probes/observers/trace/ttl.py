@@ -1,6 +1,7 @@
 """Trace one flow without capture: send it with each low TTL, and note who answers. It needs no privilege."""
 
 import secrets
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -47,6 +48,13 @@ SPACING_S = 0.002
 """Between two probes of a sender. A node sends at most 50 ICMP errors within 20 ms, to all addresses together
 (`icmp_msgs_burst`). On a fast machine, unpaced probes of one end use them up, and those of the other end get none."""
 
+ERROR_INTERVAL_S = 1.0
+"""By default, a node sends one address six ICMP errors at once, and then one in this time (`icmp_ratelimit`)."""
+
+FIRST_PASS = ((1, None), (FULL_TTL, RECEIVING_HOP), (2, None), (3, None), (4, None), (FULL_TTL, None))
+"""As (TTL, `overflow_at`). At most three of these probes reach the other end. If a node rejects the answers to them,
+the other end has three errors left for its own probes."""
+
 UNUSED_PORT = 33434
 """That of traceroute."""
 
@@ -86,7 +94,7 @@ class NodeAddresses:
 def trace_with_ttl(
     clusters: Clusters, probe_set: ProbeSet, flow: TracedFlow, source: ProbePod, nodes: NodeAddresses
 ) -> Trace:
-    """Trace a flow that `source` sends. The probes are sent together, so this takes little more than one timeout.
+    """Trace a flow that `source` sends. It takes about 3.5 s, or 2.5 s if the target is not a probe pod.
 
     Raises:
         ProbeError: an end of the flow could not send, or the nodes could not be listed.
@@ -96,7 +104,7 @@ def trace_with_ttl(
 
 @dataclass(frozen=True, eq=False)
 class _Sender:
-    """A pod and its probes, in the order in which it sends them. `listener` is the UDP port of the other end."""
+    """A pod and its probes, in order, but see `_remainder`. `listener` is the UDP port of the other end."""
 
     pod: ProbePod
     reply: bool
@@ -120,10 +128,13 @@ class _TtlTracer:
         """Send the probes, ask the target which of them have arrived, and name the senders of the errors."""
         senders = [*self._senders(reply=False), *(self._senders(reply=True) if self._target else ())]
         errors = self._send_all(senders, _send_one_way)
+        first = self._send_all(senders, _send_first_pass)
+        _await_next_error(first[senders[0]])
         with ThreadPoolExecutor(1) as pool:
             # After a second, the target repeats its SYN-ACK. If that one passes, a reset ends the connection.
             meanwhile = pool.submit(self._half_open, delay=ONE_SYN_S / 2)
-            results = {sender: errors.get(sender, []) + each for sender, each in self._send_all(senders, _send).items()}
+            rest = self._send_all(senders, lambda cluster, each: _send(cluster, _remainder(each, first.get(each, []))))
+        results = {sender: errors.get(sender, []) + first.get(sender, []) + each for sender, each in rest.items()}
         attempts = [(probe, spec) for probe, spec in results[senders[0]] if _is_attempt(probe)]
         if not attempts:
             raise ProbeError(f"{self._source.identity}: every probe was inconclusive")
@@ -282,8 +293,8 @@ def _send(cluster: Cluster, sender: _Sender) -> _Results:
 def _send_one_way(cluster: Cluster, sender: _Sender) -> _Results:
     """Send a datagram that gets no reply, and return it only if it causes an ICMP error.
 
-    A route that rejects packets sends a pod one error per second, and a reply to the other end's probes would use that
-    up. Both ends must therefore have finished this before either sends its other probes.
+    A route that rejects packets sends a pod at most two errors at once, and replies to the other end's probes would use
+    them up. Both ends must therefore have finished this before either sends its other probes.
     """
     if sender.listener is None:
         return []
@@ -291,6 +302,44 @@ def _send_one_way(cluster: Cluster, sender: _Sender) -> _Results:
     spec |= {"mark": (MARK_PREFIX + b"ttl").hex(), "timeout": ONE_WAY_TIMEOUT_S, "tries": ONE_WAY_TRIES}
     results = _send(cluster, replace(sender, probes=[(ProbeRole.CONTROL, spec)]))
     return [(probe, spec) for probe, spec in results if probe.icmp]
+
+
+def _send_first_pass(cluster: Cluster, sender: _Sender) -> _Results:
+    """Send one probe of the flow to each hop, so that a node can report both an expired probe and a rejected one."""
+    chosen = [index for hop in FIRST_PASS for index in _indexes(sender.probes, ProbeRole.FLOW, hop)[:1]]
+    return _send(cluster, replace(sender, probes=[sender.probes[index] for index in chosen])) if chosen else []
+
+
+def _await_next_error(first_pass: _Results) -> None:
+    """Wait until a node that has answered the first pass may send six errors again.
+
+    That makes seven in all, which is the fewest that can place the loss of every second packet.
+    """
+    has_timed_out = any(probe.outcome is ProbeOutcome.DROPPED for probe, _ in first_pass)
+    time.sleep(ERROR_INTERVAL_S - ONE_SYN_S if has_timed_out else ERROR_INTERVAL_S)
+
+
+def _remainder(sender: _Sender, first_pass: _Results) -> _Sender:
+    """Return the sender with the probes that are left. To a silent hop, one more probe and a few controls go first.
+
+    The flow can use up that hop's errors unnoticed: if its port was changed on the way, they match no socket.
+    """
+    sent = [spec for _, spec in first_pass]
+    left = [(role, spec) for role, spec in sender.probes if spec not in sent]
+    early = []
+    for probe, spec in first_pass:
+        if probe.outcome is ProbeOutcome.DROPPED and probe.ttl < FULL_TTL:
+            early += _indexes(left, ProbeRole.FLOW, _hop(spec))[:1]
+            early += _indexes(left, ProbeRole.CONTROL, _hop(spec))[:FEW]
+    return replace(sender, probes=[left[index] for index in dict.fromkeys((*early, *range(len(left))))])
+
+
+def _hop(spec: BatchSpec) -> tuple[int, int | None]:
+    return spec["ttl"], spec.get("overflow_at")
+
+
+def _indexes(probes: Sequence[tuple[ProbeRole, BatchSpec]], role: ProbeRole, hop: tuple[int, int | None]) -> list[int]:
+    return [index for index, (its_role, spec) in enumerate(probes) if (its_role, _hop(spec)) == (role, hop)]
 
 
 def _read(role: ProbeRole, spec: BatchSpec, batch: BatchResult) -> TtlProbe:
