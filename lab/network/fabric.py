@@ -40,14 +40,14 @@ _SYSCTLS = {
     "net/ipv4/conf/default/rp_filter": "0",
     "net/ipv4/conf/all/send_redirects": "0",
     "net/ipv4/conf/default/send_redirects": "0",
-    # Concurrent traceroutes need every ICMP Time Exceeded.
-    "net/ipv4/icmp_ratelimit": "0",
     # Avoid router solicitations and duplicate address detection on hundreds of links.
     "net/ipv6/conf/all/disable_ipv6": "1",
     "net/ipv6/conf/default/disable_ipv6": "1",
     # Unprivileged ICMP echo sockets, as container runtimes allow them.
     "net/ipv4/ping_group_range": "0 2147483647",
 }
+_CLOUD_SYSCTLS = {"net/ipv4/icmp_ratelimit": "0"}
+"""Routers and the internet answer every traceroute. Nodes keep Linux's limit on ICMP errors, as those of users do."""
 
 
 def _gateway_link(region: LabRegion) -> tuple[IPv4Interface, IPv4Interface]:
@@ -72,10 +72,11 @@ def build(topology: LabTopology) -> None:
         KernelError: a netlink request or command failed.
         OSError: a namespace could not be created.
     """
+    nodes = {node.netns for node in topology.nodes}
     for name in namespaces(topology):
         netns.create(name)
         with netns.inside(name):
-            for key, value in _SYSCTLS.items():
+            for key, value in (_SYSCTLS if name in nodes else _SYSCTLS | _CLOUD_SYSCTLS).items():
                 _write_sysctl(key, value)
     for region in topology.regions:
         _create_links(topology, region)

@@ -30,3 +30,19 @@ def test_addresses_are_unique_and_routes_cover_only_the_underlay(contained):
     assert addresses["us-west-1-node-2", "eth0"] == "10.2.1.11"
     assert next_hops["us-west-1-node-2"] == {"default": "10.2.1.1"}
     assert set(next_hops["internet"]) == {f"198.18.{index}.0/24" for index in range(8)}
+
+
+LIMITS = """
+from meshproof.lab import topology
+from meshproof.lab.network import fabric
+lab = topology.aws_calico("built", regions=2, nodes=2)
+fabric.build(lab)
+for name in (lab.nodes[0].netns, lab.regions[0].router):
+    with netns.inside(name):
+        print(open("/proc/sys/net/ipv4/icmp_ratelimit").read())
+"""
+
+
+@pytest.mark.needs_root
+def test_only_nodes_limit_their_icmp_errors(contained):
+    assert contained(LIMITS).split() == ["1000", "0"]
