@@ -1,0 +1,35 @@
+"""Replay the trials of `make prove ARGS=--setup`, and judge them as that does. A folder is PROFILE/FAULT."""
+
+import re
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from meshproof.lab.faults.setup import missing_steps
+from meshproof.lab.tools.cause_review import review_setup
+from meshproof.lab.topology import TOPOLOGIES
+from tests.cases.real_faults.test_real_faults import replay
+
+RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/fleet.json"))
+
+OTHER_CNI = {
+    "aws-calico": re.compile("(?i)cilium|clustermesh|kvstore"),
+    "azure-cilium": re.compile("(?i)calico|bgp|ippool|typha|felix"),
+}
+
+
+@cache
+def faults_of(profile):
+    return {each.name: each for each in missing_steps(TOPOLOGIES[profile]("demo", database=True))}
+
+
+@pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_the_first_cause_is_the_missing_step(recording, tmp_path, fast_python):
+    profile = recording.parent.name
+
+    report = replay(recording, "", tmp_path)
+
+    assert review_setup(faults_of(profile)[recording.name], report) == (True, []), "\n".join(report["screen"])
+    causes = [report["root_cause"], *report["other_causes"]]
+    assert not OTHER_CNI[profile].search(" ".join(each[key] for each in causes for key in ("text", "remedy", "apply")))
