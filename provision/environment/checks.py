@@ -23,6 +23,7 @@ from meshproof.model.plan import (
     Encapsulation,
     RegionPlan,
 )
+from meshproof.model.setup import SetupStep
 from meshproof.model.tier import Tier
 from meshproof.model.values import serialize_port_range
 from meshproof.provision.environment.errors import Location, Problem, one_of
@@ -435,6 +436,8 @@ def _check_overlaps(environment: Environment) -> Iterator[Problem]:
         if a.overlaps(b) and not (both_services and not environment.services_routed):
             same_vpc = a == b and a_at[-1] == b_at[-1] == "network"
             hint = "; if clusters share a VPC, omit network, or set underlay.global_vpc if all do" if same_vpc else ""
+            if a_region is not b_region and not same_vpc:
+                hint = f"; if both are in use, give the clusters {SetupStep.CIDRS.value} before any other step"
             if shared_subnet:
                 hint = f"; clusters cannot share a subnet with {_selects_by_node_cidr(environment)}"
             yield Problem(

@@ -60,9 +60,7 @@ requirements:
         Clusters may share a node subnet and, with `cni.kind: native` and `block_size: 32`, a pod subnet.
       violated: Two CIDRs of different kinds or clusters overlap, and no exception applies.
       inconclusive: A cluster's pools, blocks or configuration could not be read, or it has no enabled pool.
-    remedy: >-
-      Check `regions[].context`, `node_cidr`, `pod_cidr` and `service_cidr` in the environment file. If the file is
-      correct, disable a pool that is not planned for its cluster, or migrate to CIDRs that do not overlap.
+    remedy: Disable a pool that is not planned for its cluster, or migrate to CIDRs that do not overlap.
     layer: addressing
     causes: [underlay-outage, NET-ROUTE-013, pod-traffic-loss]
 
@@ -131,9 +129,7 @@ requirements:
       met: The blocks of different nodes are disjoint, within and across clusters.
       violated: Two nodes own the same block or overlapping blocks.
       inconclusive: A cluster's pools or blocks could not be read, or it has no block.
-    remedy: >-
-      Check `regions[].context` in the environment file. If the file is correct, find out which node has pods in the
-      block, and release the claim of the other.
+    remedy: Find out which node has pods in the block, and release the claim of the other.
     layer: addressing
     causes: [route-loss, NET-ROUTE-013, pod-traffic-loss]
 
@@ -148,9 +144,7 @@ requirements:
       met: All node names are distinct.
       violated: Two clusters have a node of the same name.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no nodes.
-    remedy: >-
-      Check `regions[].context` in the environment file. If the file is correct, drain one of the nodes and register it
-      again under a unique name.
+    remedy: Drain one of the nodes, and register it again under a unique name.
     layer: addressing
     causes: [underlay-outage]
 

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from ipaddress import IPv4Network
 from itertools import combinations
 
@@ -30,6 +31,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Encapsulation, RegionPlan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
 
@@ -51,6 +53,8 @@ OVERLAP_EFFECTS = {
     "pod CIDR": "both clusters can allocate the same pod IP",
     "service CIDR": "the same ClusterIP can refer to two Services",
 }
+
+DISTINCT_CIDRS = Correction(SetupStep.CIDRS)
 
 MAX_ABSENT_SHARE = 0.2
 """More is a failure rather than turnover, and leaves too much unverified. One of three zones is above it."""
@@ -78,6 +82,8 @@ def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdic
                 "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
                 "VPC peering cannot route between overlapping CIDRs",
+                remedy=f"Move {other} from {nested} to a VPC outside {cidr}.",
+                correction=DISTINCT_CIDRS,
             )
             for (cidr, region), (nested, other) in find_overlaps(cidrs)
             if region != other
@@ -197,9 +203,28 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
                 "disjoint CIDRs",
                 f"{pools.get(outer, cidr)} and {pools.get(inner, nested)} overlap",
                 OVERLAP_EFFECTS.get(kind) if kind == other_kind else None,
+                remedy=_separate(plan, outer, inner, pools),
+                correction=DISTINCT_CIDRS,
             )
         )
     return found
+
+
+def _separate(plan: Plan, outer: _CidrUse, inner: _CidrUse, pools: Mapping[_CidrUse, str]) -> str:
+    """Return the remedy for an overlap. Of a planned and an unplanned CIDR, the unplanned one has to change."""
+    kept, changed = (outer, inner) if _is_planned(plan, outer) else (inner, outer)
+    cidr, (region, kind) = changed
+    avoided = "{}, the {} of {}".format(kept[0], *reversed(kept[1]))
+    if changed in pools and not _is_planned(plan, changed):
+        return f"In {region}, stop allocating from {pools[changed]}, or move that pool out of {avoided}."
+    return f"In {region}, replace the {kind} {cidr} with one outside {avoided}."
+
+
+def _is_planned(plan: Plan, use: _CidrUse) -> bool:
+    cidr, (name, kind) = use
+    region = plan.region(name)
+    planned = {"node CIDR": region.node_cidrs, "pod CIDR": region.pod_cidrs, "service CIDR": (region.service_cidr,)}
+    return covers(planned[kind], cidr)
 
 
 def _load_balancer_overlaps(addressing: Addressing, cidrs: list[_CidrUse]) -> Iterator[Finding]:
@@ -211,7 +236,9 @@ def _load_balancer_overlaps(addressing: Addressing, cidrs: list[_CidrUse]) -> It
         for cidr, (region, kind) in cidrs:
             if kind == "pod CIDR" and region != pool.region and cidr.overlaps(pool.cidr):
                 subject = pool_name + f" and the {kind} of " + RegionRef(region)
-                yield Finding(subject, "disjoint CIDRs", f"{pool.cidr} and {cidr} overlap")
+                observed = f"{pool.cidr} and {cidr} overlap"
+                remedy = f"In {pool.region}, move the pool {pool.name} out of {cidr}, the {kind} of {region}."
+                yield Finding(subject, "disjoint CIDRs", observed, remedy=remedy, correction=DISTINCT_CIDRS)
 
 
 @requirement("NET-ADDR-006")
@@ -334,7 +361,9 @@ def _addresses_in_several_clusters(nodes: Iterable[Node]) -> list[Finding]:
         if len({node.region for node in holders}) > 1:
             subject = "nodes " + format_list(NodeRef(node.region, node.name) for node in holders)
             cause = "the clusters are in separate networks with the same CIDR"
-            findings.append(Finding(subject, "distinct InternalIPs", f"each has {address}", cause))
+            remedy = f"Move the nodes of {holders[-1].region} to a subnet that does not contain {address}."
+            finding = Finding(subject, "distinct InternalIPs", f"each has {address}", cause)
+            findings.append(replace(finding, remedy=remedy, correction=DISTINCT_CIDRS))
     return findings
 
 

@@ -49,8 +49,8 @@ requirements:
       violated: A connection is down, a new one fails twice, or a cluster has none to a planned cluster.
       inconclusive: A status could not be read, or Typha's log no longer mentions a connection.
     remedy: >-
-      Check `regions[].cluster_name` in the environment file. If the file is correct, verify that the remote datastore
-      is running, its port is reachable (MESH-CP-012) and its certificate is trusted (MESH-CP-006).
+      Verify that the remote datastore is running, its port is reachable (MESH-CP-012) and its certificate is trusted
+      (MESH-CP-006), and that the cluster is configured under its planned name (MESH-CP-008).
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
@@ -68,9 +68,10 @@ requirements:
       met: Every datastore has entries of its own cluster and of no other.
       violated: A datastore has entries of another cluster, or none of its own.
       inconclusive: A datastore could not be read or returned no entries at all.
-    remedy: >-
-      Check `regions[].cluster_name`, `regions[].cluster_id` and `regions[].node_cidr` in the environment file. If the
-      file is correct, give each cluster its own datastore, name and id, then delete the foreign entries.
+    remedy: Give each cluster its own datastore, then delete the foreign entries.
+    cni_remedy:
+      calico: Entries are attributed by `regions[].node_cidr` in the environment file.
+      cilium: Entries are attributed by `regions[].cluster_name` and `cluster_id` in the environment file.
     layer: rib
     symptom_of: [session-loss]
     causes: [route-loss, NET-ROUTE-020]
@@ -89,9 +90,10 @@ requirements:
       met: For every ordered pair of clusters, reading is allowed and writing is denied.
       violated: A read is denied or a write is allowed.
       inconclusive: An attempt was not made, or failed for a reason other than a denial.
-    remedy: >-
-      Bind the remote etcd user or the federation ServiceAccount to a read-only role. Replace any administrator
-      credentials that were given to remote clusters.
+    remedy: Replace any administrator credentials that were given to remote clusters.
+    cni_remedy:
+      calico: Bind the federation ServiceAccount to a read-only role.
+      cilium: Bind the remote etcd user to a read-only role.
     layer: control
     affects_service: false
     # Wrong authentication or authorization settings can also lock out remote clusters.
@@ -138,8 +140,7 @@ requirements:
         an untrusted CA.
       inconclusive: No certificate was received, or the trusted CAs could not be read.
     remedy: >-
-      Check `regions[].cluster_name` in the environment file. If the file is correct, reissue the server certificate
-      from a CA that the remote clusters trust, with the configured host name as a SAN.
+      Reissue the server certificate from a CA that the remote clusters trust, with the configured host name as a SAN.
     cni_remedy:
       cilium: >-
         Install all clusters with the same `cilium-ca` Secret, or add each cluster's CA certificate to the CA bundles of
@@ -189,7 +190,7 @@ requirements:
       violated: A pod becomes unreachable, or an agent loses its connection to a remaining cluster.
       inconclusive: The baseline before the outage failed, the Deployment could not be scaled, or samples are missing.
     remedy: >-
-      Find what removes routes, ipcache entries or policy state when a remote control plane disconnects. Nodes must keep
+      Find what removes routes or policy state when a remote control plane disconnects. Nodes must keep
       their last known state during the outage.
     layer: service
     symptom_of: [pod-traffic-loss, route-loss]
@@ -210,8 +211,8 @@ requirements:
         The baseline failed, the Deployment could not be scaled, samples are missing, or three new pods in a row
         received an IP that was still in a remote ipcache.
     remedy: >-
-      Check `budgets.convergence` in the environment file. If the file is correct, check the logs of the recovered
-      control plane and the remote agents for failed reconnection or resynchronization.
+      Check the logs of the recovered control plane and the remote agents for failed reconnection or resynchronization.
+      If they only took long, consider `budgets.convergence` in the environment file.
     layer: service
     symptom_of: [slow-convergence, pod-traffic-loss]
 
@@ -265,8 +266,7 @@ requirements:
     ground: measured
     controls: [NET-POD-002, NET-POD-006]
     risk: >-
-      The CNI's own health status cannot show a failure. With Cilium, look for a cluster-wide policy that selects the
-      endpoints `reserved:health`.
+      The CNI's own health status cannot show a failure.
     confirm: cni-health
     cni: [calico, cilium]
     method:
@@ -288,7 +288,9 @@ requirements:
       calico: >-
         The path must allow TCP 179. Declare an intended peer with a BGPPeer, and remove any other from BIRD's
         configuration.
-      cilium: The path must allow ICMP, TCP 4240 and the tunnel port.
+      cilium: >-
+        The path must allow ICMP, TCP 4240 and the tunnel port. Look for a cluster-wide policy that selects the
+        endpoints `reserved:health`.
     layer: policy  # end-to-end probes, like NET-POD; session for an undeclared peer
     end_to_end: true
     symptom_of: [pod-traffic-loss, route-loss]

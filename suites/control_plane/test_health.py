@@ -13,6 +13,7 @@ from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age, un
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.analysis.routing.mesh_updates import KVSTORE
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
 from meshproof.model.availability import Down, State
@@ -42,6 +43,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, mesh_name
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Findings
 
 MAX_MINOR_SKEW = 1
@@ -169,6 +171,8 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> I
         problem = _health_problem(item)
         if problem is None:
             continue
+        if item.name == KVSTORE and item.is_missing:
+            problem = _without_api_server(problem, components)
         own = [each for each in down if (each.region, each.workload) == (item.region, item.name) and not item.node]
         for finding in [_down_component(item, each) for each in own] or [problem]:
             if item.region in forwarding and finding.layer is not Layer.SESSION:
@@ -176,6 +180,17 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> I
                 yield replace(finding, effects=CONTROLLER_EFFECTS, symptom_of="NET-POD-006")
             else:
                 yield finding
+
+
+def _without_api_server(finding: Finding, components: Sequence[Component]) -> Finding:
+    regions = format_list((each.region for each in components if each.name == KVSTORE and each.is_missing), limit=8)
+    return replace(
+        finding,
+        observed="not installed",
+        cause="Cluster Mesh is not enabled there, so no other cluster can read its nodes and identities",
+        remedy=f"In {regions}, run `cilium clustermesh enable`, or set the Helm value `clustermesh.useAPIServer=true`.",
+        correction=Correction(SetupStep.MESH_API_SERVER),
+    )
 
 
 def _down_component(item: Component, down: Down) -> Finding:

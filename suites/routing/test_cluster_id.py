@@ -1,7 +1,8 @@
 """Verify each cluster's identifiers in the mesh: its BGP ASN, or its Cilium cluster name and id."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
 from meshproof.model.facts import (
@@ -12,10 +13,14 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding, Verdict, conclude
 from meshproof.suites import skips
 
 AS, NAME, ID = "AS", "cluster name", "cluster id"
+
+_UNSET = {(NAME, "default"), (ID, 0)}
+"""Cilium's defaults, with which a cluster cannot join a mesh."""
 
 _NO_BGP = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.NONE, "cni.bgp is none")
 
@@ -42,7 +47,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
         examined=len(observed),
         what="clusters",
         measured=format_groups((name, " ".join(key)) for key, names in clusters_by_id.items() for name in names),
-        violations=dict.fromkeys(violations),
+        violations=dict.fromkeys(_with_helm_values(plan, identities, violations)),
         gaps=gap_findings(configuration.gaps) + missing_region_gaps(plan, observed, "its ASN or cluster name and id"),
     )
 
@@ -53,9 +58,32 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
     for kind, value in _planned_identity(plan, region).items():
         if actual.get(kind) != value:
             observed = f"{kind} {actual[kind]}" if kind in actual else f"no {kind}"
-            yield Finding(
-                ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
-            )
+            finding = Finding(ClusterRef(region.name), f"{kind} {value}", observed, _mismatch_cause(region, kind))
+            if (kind, actual.get(kind)) in _UNSET:
+                cause = "that is Cilium's default, with which a cluster cannot join a mesh"
+                yield replace(finding, cause=cause, correction=Correction(SetupStep.CLUSTER_IDS))
+            else:
+                yield replace(finding, refutes=())
+
+
+def _with_helm_values(plan: Plan, identities: Sequence[MeshIdentity], findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Give the findings about Cilium's names and ids one remedy for all clusters."""
+    remedy = " ".join(dict.fromkeys(filter(None, (_set_identity(plan, each) for each in identities))))
+    for finding in findings:
+        if finding.correction and finding.correction.step is SetupStep.CLUSTER_IDS:
+            yield replace(finding, remedy=f"{remedy} Then restart Cilium and all pods there.")
+        else:
+            yield finding
+
+
+def _set_identity(plan: Plan, identity: MeshIdentity) -> str:
+    planned, actual = _planned_identity(plan, plan.region(identity.region)), _observed_identity(identity)
+    values = [
+        f"`{key}={planned[kind]}`"
+        for kind, key in ((NAME, "cluster.name"), (ID, "cluster.id"))
+        if planned.get(kind) != actual.get(kind)
+    ]
+    return f"In {identity.region}, set {format_list(values)} in Cilium's Helm values." if values else ""
 
 
 def _overridden_asns(planned: Mapping[str, RegionPlan], configuration: MeshConfiguration) -> Iterator[Finding]:
@@ -82,6 +110,7 @@ def _shared_identifiers(plan: Plan, clusters_by_id: Mapping[tuple[str, str], set
             "AS path loop detection drops the routes of the other cluster"
             if kind == AS
             else "each cluster treats the other's nodes and security identities as local",
+            correction=None if kind == AS else Correction(SetupStep.CLUSTER_IDS),
         )
 
 

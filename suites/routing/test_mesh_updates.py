@@ -3,34 +3,26 @@
 With that access, `test_remote_clusters.py` and `test_sync.py` verify the same requirements on the agents' own state.
 """
 
-from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterator
 
 from meshproof import NodeRef, PathRef, requirement
 from meshproof.analysis.probed_routes import probe_gaps, probed_addresses
 from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.model.facts import Federation, Inventory, LoadBalancingTrial, ProbeOutcome, ReachabilityMatrix
-from meshproof.model.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap, remote_ref
+from meshproof.analysis.routing.mesh_updates import Explanation, MeshUpdates
+from meshproof.model.facts import Federation, Inventory, LoadBalancingTrial, ReachabilityMatrix
+from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap, remote_ref
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan, mesh_name
+from meshproof.model.setup import Correction
 from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
 from meshproof.suites import skips
 
-_KVSTORE = "clustermesh-apiserver"
 _PROBES_FAILED = "needs the tier node-access, because the probes failed"
 _NOT_SHARED = "needs the tier node-access, because no cluster used the remote backends of a global Service"
 _EFFECT = "new pods of that cluster cannot reach a database behind policy here"
-
-
-class _Explanation(NamedTuple):
-    """Why a cluster receives no updates. All fields are empty if the facts do not show it."""
-
-    cause: str = ""
-    layer: Layer | None = None
-    remedy: str = ""
 
 
 @requirement("NET-ROUTE-006", needs=["cilium"], skip_if=[skips.agents_are_queried])
@@ -47,27 +39,18 @@ def test_nodes_receive_updates_of_remote_clusters(
     for trial in trials:
         for region in _unserved(plan, trial):
             (undecided if trial.failed else lacking).append(((trial.region, trial.node), region))
-    is_shared = any(region != trial.region for trial in trials for region, _ in trial.served_by)
-    budget = plan.budgets.convergence.total_seconds()
+    mesh = MeshUpdates(fleet, inventory, federation)
+    paths = list(_paths(plan, inventory, lacking))
+    explanations = mesh.explain([(local, remote) for _, local, remote in paths])
+    reached = {(trial.region, region) for trial in trials for region in trial.direct}
     violations: list[Finding] = []
     gaps = [_unsupported(path, _PROBES_FAILED) for path, _, _ in _paths(plan, inventory, undecided)]
-    for path, local, remote in _paths(plan, inventory, lacking):
-        cause, layer, remedy = _explain(plan, inventory, federation, local, remote)
-        if not (is_shared or cause):  # nothing shows that global Services work in this mesh at all
+    for path, local, remote in paths:
+        why = explanations[local, remote]
+        if why.needs_control and not mesh.working and (local, remote) in reached:  # only global Services may be broken
             gaps.append(_unsupported(path, _NOT_SHARED))
-            continue
-        observed = f"receives no updates: after {budget:g} s, it lacks that cluster's backends of a new global Service"
-        violations.append(
-            Finding(
-                path,
-                "connected and synchronized",
-                f"{observed}; {_EFFECT}",
-                cause=cause or _side_at_fault(trials, local, remote),
-                layer=layer,
-                remedy=remedy,
-                refutes=("routes",),
-            )
-        )
+        else:
+            violations.append(_without_updates(plan, path, why))
     unsampled = len(planned_nodes(plan, inventory)) - len(trials)
     return conclude(
         expected=f"every node receives the updates of all {len(plan.regions) - 1} remote clusters",
@@ -77,6 +60,21 @@ def test_nodes_receive_updates_of_remote_clusters(
         violations=violations,
         gaps=[*gaps, *gap_findings([*inventory.gaps, *federation.gaps_in("balance")])],
         reference_gaps=_service_gaps(plan, federation),
+    )
+
+
+def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:
+    budget = plan.budgets.convergence.total_seconds()
+    observed = f"receives no updates: after {budget:g} s, it lacks that cluster's backends of a new global Service"
+    return Finding(
+        path,
+        "connected and synchronized",
+        f"{observed}; {_EFFECT}",
+        cause=why.cause,
+        layer=why.layer,
+        remedy=" ".join(why.remedy),
+        refutes=("routes",),
+        correction=Correction(why.step, is_inferred=True) if why.step else None,
     )
 
 
@@ -102,45 +100,6 @@ def _paths(plan: Plan, inventory: Inventory, pairs: list[tuple[NodeKey, str]]) -
 
 def _unsupported(subject: str, reason: str) -> Finding:
     return Finding(subject, "to be observed", reason, reason=GapReason.UNSUPPORTED)
-
-
-def _explain(plan: Plan, inventory: Inventory, federation: Federation, local: str, remote: str) -> _Explanation:
-    """Return why `local` cannot read the kvstore of `remote`."""
-    replicas = [pod for pod in inventory.pods if ("k8s-app", _KVSTORE) in pod.labels]
-    ready = {pod.region for pod in replicas if pod.ready}
-    if ready and not inventory.gaps:  # otherwise the mesh may use external kvstores
-        for region in (remote, local):  # with KVStoreMesh, the agents read the local one
-            if region not in ready:
-                remedy = f"Restore the Deployment {_KVSTORE} in {region}: check its replicas, and its pods' events."
-                return _Explanation(f"no replica of {_KVSTORE} is Ready in {region}", Layer.CONTROL, remedy)
-    name = mesh_name(plan.region(remote))
-    probes = [each for each in federation.connects if (each.region, each.remote) == (local, name)]
-    all_failed = all(each.outcome in OUTCOME_TEXT for each in probes)
-    if not probes or not all_failed:
-        return _Explanation()
-    endpoints = format_list(f"{each.address}:{each.port} ({OUTCOME_TEXT[each.outcome]})" for each in probes)
-    is_dropped = all(each.outcome is ProbeOutcome.DROPPED for each in probes)
-    cause = f"a pod on {probes[0].node} cannot connect to the Service {_KVSTORE} of {remote} at {endpoints}"
-    if is_dropped:
-        remedy = f"Allow that port from the nodes of {local}, in security groups and host firewalls."
-        return _Explanation(cause, Layer.UNDERLAY, remedy)
-    return _Explanation(cause)
-
-
-def _side_at_fault(trials: Sequence[LoadBalancingTrial], local: str, remote: str) -> str:
-    """Return the likely cause, from the pairs of clusters that do exchange updates."""
-    working = {(each.region, region) for each in trials for region, _ in each.served_by if region != each.region}
-    if (local, remote) in working:
-        return f"other nodes of {local} receive them, so the agents on these nodes are disconnected or stuck"
-    readers = sorted(reader for reader, source in working if source == remote)
-    sources = sorted(source for reader, source in working if reader == local)
-    if readers and not sources:
-        evidence = f"{local} reads no cluster, while {format_list(readers)} can read {remote}"
-        return f"the client certificate, trusted CA or KVStoreMesh of {local} is at fault: {evidence}"
-    if sources and not readers:
-        evidence = f"no cluster reads {remote}, while {local} can read {format_list(sources)}"
-        return f"the {_KVSTORE} of {remote}, or its certificate, is at fault: {evidence}"
-    return f"{local} has the wrong name, address, port or certificates for {remote}, or cannot reach its kvstore"
 
 
 @requirement("NET-ROUTE-019", skip_if=[skips.agents_are_queried])

@@ -154,7 +154,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         is_harmless = not item.requirement.affects_service
         ties = has_limited_effects, is_harmless, item.layer_index, item.setting is None
         position = item.step.position if item.step and not item.is_advisory else len(SetupStep)
-        return not item.is_down, position, -len(effects[item]), *ties
+        has_stopped = item.is_down and not item.is_read  # what was never installed is a step like the others
+        return not has_stopped, position, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
@@ -228,7 +229,8 @@ def _grouping_key(part: Violation) -> Hashable:
     a finding about a path can therefore be different faults.
     """
     is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
-    return part.setting, part.effects, part.symptom_of, part.is_down, part.state, part.step, part.is_read, is_path
+    named = part.setting, frozenset(part.objects), part.step, part.is_read
+    return named, part.effects, part.symptom_of, part.is_down, part.state, is_path
 
 
 def locate_violation(
@@ -366,12 +368,22 @@ def _may_be_same_fault(one: Violation, other: Violation) -> bool:
 
 def _have_different_settings(one: Violation, other: Violation) -> bool:
     if one.requirement is other.requirement:
-        return one.setting != other.setting
+        return one.setting != other.setting or _is_beyond_objects(one, other) or _is_beyond_objects(other, one)
     if one.setting and other.setting:
         return one.setting != other.setting
     if one.objects and other.objects:
         return not other.objects <= one.objects
     return False
+
+
+def _is_beyond_objects(named: Violation, other: Violation) -> bool:
+    """Return whether `other` names another object than `named`, or a path with no end in its objects' clusters."""
+    regions = {each.finding.setting.region for each in named.findings if each.finding.setting}
+    if not regions or named.setting:
+        return False
+    if other.objects:
+        return other.objects != named.objects
+    return any(each.regions and regions.isdisjoint(each.regions) for each in other.extents)
 
 
 def _are_related(a: Requirement, b: Requirement) -> bool:

@@ -12,6 +12,7 @@ from meshproof.kube.errors import ApiError
 from meshproof.logs import ignore_errors
 from meshproof.model.cidr import ADDRESS_BITS, cluster_ipv4, covers, overlaps
 from meshproof.model.plan import Cni
+from meshproof.model.setup import SetupStep
 from meshproof.probes.observers.inventory import read_node
 from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
 
@@ -90,12 +91,17 @@ def omit_remote_pools(surveys: Sequence[Survey]) -> None:
     for survey, other in permutations(surveys, 2):
         if PODS not in survey.region:
             continue
-        local, remote = pod_addresses(survey), [*pod_addresses(other), *other.used.get(SERVICES, ())]
+        local = pod_addresses(survey)
+        remote = [*pod_addresses(other), *other.used.get(SERVICES, ()), *_node_addresses(other)]
         unused = [cidr for cidr in survey.used[PODS] if not overlaps(local, cidr)]
         foreign = [cidr for cidr in unused if overlaps(remote, cidr)]
         own = [cidr for cidr in survey.used[PODS] if cidr not in foreign]
         if own:
             survey.used[PODS], survey.region[PODS] = own, replace(survey.region[PODS], value=_value(own))
+            survey.notes += (
+                f"the pool {cidr} has addresses of {other.context}; the file assumes that you remove or disable it"
+                for cidr in foreign
+            )
 
 
 def estimate_cidrs(surveys: Sequence[Survey]) -> None:
@@ -119,7 +125,8 @@ def compare_addresses(surveys: Sequence[Survey]) -> None:
     for survey, other in permutations(surveys, 2):
         if _allocates_per_pod(survey) and PODS not in _shared_subnets(survey, other):
             survey.problems += (
-                f"{PODS} overlaps {PODS} {cidr} of {other.context}, but their Nodes do not share a subnet"
+                f"{PODS} overlaps {PODS} {cidr} of {other.context}, but their Nodes do not share a subnet; "
+                f"give the clusters {SetupStep.CIDRS.value}"
                 for cidr in other.used.get(PODS, ())
                 if overlaps(survey.used[PODS], cidr)
             )

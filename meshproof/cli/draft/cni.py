@@ -1,6 +1,8 @@
 """Identify the CNI that connects a cluster to the others, and read its settings."""
 
+from collections.abc import Callable, Iterable, Sequence
 from http import HTTPStatus
+from itertools import chain, count
 from statistics import mode
 
 from meshproof.cli.draft.cidrs import (
@@ -45,6 +47,9 @@ _OVERLAYS = {
     "Flannel with VXLAN": ("flannel.alpha.coreos.com/backend-type", "vxlan"),
 }
 """Pod networks that end at the cluster, with the node label or annotation that identifies each."""
+
+_MESH_DOMAIN = ".mesh.cilium.io"
+_MAX_NAME_LENGTH = 32
 
 
 def read_cni(survey: Survey) -> None:
@@ -180,7 +185,9 @@ def _read_cilium(survey: Survey) -> bool:
         return False
     config = config_map(survey.cluster, CILIUM_CONFIG)
     chained = config.get("cni-chaining-mode", "none") not in ("", "none", "portmap")
-    if chained or (encapsulation_of(config) == "none" and not survey.labelled("k8s-app=clustermesh-apiserver")):
+    api_servers = survey.labelled("k8s-app=clustermesh-apiserver")
+    is_meshed = encapsulation_of(config) != "none" or api_servers or survey.in_cluster_mesh
+    if chained or not is_meshed:
         return False  # the data plane of a cloud's network, as on GKE and AKS
     survey.cni |= {
         "kind": observed(Cni.CILIUM_CLUSTERMESH.value, "Cilium agent pods"),
@@ -193,14 +200,62 @@ def _read_cilium(survey: Survey) -> bool:
     _record_tunnel_port(survey, config.get("tunnel-port"), CILIUM_CONFIG)
     survey.region["cluster_id"] = observed(int(config.get("cluster-id") or 0), CILIUM_CONFIG)
     survey.region["cluster_name"] = observed(config.get("cluster-name") or "default", CILIUM_CONFIG)
-    own = f"{survey.region['cluster_name'].value}.mesh.cilium.io"  # all clusters may be given the same list
-    survey.remotes["Cilium's hostAliases"] = {
-        name
-        for name, addresses in host_aliases(agents[0]).items()
-        if name.endswith(".mesh.cilium.io") and name != own and not overlaps(survey.used[NODES], *ipv4_cidrs(addresses))
-    }
+    _read_aliases(survey, [*api_servers[:1], agents[0]])
+    if not api_servers:
+        survey.notes.append("no pod of clustermesh-apiserver exists; the file assumes that you enable Cluster Mesh")
     _read_cilium_ipam(survey, config)
     return True
+
+
+def _read_aliases(survey: Survey, pods: Sequence[KubeObject]) -> None:
+    survey.aliases = {
+        host.removesuffix(_MESH_DOMAIN): ipv4_cidrs(addresses)
+        for pod in pods
+        for host, addresses in host_aliases(pod).items()
+        if host.endswith(_MESH_DOMAIN)
+    }
+    survey.remotes["Cilium's hostAliases"] = {  # all clusters may be given the same list
+        name + _MESH_DOMAIN
+        for name, addresses in survey.aliases.items()
+        if name != survey.region["cluster_name"].value and not overlaps(survey.used[NODES], *addresses)
+    }
+
+
+def propose_identities(surveys: Sequence[Survey]) -> None:
+    """Replace Cilium's cluster names and ids that are unset or duplicate with free ones. The regions have names."""
+    meshed = [survey for survey in surveys if "cluster_name" in survey.region]
+    known_as = {survey.context: _names_in_others(survey, meshed) for survey in meshed}
+    # Of two clusters with one name, the one that the others know by it keeps it.
+    by_claim = sorted(meshed, key=lambda each: each.region["cluster_name"].value not in known_as[each.context])
+    _make_distinct(by_claim, "cluster_name", "default", lambda each: _possible_names(each, known_as[each.context]))
+    _make_distinct(meshed, "cluster_id", 0, lambda _: count(1))
+
+
+def _names_in_others(survey: Survey, surveys: Sequence[Survey]) -> list[str]:
+    aliases = (item for other in surveys for item in other.aliases.items())
+    return [name for name, addresses in aliases if overlaps(survey.used[NODES], *addresses)]
+
+
+def _possible_names(survey: Survey, known_as: Sequence[str]) -> Iterable[str]:
+    region = survey.region["name"].value[-_MAX_NAME_LENGTH:].strip("-")
+    return chain(known_as, [region], (f"cluster-{number}" for number in count(1)))
+
+
+def _make_distinct(
+    surveys: Sequence[Survey], key: str, unset: object, candidates: Callable[[Survey], Iterable[object]]
+) -> None:
+    taken = {unset, *(survey.region[key].value for survey in surveys)}
+    owners: dict[object, str] = {}
+    for survey in surveys:
+        value = survey.region[key].value
+        owner = owners.setdefault(value, survey.context)
+        if value != unset and owner == survey.context:
+            continue
+        problem = f"Cilium's {key} is {value}, " + ("which means unset" if value == unset else f"as in {owner}")
+        free = next(each for each in candidates(survey) if each not in taken)
+        taken.add(free)
+        survey.region[key] = assumed(free, f"a free value; {problem}")
+        survey.notes.append(f"{problem}; the file assumes {free}")
 
 
 def _read_cilium_ipam(survey: Survey, config: dict[str, str]) -> None:

@@ -17,7 +17,7 @@ from meshproof.cli.draft.cidrs import (
     omit_remote_pools,
     read_addresses,
 )
-from meshproof.cli.draft.cni import read_cni
+from meshproof.cli.draft.cni import propose_identities, read_cni
 from meshproof.cli.draft.database import database_section, locality_region, policy_section, read_database
 from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
@@ -27,7 +27,7 @@ from meshproof.cli.draft.unsupported import describe_unsupported
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability, Fleet
-from meshproof.model.plan import GCP_MTU, Budgets, RegionPlan, UnderlayPlan
+from meshproof.model.plan import GCP_MTU, Budgets, Cni, RegionPlan, UnderlayPlan
 from meshproof.model.section import keys
 from meshproof.model.tier import DECLARABLE
 from meshproof.probes.observers.policy.objects import read_policies
@@ -114,7 +114,7 @@ def draft_environment(
     Raises:
         ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
     """
-    surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
+    surveys = _survey_all(clusters, databases)
     _require_one_cni(surveys)
     omit_remote_pools(surveys)
     estimate_cidrs(surveys)
@@ -128,6 +128,7 @@ def draft_environment(
     if any(survey.node_values(K3S_ARGUMENTS) and survey.node_values(ETCD_ROLE) for survey in surveys):
         top["embedded_etcd"] = observed(True, "k3s nodes with the etcd role")
     regions = _name_regions(surveys)
+    propose_identities(surveys)
     database = database_section(regions)
     sections = [list(render(top)), *_sections(regions, database, login or {})]
     notes = tuple(one_line(f"{survey.context}: {note}") for survey in surveys for note in survey.notes)
@@ -177,8 +178,20 @@ def dns_label(text: str) -> str:
     return re.sub(r"[^a-z0-9]+", "-", text.lower())[-63:].strip("-")
 
 
-def _survey(cluster: Cluster, databases: Sequence[str]) -> Survey:
-    survey = Survey(cluster, region={"context": Entry(cluster.region)})
+def _survey_all(clusters: Sequence[Cluster], databases: Sequence[str]) -> list[Survey]:
+    """Cilium without a tunnel looks like a cloud's data plane until Cluster Mesh is enabled, here or elsewhere."""
+    surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
+    kinds = [survey.cni.get("kind", MISSING).value for survey in surveys]
+    if Cni.CILIUM_CLUSTERMESH.value not in kinds:
+        return surveys
+    return [
+        _survey(survey.cluster, databases, in_cluster_mesh=True) if kind == Cni.NATIVE.value else survey
+        for survey, kind in zip(surveys, kinds, strict=True)
+    ]
+
+
+def _survey(cluster: Cluster, databases: Sequence[str], *, in_cluster_mesh: bool = False) -> Survey:
+    survey = Survey(cluster, region={"context": Entry(cluster.region)}, in_cluster_mesh=in_cluster_mesh)
     survey.read_inventory()
     if survey.nodes:
         survey.region["node_count"] = observed(

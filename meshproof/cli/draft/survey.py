@@ -37,6 +37,8 @@ class Survey:
         remotes: by the kind of object that names them, one name for each remote cluster.
         problems: what could not be read or is not supported.
         notes: the steps of the set-up that it lacks, and what the file assumes in their place.
+        aliases: the addresses that Cilium has for clusters, by their names.
+        in_cluster_mesh: another cluster runs Cilium Cluster Mesh.
     """
 
     cluster: Cluster
@@ -53,6 +55,8 @@ class Survey:
     remotes: dict[str, set[str]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    aliases: dict[str, list[IPv4Network]] = field(default_factory=dict)
+    in_cluster_mesh: bool = False
 
     @property
     def context(self) -> str:

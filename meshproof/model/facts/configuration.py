@@ -131,6 +131,11 @@ class Component:
     node: str = ""
     progressing: bool = False
 
+    @property
+    def is_missing(self) -> bool:
+        """Whether the workload does not exist. One that is scaled to zero has a version, and reports no health."""
+        return (self.healthy, self.desired, self.version) == (False, 0, "")
+
 
 @dataclass(frozen=True)
 class Datapath:

@@ -99,6 +99,8 @@ class DatastoreCertificate:
         out_of_date: it had expired, or was not valid yet.
         lifetime: its whole validity period; None if unknown.
         remaining: the time until its expiry when it was presented; None if unknown.
+        issuer_key: its authority key identifier (RFC 5280, 4.2.1.1) in hexadecimal; empty if unknown. Each cluster's
+            own CA has the same name.
     """
 
     region: str
@@ -112,6 +114,7 @@ class DatastoreCertificate:
     out_of_date: bool = False
     lifetime: timedelta | None = None
     remaining: timedelta | None = None
+    issuer_key: str = ""
 
 
 class CredentialKind(str, Enum):
@@ -290,6 +293,7 @@ class Federation(FactFamily):
             that the clusters offer; `published_nodes`; `balance` for each node or a sample, without `known`, and with
             `served_by` from the last round that each cluster answered; and
             `connects` from a probe pod of each region that lacks backends.
+        aliases: (region, the clusters for which its Cilium pods have hostAliases); only `without_agents`.
     """
 
     EXTRA_PARTS = ("reconnects",)
@@ -310,3 +314,4 @@ class Federation(FactFamily):
     health_denials: tuple[tuple[str, str], ...] = ()
     without_agents: bool = False
     published_nodes: tuple[PublishedNode, ...] = ()
+    aliases: tuple[tuple[str, tuple[str, ...]], ...] = ()

@@ -6,6 +6,7 @@ node's agent. Traffic between pods shows none of these, and their own status lag
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from ipaddress import IPv4Address
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
@@ -62,6 +63,7 @@ def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTest
     clients = _Clients(clusters, service, [pod for pod in probe_set.on_pods() if pod.region in service.objects])
     clients.run(_sample([pod for pod in first_on_each_node(probe_set) if pod.region in service.objects], clusters))
     ports = _node_ports(clusters)
+    hosts = clusters.observe_regions(_kvstore_hosts, [], "the addresses of other clusters")
     return Federation(
         balance=tuple(clients.trials.values()),
         connects=_probe_kvstores(clusters, clients.pending, ports),
@@ -69,6 +71,7 @@ def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTest
         published_nodes=tuple(node for nodes in published.values() for node in nodes),
         gaps=(*gaps, *clients.gaps),
         without_agents=True,
+        aliases=tuple((region, tuple(host.partition(".")[0] for host in each)) for region, each in hosts.items()),
     )
 
 
@@ -175,16 +178,19 @@ def _read_dates(handshake: Handshake) -> CertificateCheck | None:
 
 def _node_port_endpoints(cluster: Cluster, ports: Mapping[str, int], *, limit: int) -> list[DatastoreEndpoint]:
     """Return up to `limit` endpoints that the cluster has for each kvstore in `ports`, which is by cluster name."""
-    # The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents.
-    clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
-    aliases = next(filter(None, map(host_aliases, clients)), {})
     return [
         DatastoreEndpoint(name, address, port)
-        for host, addresses in aliases.items()
+        for host, addresses in _kvstore_hosts(cluster).items()
         for name, port in ports.items()
         if host.startswith(f"{name}.")
         for address in addresses[:limit]
     ]
+
+
+def _kvstore_hosts(cluster: Cluster) -> dict[str, tuple[IPv4Address, ...]]:
+    """The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents."""
+    clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
+    return next(filter(None, map(host_aliases, clients)), {})
 
 
 def _cluster_ip_endpoints(cluster: Cluster, name: str) -> list[DatastoreEndpoint]:

@@ -139,6 +139,7 @@ class CertificateCheck:
     out_of_date: bool
     lifetime: timedelta
     remaining: timedelta
+    issuer_key: str = ""
 
     def of_datastore(self, region: str, seen_from: str, host: str) -> DatastoreCertificate:
         """Return the result as a fact about the datastore of `region`."""
@@ -180,7 +181,13 @@ def verify_certificate(
         bool(find_validity_error(certificate)),
         lifetime=certificate.not_valid_after_utc - certificate.not_valid_before_utc,
         remaining=certificate.not_valid_after_utc - datetime.now(UTC),
+        issuer_key=_issuer_key(certificate),
     )
+
+
+def _issuer_key(certificate: x509.Certificate) -> str:
+    authority = find_extension(certificate, x509.AuthorityKeyIdentifier)
+    return (authority.key_identifier or b"").hex() if authority else ""
 
 
 def _sans(certificate: x509.Certificate) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from meshproof.model.facts import (
+    Component,
     DatastoreCertificate,
     DatastoreProbe,
     Federation,
@@ -17,6 +18,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.plan import mesh_name
+from meshproof.model.setup import SetupStep
 from meshproof.model.verdict import Outcome
 from tests.cases.real_calico.test_node_status import DefaultTier
 from tests.unit.reporting.test_advisories import concluded
@@ -141,6 +143,121 @@ def test_a_duplicate_cluster_id_refutes_route_exchange(cluster_id, expected):
     mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
     result = concluded("NET-ROUTE-001", mesh.verdict("NET-ROUTE-001").violations)
     assert answer("routes", result).answer.value == expected
+
+
+def is_third(node, region):
+    return is_remote(node, region) and "northeurope" in (node.region, region)
+
+
+def steps_of(mesh, requirement="NET-ROUTE-006"):
+    return {(each.correction and each.correction.step, each.remedy) for each in mesh.verdict(requirement).violations}
+
+
+def dropped(mesh, *pairs):
+    address, names = IPv4Address("192.0.2.1"), {each.name: mesh_name(each) for each in mesh.plan.regions}
+    probes = (DatastoreProbe(one, "n", names[other], address, 32379, ProbeOutcome.DROPPED) for one, other in pairs)
+    mesh.federation = replace(mesh.federation, connects=tuple(probes))
+    return mesh
+
+
+def test_a_closed_port_gives_the_rule_for_each_source():
+    mesh = cilium(lacks=lambda node, region: is_remote(node, region) and region == "eastus")
+    ((step, remedy),) = steps_of(dropped(mesh, ("westus", "eastus"), ("northeurope", "eastus")))
+    target, *sources = (each.node_cidrs[0] for each in mesh.plan.regions)
+    assert step is SetupStep.MESH_FIREWALL
+    assert sorted(remedy.split("Allow ")[1:]) in (
+        sorted([f"TCP 32379 from {one} to {target}. ", f"TCP 32379 from {other} to {target}."])
+        for one, other in (sources, sources[::-1])
+    )
+
+
+@pytest.mark.parametrize(("lacks", "step"), [(is_third, SetupStep.PEERINGS), (is_remote, SetupStep.MESH_FIREWALL)])
+def test_loss_in_both_directions_suggests_a_peering_if_the_port_is_open_elsewhere(lacks, step):
+    mesh = dropped(cilium(lacks=lacks), ("westus", "northeurope"), ("northeurope", "westus"))
+    assert {each for each, remedy in steps_of(mesh) if "Allow TCP" in remedy} == {step}
+
+
+@pytest.mark.parametrize(
+    ("lacks", "is_named"),
+    [
+        (is_third, True),
+        (is_remote, True),
+        (lambda node, region: (node.region, region) == ("northeurope", "eastus"), False),
+    ],
+    ids=["one cluster", "all clusters", "the other direction works"],
+)
+def test_the_cluster_with_a_ca_of_its_own_is_named(lacks, is_named):
+    mesh = cilium(lacks=lacks)
+    keys = {"eastus": "01", "westus": "01", "northeurope": "02"}
+    served = (DatastoreCertificate(name, name, "", (), None, issuer_key=key) for name, key in keys.items())
+    mesh.federation = replace(mesh.federation, certificates=tuple(served))
+    remedies = [remedy for step, remedy in steps_of(mesh) if step is SetupStep.MESH_CA]
+    assert [each.partition(",")[0] for each in remedies] == [
+        "Copy the Secret cilium-ca from eastus to northeurope"
+    ] * is_named
+
+
+@pytest.mark.parametrize(("lacks", "commands"), [(eastus_lacks_westus, 1), (is_remote, 3)])
+def test_each_pair_without_addresses_gets_one_command(lacks, commands):
+    mesh = cilium(lacks=lacks)
+    mesh.federation = replace(mesh.federation, aliases=tuple((each.name, ()) for each in mesh.plan.regions))
+    ((step, remedy),) = steps_of(mesh)
+    east, west = (mesh.fleet.cluster(name).context for name in ("eastus", "westus"))
+    assert (step, remedy.count("Run ")) == (SetupStep.MESH_CONNECTIONS, commands)
+    assert f"`cilium clustermesh connect --context {east} --destination-context {west}`" in remedy
+
+
+def test_a_mesh_that_shares_no_service_and_carries_no_packet_was_never_connected():
+    """https://github.com/cilium/cilium/issues/45777"""
+    mesh = cilium(lacks=is_remote)
+    trials = tuple(replace(each, direct=(each.region,)) for each in mesh.federation.balance)
+    mesh.federation = replace(mesh.federation, balance=trials)
+    assert [step for step, _ in steps_of(mesh)] == [SetupStep.MESH_CONNECTIONS]
+
+
+@pytest.mark.parametrize(
+    ("values", "remedies"),
+    [
+        ({"cluster_id": 1}, ["In westus, set `cluster.id=2` in"]),
+        (
+            {"cluster_id": 0, "cluster_name": "default"},
+            ["In westus, set `cluster.name=crdb-cilium-westus` and `cluster.id=2` in"],
+        ),
+        ({"cluster_id": 9}, []),
+    ],
+    ids=["duplicate", "unset", "the file may be wrong"],
+)
+def test_an_unusable_identity_gives_the_helm_values(values, remedies):
+    mesh = cilium()
+    edited = (replace(each, **values) if each.region == "westus" else each for each in mesh.configuration.identities)
+    mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
+    found = [remedy for step, remedy in steps_of(mesh, "NET-ROUTE-001") if step is SetupStep.CLUSTER_IDS]
+    assert [each.partition(" Cilium's")[0] for each in found] == remedies
+
+
+@pytest.mark.parametrize("regions", [["westus"], ["eastus", "westus", "northeurope"]])
+def test_an_api_server_that_was_never_installed_is_a_step(regions):
+    mesh = cilium()
+
+    def installed(item):
+        is_absent = item.name == "clustermesh-apiserver" and item.region in regions
+        return Component(item.region, item.name, False, 0, 0) if is_absent else item
+
+    mesh.components = replace(mesh.components, components=tuple(map(installed, mesh.components.components)))
+    ((step, remedy),) = steps_of(mesh, "MESH-CP-001")
+    assert step is SetupStep.MESH_API_SERVER
+    assert all(region in remedy for region in regions)
+
+
+def test_a_pool_in_another_clusters_subnet_is_the_one_to_change():
+    mesh = cilium()
+    subnet = mesh.plan.region("westus").node_cidrs[0]
+    stray = replace(mesh.addressing.pools[0], region="eastus", cidr=subnet)
+    mesh.addressing = replace(mesh.addressing, pools=(*mesh.addressing.pools, stray))
+    ((step, remedy),) = steps_of(mesh, "NET-ADDR-005")
+    assert step is SetupStep.CIDRS
+    assert remedy.startswith(f"In eastus, stop allocating from {subnet}")
+    assert remedy.endswith(f"{subnet}, the node CIDR of westus.")
 
 
 def test_an_expired_server_certificate_is_found_at_the_default_tier():

@@ -397,6 +397,7 @@ def test_reports_unsupported_network_and_overlap(clusters, capsys):
     message = capsys.readouterr().err
     assert "Azure CNI Overlay is not supported" in message
     assert "overlaps pod_cidr 10.244.0.0/16" in message
+    assert "give the clusters distinct CIDRs" in message
 
 
 def unreadable_cilium_nodes(cluster):
@@ -522,6 +523,62 @@ def test_reports_meshed_cluster_without_context(clusters, capsys, mesh, third):
         mesh(cluster)
     init(code=11)
     assert f"{third}), but this file has 2 in all; pass --context" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("configs", "expected", "note"),
+    [
+        (({"cluster-id": "0", "cluster-name": "default"},) * 2, [(1, "east"), (2, "west")], "0, which means unset"),
+        (({"cluster-id": "2"}, {}), [(2, "c1"), (1, "c2")], f"cluster_id is 2, as in {ARN}; the file assumes 1"),
+        (({}, {"cluster-name": "c1"}), [(1, "c1"), (2, "west")], f"cluster_name is c1, as in {ARN}"),
+    ],
+)
+def test_assumes_free_cilium_identities(clusters, capsys, configs, expected, note):
+    for cluster, config in zip(clusters, configs, strict=True):
+        cilium_eni(cluster)
+        cluster.objects["configmaps"][-1]["data"] |= config
+    assert [(each["cluster_id"], each["cluster_name"]) for each in init()["regions"]] == expected
+    assert "# assumed: a free value" in OUTPUT.read_text()
+    assert note in capsys.readouterr().err
+
+
+def test_assumes_the_name_by_which_the_others_know_a_cluster(clusters):
+    for cluster in clusters:
+        cilium_eni(cluster)
+    clusters[0].objects["configmaps"][-1]["data"]["cluster-name"] = "c2"
+    for cluster, other in zip(clusters, (2, 1), strict=True):
+        aliases = [{"ip": f"10.{other}.0.5", "hostnames": [f"c{other}.mesh.cilium.io"]}]
+        cluster.objects["pods"][-1]["spec"]["hostAliases"] = aliases
+    assert [each["cluster_name"] for each in init()["regions"]] == ["c1", "c2"]
+
+
+@pytest.mark.parametrize(("shape", "absent"), [(cilium_eni, 1), (partial(cilium_tunnel, port="0"), 2)])
+def test_a_cluster_without_the_mesh_api_server_is_still_in_the_mesh(clusters, capsys, shape, absent):
+    for cluster in clusters:
+        shape(cluster)
+    for cluster in clusters[:absent]:
+        cluster.objects["pods"].pop()
+    assert init()["cni"]["kind"] == "cilium-clustermesh"
+    assert capsys.readouterr().err.count("no pod of clustermesh-apiserver exists") == absent
+
+
+def test_a_pool_with_the_nodes_of_another_cluster_is_not_the_design(clusters, capsys):
+    for cluster in clusters:
+        calico(cluster)
+        cluster.dns_pod["status"]["podIP"] = f"192.168.{cluster.number}.9"
+    clusters[1].add("ippools", "stray", spec={"cidr": "10.1.0.0/24"})
+    assert init()["regions"][1]["pod_cidr"] == "192.168.2.0/24"
+    assert f"west: the pool 10.1.0.0/24 has addresses of {ARN}" in capsys.readouterr().err
+
+
+def test_one_pod_cidr_in_two_clusters_names_the_step(clusters, capsys):
+    for cluster in clusters:
+        calico(cluster)
+        cluster.objects["ippools"][0]["spec"]["cidr"] = f"10.244.0.0/{15 + cluster.number}"
+        cluster.dns_pod["status"]["podIP"] = "10.244.0.9"
+    init(code=11)
+    message = capsys.readouterr().err
+    assert all(each in message for each in ("10.244.0.0/16", "10.244.0.0/17", "give the clusters distinct CIDRs"))
 
 
 def test_each_region_has_its_own_release_name(clusters):

@@ -23,7 +23,7 @@ from meshproof.model.facts.policy import TEST_PODS_UNUSED
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
-from meshproof.model.plan import DATABASE, Plan, PolicyPlan
+from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef, Subject, Traffic
 from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
 
@@ -42,8 +42,9 @@ NEEDS_REAL_PODS = Verdict(
 _PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
 _NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
+_AUDITED = "the endpoint is in policy audit mode (PolicyAuditMode)"
 _ENFORCE = (
-    "The policy objects are correct. Read the log of the CNI's agent on the database pod's node, and look for other "
+    "The policy objects deny this flow. Read the log of the CNI's agent on the database pod's node, and look for other "
     "rules on that node that accept or masquerade the traffic first."
 )
 _SPOOFING = "the node does not validate source addresses, so any pod with NET_RAW can impersonate another"
@@ -251,7 +252,8 @@ def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) ->
     if predictor.decide(example) is None:
         return finding
     if predictor.disagrees(example):
-        return replace(finding, cause=_NOT_ENFORCED, remedy=_ENFORCE)
+        cause = f"{_AUDITED}, {_NOT_ENFORCED}" if predictor.plan.cni is Cni.CILIUM_CLUSTERMESH else _NOT_ENFORCED
+        return replace(finding, cause=cause, remedy=_ENFORCE)
     return replace(finding, cause=_TOO_PERMISSIVE, setting=predictor.allowing_setting(example))
 
 

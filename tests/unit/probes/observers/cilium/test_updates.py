@@ -109,5 +109,6 @@ def test_the_dates_of_served_certificates(make_cluster, make_mesh, monkeypatch, 
     verdict = test_datastore.test_served_certificates_are_current(fleet, fleet.plan, facts)
 
     assert dialled == ["10.1.1.4:32379"] * (kind == "NodePort") + ["10.96.0.9:2379"]
+    assert dict(facts.aliases)[LOCAL] == (REMOTE,)
     assert verdict.outcome.value == outcome
     assert text in " ".join((verdict.observed, *verdict.warnings))

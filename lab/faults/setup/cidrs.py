@@ -1,0 +1,28 @@
+"""The first step of every design: distinct CIDRs."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+
+from meshproof.lab.faults import discover_faults
+from meshproof.lab.faults.model import Fault
+from meshproof.lab.topology import LabTopology
+from meshproof.model.plan import Cni
+from meshproof.model.setup import SetupStep
+
+
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield a pool that has addresses of another cluster: of its pods with Calico, and of its nodes with Cilium."""
+    first, second, third = lab.regions
+    if lab.cni is Cni.CALICO_BGP:
+        name, region, pool = "overlapping-pools", second, next(first.plan.pod_cidr.subnets(prefixlen_diff=2))
+    else:
+        name, region, pool = "pool-overlaps-node-subnet", third, second.plan.node_cidr
+    fault = next(each for each in discover_faults("meshproof.lab.faults.addressing", lab) if each.name == name)
+    yield replace(
+        fault,
+        name="setup-cidrs",
+        database=True,
+        names=(re.escape(f"In {region.name}, stop allocating from {pool}"),),
+        left_out=SetupStep.CIDRS,
+    )

@@ -1,0 +1,161 @@
+"""The steps of Cilium Cluster Mesh, each left out or mistyped in one region."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from meshproof.lab.cilium.pki import create_mesh_pki, mesh_secrets
+from meshproof.lab.cilium.settings import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
+from meshproof.lab.faults.control import wait_for
+from meshproof.lab.faults.model import Control, Delete, Fault, Patch, Step
+from meshproof.lab.faults.steps.cilium import (
+    DEPLOYMENTS,
+    KVSTORE,
+    RESTART_TIMEOUT,
+    SYSTEM,
+    CleanUpIdentities,
+    WithRestart,
+    kvstores_run_on,
+    reconfigure_agents,
+    tunnel_map_has,
+)
+from meshproof.lab.faults.steps.cloud import drop_in_vpc
+from meshproof.lab.faults.steps.node import cannot_connect
+from meshproof.lab.faults.steps.objects import CNI_AGENTS, EditObject, EditSecret
+from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.layer import Layer
+from meshproof.model.plan import Cni
+from meshproof.model.setup import SetupStep
+
+_AGENTS = CNI_AGENTS[Cni.CILIUM_CLUSTERMESH]
+
+
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults."""
+    first, second, third = lab.regions
+    yield Fault(
+        name="setup-cluster-ids",
+        summary=f"{second.name} was installed with the cluster id of {first.name}",
+        layer=Layer.CONTROL,
+        requirement="NET-ROUTE-001",
+        steps=(CleanUpIdentities(second.name), reconfigure_agents(second, "cluster-id", first.plan.cluster_id)),
+        database=True,
+        names=(f"share cluster id {first.plan.cluster_id}", rf"In {second.name}, set `cluster\.id=\d+`"),
+        left_out=SetupStep.CLUSTER_IDS,
+    )
+    yield Fault(
+        name="setup-mesh-ca",
+        summary=f"{third.name} was installed with a CA of its own",
+        layer=Layer.CONTROL,
+        requirement="NET-ROUTE-006",
+        steps=(WithRestart(WithRestart(UseOwnCa(third), third.name, KVSTORE), third.name),),
+        database=True,
+        names=("different CAs", rf"Copy the Secret cilium-ca from \S+ to {third.name}"),
+        left_out=SetupStep.MESH_CA,
+    )
+    yield Fault(
+        name="setup-mesh-api-server",
+        summary=f"Cluster Mesh was not enabled in {third.name}",
+        layer=Layer.AVAILABILITY,
+        requirement="MESH-CP-001",
+        steps=(Delete(third.name, f"{DEPLOYMENTS}/{KVSTORE}"), Delete(third.name, f"{SYSTEM}/services/{KVSTORE}")),
+        confirm=kvstores_run_on(third, []),
+        database=True,
+        names=(f"In {third.name}, run `cilium clustermesh enable`",),
+        left_out=SetupStep.MESH_API_SERVER,
+    )
+    yield Fault(
+        name="setup-mesh-firewall",
+        summary=f"the firewall of {first.name} has no rule for its clustermesh-apiserver",
+        layer=Layer.UNDERLAY,
+        requirement="NET-ROUTE-006",
+        steps=(drop_in_vpc(first, f"ip daddr {first.plan.node_cidr} tcp dport {first.kvstore_port}"),),
+        confirm=cannot_connect(second.nodes[0], first.nodes[0].address, first.kvstore_port),
+        database=True,
+        names=(rf"Allow TCP {first.kvstore_port} from [\d./]+ to [\d./]+\.",),
+        left_out=SetupStep.MESH_FIREWALL,
+    )
+    yield Fault(
+        name="setup-mesh-connections",
+        summary=f"{second.name} was not connected to {first.name}",
+        layer=Layer.CONTROL,
+        requirement="NET-ROUTE-006",
+        steps=_disconnect(second, first),
+        confirm=tunnel_map_has(second.nodes[0], first.nodes[0].block, None),
+        database=True,
+        names=(
+            re.escape(f"{second.name} is not connected to {first.name}"),
+            r"cilium clustermesh connect --context \S+ --destination-context \S+",
+        ),
+        left_out=SetupStep.MESH_CONNECTIONS,
+    )
+
+
+def _disconnect(region: LabRegion, remote: LabRegion) -> tuple[Step, ...]:
+    """Remove what the Helm chart renders for an entry of `clustermesh.config.clusters`."""
+
+    def without_aliases(agents: dict[str, Any]) -> dict[str, Any]:
+        aliases = agents["spec"]["template"]["spec"]["hostAliases"]
+        kept = [alias for alias in aliases if remote.kvstore_host not in alias["hostnames"]]
+        return {"spec": {"template": {"spec": {"hostAliases": kept}}}}
+
+    name = str(remote.plan.cluster_name)
+    return (
+        EditSecret(region.name, f"{SYSTEM}/secrets/{CLUSTERMESH_SECRET}", lambda *_: {name: None}),
+        RollOutAgents(EditObject(region.name, _AGENTS, without_aliases), region.name),
+    )
+
+
+@dataclass(frozen=True)
+class RollOutAgents:
+    """Change the agents' DaemonSet, and wait until all its pods are replaced and Ready."""
+
+    change: Step
+    region: str
+
+    def apply(self, control: Control) -> Any:
+        """Apply the change."""
+        saved = self.change.apply(control)
+        self._wait(control)
+        return saved
+
+    def heal(self, control: Control, saved: Any) -> None:
+        """Revert the change."""
+        self.change.heal(control, saved)
+        self._wait(control)
+
+    def _wait(self, control: Control) -> None:
+        def is_complete() -> bool:
+            agents = control.get(self.region, _AGENTS) or {}
+            status = agents["status"]
+            counts = {status.get(key) for key in ("desiredNumberScheduled", "updatedNumberScheduled", "numberReady")}
+            return status.get("observedGeneration") == agents["metadata"]["generation"] and len(counts) == 1
+
+        wait_for(is_complete, 2 * RESTART_TIMEOUT, f"the rollout of the agents in {self.region}")
+
+
+@dataclass(frozen=True)
+class UseOwnCa:
+    """Issue a cluster's certificates from a new CA, which has the same name as that of the mesh."""
+
+    region: LabRegion
+
+    def apply(self, control: Control) -> list[tuple[Patch, dict[str, Any]]]:
+        """Patch the TLS Secrets, and return each patch with the previous content."""
+        cluster = str(self.region.plan.cluster_name)
+        with TemporaryDirectory() as folder:
+            secrets = mesh_secrets(create_mesh_pki(Path(folder), [cluster]), cluster, {})
+        data = {each["metadata"]["name"]: each["data"] for each in secrets}
+        patches = [
+            Patch(self.region.name, f"{SYSTEM}/secrets/{name}", {"data": data[name]})
+            for name in (SERVER_SECRET, ADMIN_SECRET, REMOTE_SECRET)
+        ]
+        return [(patch, patch.apply(control)) for patch in patches]
+
+    def heal(self, control: Control, saved: list[tuple[Patch, dict[str, Any]]]) -> None:
+        """Restore the Secrets."""
+        for patch, before in saved:
+            patch.heal(control, before)
