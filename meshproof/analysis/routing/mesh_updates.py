@@ -112,11 +112,6 @@ class MeshUpdates:
             return Explanation(cause)
         cidrs = product(*(self.fleet.plan.region(region).node_cidrs for region in (local, remote)))
         rules = tuple(f"Allow TCP {probes[0].port} from {source} to {target}." for source, target in cidrs)
-        # A missing inbound rule closes one direction, and a missing peering both.
-        if self.working and self._failed_probes(remote, local):
-            peer = f"Peer the networks of {format_list(sorted((local, remote)))}, and route their node CIDRs over it."
-            cause += ", and the other direction fails too"
-            return Explanation(cause, (peer, *rules), SetupStep.PEERINGS, Layer.UNDERLAY)
         return Explanation(cause, rules, SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
 
     def _address_is_missing(self, local: str, remote: str) -> Explanation | None:

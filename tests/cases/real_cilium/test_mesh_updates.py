@@ -171,12 +171,6 @@ def test_a_closed_port_gives_the_rule_for_each_source():
     )
 
 
-@pytest.mark.parametrize(("lacks", "step"), [(is_third, SetupStep.PEERINGS), (is_remote, SetupStep.MESH_FIREWALL)])
-def test_loss_in_both_directions_suggests_a_peering_if_the_port_is_open_elsewhere(lacks, step):
-    mesh = dropped(cilium(lacks=lacks), ("westus", "northeurope"), ("northeurope", "westus"))
-    assert {each for each, remedy in steps_of(mesh) if "Allow TCP" in remedy} == {step}
-
-
 @pytest.mark.parametrize(
     ("lacks", "is_named"),
     [
