@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
+from meshproof.analysis.routing.calico_objects import correct_as_number
 from meshproof.model.facts import (
     MeshConfiguration,
     MeshIdentity,
@@ -58,12 +59,27 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
     for kind, value in _planned_identity(plan, region).items():
         if actual.get(kind) != value:
             observed = f"{kind} {actual[kind]}" if kind in actual else f"no {kind}"
-            finding = Finding(ClusterRef(region.name), f"{kind} {value}", observed, _mismatch_cause(region, kind))
-            if (kind, actual.get(kind)) in _UNSET:
+            finding = Finding(
+                ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
+            )
+            if kind == AS:
+                yield _with_as_remedy(finding, plan, identity)
+            elif (kind, actual.get(kind)) in _UNSET:
                 cause = "that is Cilium's default, with which a cluster cannot join a mesh"
-                yield replace(finding, cause=cause, correction=Correction(SetupStep.CLUSTER_IDS))
+                yield replace(finding, cause=cause, refutes=None, correction=Correction(SetupStep.CLUSTER_IDS))
             else:
-                yield replace(finding, refutes=())
+                yield finding
+
+
+def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity) -> Finding:
+    planned = plan.region(identity.region).as_number
+    remedy = f"Set `asNumber: {planned}` in the BGPConfiguration default of {identity.region}; its sessions restart."
+    if identity.has_default_as:
+        cause = "no BGPConfiguration sets an ASN, so the cluster has Calico's default"
+    else:
+        cause = f"its BGPConfiguration differs from the planned AS {planned}"
+        remedy = f"Check `regions[].as_number` in the environment file. {remedy}"
+    return replace(finding, cause=cause, remedy=remedy, correction=correct_as_number(plan, identity))
 
 
 def _with_helm_values(plan: Plan, identities: Sequence[MeshIdentity], findings: Sequence[Finding]) -> Iterator[Finding]:

@@ -75,7 +75,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=(drop_in_vpc(first, f"ip daddr {first.plan.node_cidr} tcp dport {first.kvstore_port}"),),
         confirm=cannot_connect(second.nodes[0], first.nodes[0].address, first.kvstore_port),
         database=True,
-        names=(rf"Allow TCP {first.kvstore_port} from [\d./]+ to [\d./]+\.",),
+        names=(rf"Allow TCP {first.kvstore_port} from [\d./]+ and [\d./]+ to [\d./]+\.",),
         left_out=SetupStep.MESH_FIREWALL,
     )
     yield Fault(

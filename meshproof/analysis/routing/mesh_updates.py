@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import product
 
+from meshproof.analysis.underlay.firewall_rules import allow_rules
 from meshproof.model.facts import DatastoreProbe, Federation, Inventory, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT
 from meshproof.model.fleet import Fleet
@@ -108,11 +108,15 @@ class MeshUpdates:
             return None
         endpoints = format_list(f"{each.address}:{each.port} ({OUTCOME_TEXT[each.outcome]})" for each in probes)
         cause = f"a pod on {probes[0].node} cannot connect to the Service {KVSTORE} of {remote} at {endpoints}"
-        if any(each.outcome is not ProbeOutcome.DROPPED for each in probes):
+        plan = self.fleet.plan
+        dropped = [each.name for each in plan.others(remote) if self._is_dropped(each.name, remote)]
+        if local not in dropped:
             return Explanation(cause)
-        cidrs = product(*(self.fleet.plan.region(region).node_cidrs for region in (local, remote)))
-        rules = tuple(f"Allow TCP {probes[0].port} from {source} to {target}." for source, target in cidrs)
-        return Explanation(cause, rules, SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
+        rule = allow_rules(plan, f"TCP {probes[0].port}", ((source, remote) for source in dropped))
+        return Explanation(cause, (rule,), SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
+
+    def _is_dropped(self, local: str, remote: str) -> bool:
+        return {each.outcome for each in self._failed_probes(local, remote)} == {ProbeOutcome.DROPPED}
 
     def _address_is_missing(self, local: str, remote: str) -> Explanation | None:
         """A cluster can also be given a DNS name, so this rests on the other clusters or on the Service's type."""

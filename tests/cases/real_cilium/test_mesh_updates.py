@@ -160,15 +160,12 @@ def dropped(mesh, *pairs):
     return mesh
 
 
-def test_a_closed_port_gives_the_rule_for_each_source():
+def test_a_closed_port_gives_one_rule_with_all_sources():
     mesh = cilium(lacks=lambda node, region: is_remote(node, region) and region == "eastus")
     ((step, remedy),) = steps_of(dropped(mesh, ("westus", "eastus"), ("northeurope", "eastus")))
     target, *sources = (each.node_cidrs[0] for each in mesh.plan.regions)
     assert step is SetupStep.MESH_FIREWALL
-    assert sorted(remedy.split("Allow ")[1:]) in (
-        sorted([f"TCP 32379 from {one} to {target}. ", f"TCP 32379 from {other} to {target}."])
-        for one, other in (sources, sources[::-1])
-    )
+    assert remedy == f"Allow TCP 32379 from {sources[0]} and {sources[1]} to {target}."
 
 
 @pytest.mark.parametrize(
