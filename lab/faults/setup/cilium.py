@@ -22,10 +22,12 @@ from meshproof.lab.faults.steps.cilium import (
     reconfigure_agents,
     tunnel_map_has,
 )
-from meshproof.lab.faults.steps.cloud import drop_in_vpc
+from meshproof.lab.faults.steps.cloud import add_rule
 from meshproof.lab.faults.steps.node import cannot_connect
 from meshproof.lab.faults.steps.objects import CNI_AGENTS, EditObject, EditSecret
+from meshproof.lab.network.cloud import TCP
 from meshproof.lab.topology import LabRegion, LabTopology
+from meshproof.model.facts import SecurityRule
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 from meshproof.model.setup import SetupStep
@@ -72,7 +74,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         summary=f"the firewall of {first.name} has no rule for its clustermesh-apiserver",
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-006",
-        steps=(drop_in_vpc(first, f"ip daddr {first.plan.node_cidr} tcp dport {first.kvstore_port}"),),
+        steps=(_close_kvstore(lab, first),),
         confirm=cannot_connect(second.nodes[0], first.nodes[0].address, first.kvstore_port),
         database=True,
         names=(rf"Allow TCP {first.kvstore_port} from [\d./]+ and [\d./]+ to [\d./]+\.",),
@@ -92,6 +94,13 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         ),
         left_out=SetupStep.MESH_CONNECTIONS,
     )
+
+
+def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
+    """Peered networks are allowed unless a rule denies them. The restart ends the connections that predate it."""
+    remote = tuple(each.plan.node_cidr for each in lab.regions if each is not region)
+    rule = SecurityRule("Deny", False, TCP, remote, (region.kvstore_port, region.kvstore_port), priority=400)
+    return WithRestart(add_rule(lab, region, rule), region.name, KVSTORE)
 
 
 def _disconnect(region: LabRegion, remote: LabRegion) -> tuple[Step, ...]:
