@@ -38,7 +38,7 @@ Direction = tuple[str, str]
 Pair = frozenset[str]
 
 _PODS, _LOCAL_PODS, _SESSIONS = "NET-POD-002", "NET-POD-006", "NET-ROUTE-006"
-_NODES = ("NET-UNDR-006", "NET-UNDR-011")
+_PINGS, _PORTS = "NET-UNDR-006", "NET-UNDR-011"
 
 
 @dataclass(frozen=True)
@@ -81,6 +81,8 @@ class RegionTraffic:
     def infer_steps(self) -> list[InferredStep]:
         """Return the steps that are likely missing, earliest first."""
         steps = [self._peerings(), self._bgp_firewall()]
+        if self.plan.cni is Cni.CILIUM_CLUSTERMESH:
+            steps.append(self._mesh_firewall())
         if self.plan.vpc_routes_pods:
             steps += (self._pod_routes(), self._pod_firewall())
         elif tunnel_traffic(self.plan):
@@ -95,13 +97,22 @@ class RegionTraffic:
         elif ports := self._mesh_ports(pairs):
             remedy += f" If that is done, allow TCP {format_list(ports)} between them."
         cause = "nothing passes between the nodes of these regions: a peering, one of its routes, or a firewall"
-        return InferredStep(SetupStep.PEERINGS, pairs, (*_NODES, _SESSIONS), cause, remedy)
+        return InferredStep(SetupStep.PEERINGS, pairs, (_PINGS, _PORTS, _SESSIONS), cause, remedy)
 
     def _bgp_firewall(self) -> InferredStep:
         pairs = self._without_bgp & self._connected
         cause = f"a firewall drops {BGP}: both ends have their BGPPeer, and other traffic passes between these regions"
         remedy = allow_rules(self.plan, BGP, self._directions(pairs))
         return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, remedy)
+
+    def _mesh_firewall(self) -> InferredStep:
+        probes = grouped((_direction(each), each) for each in self._mesh_probes)
+        closed = [each for each, sent in probes.items() if all(one.outcome not in UNFILTERED for one in sent)]
+        closed = [each for each in closed if frozenset(each) in self._connected]
+        by_port = grouped((probes[each][0].port, each) for each in closed)
+        cause = "a firewall drops the port of clustermesh-apiserver: other traffic passes between these regions"
+        remedy = " ".join(allow_rules(self.plan, f"TCP {port}", sorted(each)) for port, each in by_port.items())
+        return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, remedy)
 
     def _tunnel_firewall(self) -> InferredStep:
         """Replies use the tunnel too, so a rule that is missing at one end cuts both directions."""
@@ -191,9 +202,12 @@ class RegionTraffic:
         probes = (*self.underlay.port_probes, *self.underlay.pod_port_probes)
         return [each for each in probes if each.outcome is not ProbeOutcome.INCONCLUSIVE]
 
+    @cached_property
+    def _mesh_probes(self) -> list[UnderlayPortProbe]:
+        return [each for each in self._port_probes if each.role is PortRole.MESH_CONTROL_PLANE]
+
     def _mesh_ports(self, pairs: Collection[Pair]) -> list[int]:
-        probes = (each for each in self._port_probes if each.role is PortRole.MESH_CONTROL_PLANE)
-        return sorted({each.port for each in probes if frozenset(_direction(each)) in pairs})
+        return sorted({each.port for each in self._mesh_probes if frozenset(_direction(each)) in pairs})
 
     @cached_property
     def _connected(self) -> frozenset[Pair]:
