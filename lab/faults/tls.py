@@ -83,7 +83,7 @@ def _certificates(lab: LabTopology) -> Iterator[Fault]:
         "tls-advertised-name-missing",
         f"the database in {second.name} serves a certificate without SANs for its pods",
         "SEC-TLS-004",
-        *_serve(second, partial(issue, names=[name for name in names if not name.startswith("*.")])),
+        *serve_certificate(second, partial(issue, names=[name for name in names if not name.startswith("*.")])),
         confirm=query_returns("SHOW ssl_cert_file", f"{_SERVED}.crt", second.name),
         follows=_LOGIN_FAILS | {"SEC-TLS-006"},
     )
@@ -91,7 +91,7 @@ def _certificates(lab: LabTopology) -> Iterator[Fault]:
         "tls-expired-certificate-served",
         f"the database of {second.name} serves a certificate that expired yesterday",
         "SEC-TLS-012",
-        *_serve(second, partial(issue, days=-1)),
+        *serve_certificate(second, partial(issue, days=-1)),
         confirm=query_returns("SHOW ssl_cert_file", f"{_SERVED}.crt", second.name),
         follows=_LOGIN_FAILS,
     )
@@ -109,7 +109,7 @@ def _console_certificate(issuer: Issuer, _old: SecretData, control: Control) -> 
 _SERVED = "/cockroach/cockroach-data/served"
 
 
-def _serve(region: LabRegion, issuer: Issuer) -> tuple[Step, ...]:
+def serve_certificate(region: LabRegion, issuer: Issuer) -> tuple[Step, ...]:
     """Replace the certificate that a member serves, leaving its Secret unchanged."""
     issued = cast("Issuer", cache(issuer))  # the key and the certificate must match
     settings = {"ssl_key_file": f"{_SERVED}.key", "ssl_cert_file": f"{_SERVED}.crt"}

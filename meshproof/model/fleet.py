@@ -6,7 +6,7 @@ from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address
 
-from meshproof.model.plan import CLUSTER_DOMAIN, BgpTopology, Cni, Plan
+from meshproof.model.plan import BgpTopology, Cni, Plan
 from meshproof.model.tier import Tier
 from meshproof.model.unreachable import UnreachableCluster
 
@@ -407,8 +407,7 @@ class Fleet:
             Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
             Capability.ENCRYPTION: self.plan.encrypted,
             Capability.FLOWS: self.plan.flows,
-            Capability.SHARED_DNS: self.plan.database
-            or any(region.cluster_domain != CLUSTER_DOMAIN or region.clusterset_id for region in self.plan.regions),
+            Capability.SHARED_DNS: self.plan.has_shared_zones,
             Capability.PROBE_TRAFFIC: self.plan.underlay.admits_probes,
             Capability.CONTROL_PLANE: Capability.CILIUM in given or (Capability.BGP in given and self.plan.has_typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,

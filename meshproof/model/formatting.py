@@ -27,11 +27,6 @@ def pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
-def check_file_first(keys: str, advice: str) -> str:
-    """Return a remedy that suggests checking these keys of the environment file before changing the clusters."""
-    return f"first check {keys} in the environment file; if the file is right, {advice}"
-
-
 def format_list(items: Iterable[object], limit: int = 3) -> Subject:
     """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit; keep their places."""
     values = list(items)

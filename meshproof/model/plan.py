@@ -967,6 +967,12 @@ class Plan(Section, kw_only=True):
         return self.cni_settings.bgp or (BgpTopology.NONE if without_bgp else BgpTopology.ROUTE_REFLECTORS)
 
     @property
+    def has_shared_zones(self) -> bool:
+        """Whether each region has a DNS zone that the others must resolve: the database's, or its own domain."""
+        has_domains = any(region.cluster_domain != CLUSTER_DOMAIN or region.clusterset_id for region in self.regions)
+        return has_domains or self.database is not None
+
+    @property
     def services_routed(self) -> bool:
         """`cni.services_routed`; by default true for Calico with BGP."""
         if self.cni_settings.services_routed is None:

@@ -302,7 +302,7 @@ def _declared_ports(plan: Plan) -> str:
 def _sentence(basis: _Basis, run: _Run) -> str:
     row = basis.stated
     if row is None:
-        return _gap_sentence(basis)
+        return _gap_sentence(basis) or _absence_sentence(basis, run.plan)
     identifier = row.requirement.id
     if places := basis.holds_except.get(identifier):
         return _sentence_for_the_rest(basis.question.essential[identifier], places, run)
@@ -317,6 +317,12 @@ def _gap_sentence(basis: _Basis) -> str:
     checks = (check for row in basis.undecided for check in row.checks if check.verdict is Outcome.INCONCLUSIVE)
     gaps = [location for check in checks for location in check.locations]
     return f"Facts are missing {describe_locations(gaps)}".rstrip() if gaps else ""
+
+
+def _absence_sentence(basis: _Basis, plan: Plan) -> str:
+    """`init` writes the section whenever a policy selects the database pods of any region."""
+    is_absent = basis.question.name == "ports" and plan.database and plan.policy is None
+    return "The network policy is absent from the file, so any port may be open" if is_absent else ""
 
 
 def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:

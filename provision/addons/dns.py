@@ -4,7 +4,15 @@ import hashlib
 import json
 import re
 
-from meshproof.analysis.dns.coredns import trace_query
+from meshproof.analysis.dns.coredns import MAX_UPSTREAMS, trace_query
+from meshproof.analysis.dns.stub_zones import (
+    CUSTOM_CONFIG_MAP,
+    LABELS,
+    NODE_PORT,
+    imports_custom_blocks,
+    node_port_service,
+    server_block,
+)
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import parse_corefile
@@ -14,16 +22,8 @@ from meshproof.provision.addons.manifests import Manifest, manifest
 from meshproof.provision.errors import ProvisionError
 
 NAMESPACE = "kube-system"
-LABELS = {"k8s-app": "kube-dns"}
-NODE_PORT = 30053
-"""Fixed, because other clusters' Corefiles name it."""
-
-CACHE_SECONDS = 10
-MAX_UPSTREAMS = 15
-"""The limit of the forward plugin."""
 
 _BEGIN, _END = "# BEGIN meshproof\n", "# END meshproof\n"
-_CUSTOM_IMPORT = re.compile(r"^\s*import \S*custom/\*\.server", re.MULTILINE)
 
 
 def install(cluster: AddonCluster) -> None:
@@ -48,11 +48,9 @@ def stub_zones(installation: Installation, region: RegionPlan) -> str:
     """Render a server block per remote region, forwarding to its kube-dns ClusterIP if routed, else its NodePort."""
     plan, blocks = installation.plan, []
     for other in plan.others(region.name):
-        node_ports = " ".join(f"{node.address}:{NODE_PORT}" for node in installation.nodes[other.name][:MAX_UPSTREAMS])
-        upstreams = other.dns_address if plan.services_routed else node_ports
-        blocks.append(
-            f"{zone_of(plan, other.name)}:53 {{\n    errors\n    cache {CACHE_SECONDS}\n    forward . {upstreams}\n}}\n"
-        )
+        node_ports = [f"{node.address}:{NODE_PORT}" for node in installation.nodes[other.name][:MAX_UPSTREAMS]]
+        upstreams = [str(other.dns_address)] if plan.services_routed else node_ports
+        blocks.append(server_block(zone_of(plan, other.name), upstreams))
     return "".join(blocks)
 
 
@@ -81,15 +79,14 @@ def config_map(corefile: str, zones: str) -> Manifest:
             raise ProvisionError(
                 f"the Corefile already has a server block for {zone}", remedy="remove it, or list dns in addons.skip"
             )
-    if _CUSTOM_IMPORT.search(corefile):
-        return manifest("v1", "ConfigMap", "coredns-custom", NAMESPACE, data={"meshproof.server": zones})
+    if imports_custom_blocks(corefile):
+        return manifest("v1", "ConfigMap", CUSTOM_CONFIG_MAP, NAMESPACE, data={"meshproof.server": zones})
     return manifest("v1", "ConfigMap", "coredns", NAMESPACE, data={"Corefile": f"{rest}\n{_BEGIN}{zones}{_END}"})
 
 
 def _node_port_service() -> Manifest:
-    ports = [{"name": each.lower(), "protocol": each, "port": 53, "nodePort": NODE_PORT} for each in ("UDP", "TCP")]
-    spec = {"type": "NodePort", "selector": LABELS, "ports": ports}
-    return manifest("v1", "Service", "kube-dns-mesh", NAMESPACE, spec=spec)
+    service = node_port_service(NAMESPACE)
+    return manifest("v1", "Service", service["metadata"]["name"], NAMESPACE, spec=service["spec"])
 
 
 def _deployment_patch(replicas: int, zones: str) -> Manifest:

@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from meshproof.analysis.dns import stub_zones
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy import identity
 from meshproof.analysis.policy.selectors.endpoint_labels import NAMESPACE, SERVICE_ACCOUNT
@@ -72,7 +73,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 
     tcp = {"action": "Allow", "protocol": "TCP"}
     resolver = {
-        "selector": _selector(dns.LABELS),
+        "selector": _selector(stub_zones.LABELS),
         "namespaceSelector": _selector({"projectcalico.org/name": dns.NAMESPACE}),
         "ports": [53],
     }
@@ -140,7 +141,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         if each.dns_names
     ]
     proxy = {"rules": {"dns": [{"matchPattern": "*"}]}} if by_name else {}  # toFQDNs learns addresses from the proxy
-    labels = dns.LABELS | {identity.NAMESPACE: dns.NAMESPACE, identity.CLUSTER: mesh_name(region)}
+    labels = stub_zones.LABELS | {identity.NAMESPACE: dns.NAMESPACE, identity.CLUSTER: mesh_name(region)}
     resolver = {
         "toEndpoints": [{"matchLabels": labels}],
         "toPorts": [{"ports": [{"port": "53", "protocol": protocol} for protocol in ("UDP", "TCP")], **proxy}],
@@ -186,7 +187,7 @@ def kubernetes_policy(
 
     namespace = {"matchLabels": {"kubernetes.io/metadata.name": dns.NAMESPACE}}
     resolver = {
-        "to": [{"namespaceSelector": namespace, "podSelector": {"matchLabels": dns.LABELS}}],
+        "to": [{"namespaceSelector": namespace, "podSelector": {"matchLabels": stub_zones.LABELS}}],
         "ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")],
     }
     spec = {

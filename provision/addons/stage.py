@@ -8,6 +8,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TypeVar
 
+from meshproof.analysis.dns.stub_zones import CACHE_SECONDS
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.formation.placement import MIN_REGIONS
 from meshproof.model.cidr import covers
@@ -208,8 +209,8 @@ def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, st
             yield "NET-DNS-014", f"DNS servers on a single node in {region.name}", "raise node_count"
         if environment.embedded_etcd and environment.cni is Cni.CILIUM_CLUSTERMESH and region.node_count < 3:
             yield "MESH-CP-019", f"a single k3s server in {region.name}", "raise node_count to 3"
-    if database and "dns" in selected and budgets.dns_change.total_seconds() < dns.CACHE_SECONDS:
-        yield "NET-DNS-011", f"the DNS cache of {dns.CACHE_SECONDS} s", "raise budgets.dns_change"
+    if database and "dns" in selected and budgets.dns_change.total_seconds() < CACHE_SECONDS:
+        yield "NET-DNS-011", f"the DNS cache of {CACHE_SECONDS} s", "raise budgets.dns_change"
     if "cockroachdb" in selected and len(environment.regions) < MIN_REGIONS:
         yield "DB-FORM-014", "a majority of each range's replicas in one region", f"use {MIN_REGIONS} regions"
     if "cockroachdb" in selected and budgets.certificate >= LIFETIME:

@@ -11,13 +11,13 @@ requirements:
     controls: [NET-DNS-006, NET-DNS-012, NET-POD-008]
     risk: Other names can resolve wrongly, and so can all after DNS servers load a changed configuration.
     confirm: corefile
-    needs: [shared-dns]
     refuses_outage: true
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount, and looks up
         the namespace of each forwarded zone. A region's zone is `NAMESPACE.svc.DOMAIN`. Zones outside the cluster
-        domains are ignored. Not applicable with `regions[].clusterset_id`.
+        domains are ignored. Not applicable with `regions[].clusterset_id`. Without a database, a region's zone is the
+        one that clusters forward to it; if none forwards any, this is not tested.
       met: >-
         Queries for each other region's zone reach a `forward` for exactly that zone, its namespace exists in that
         region, and a further zone, which produces a remark, is that of a namespace that only other clusters have.
@@ -30,9 +30,10 @@ requirements:
         zone, a resolver outside the cluster resolves the zone, or `rewrite` or a plugin such as `grpc` takes the place
         of `forward`.
     remedy: >-
-      Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, add a
-      server block with `forward` for each remote zone to the Corefile (with kube-dns, an entry to `stubDomains`), and
-      remove unplanned zones. NodeLocal DNSCache needs a server block for each additional cluster domain.
+      Forward the zone of each other region, with a server block in the Corefile (with kube-dns, an entry in
+      `stubDomains`), and remove the forwards of other zones. NodeLocal DNSCache needs a server block for each
+      additional cluster domain. If a reported zone is right, correct `database.namespaces` or
+      `regions[].cluster_domain` in the environment file.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
@@ -55,9 +56,9 @@ requirements:
       inconclusive: >-
         A configuration or an imported file could not be read, or a DNS load balancer's hostname did not resolve.
     remedy: >-
-      Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, remove
-      the forward for the cluster's own zone, and forward each remote zone directly to the cluster that owns it. If the
-      cluster domain is an alias, list it in the kubernetes plugin or `rewrite` it.
+      Remove the forward for the cluster's own zone, and forward each remote zone directly to the cluster that owns it.
+      If the cluster domain is an alias, list it in the kubernetes plugin or `rewrite` it. If the zone is not the
+      cluster's own, correct `database.namespaces` or `regions[].cluster_domain` in the environment file.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
@@ -86,7 +87,6 @@ requirements:
     title: Every upstream of a remote zone is a current DNS address of that cluster and responds.
     severity: normal
     ground: measured
-    needs: [shared-dns]
     method:
       observation: >-
         Compares the upstreams of each remote zone with the NodePorts and load balancers of the remote DNS Services and,
@@ -133,10 +133,10 @@ requirements:
         Pods or Services could not be listed, a command in a database pod or a probe failed, or a region was not
         queried.
     remedy: >-
-      Check `database.service`, `public_service` and `replicas` in the environment file. If a name fails in its own
-      cluster, check the Services' selectors and the pod's `hostname` and `subdomain` (a StatefulSet's `serviceName`).
-      Otherwise check the zone's `forward` and `cache` in the querying cluster. Delete or relabel a pod that owns an
-      extra address. To suppress AAAA records, answer with an empty NOERROR.
+      If a name fails only in other clusters, check the zone's `forward` and `cache` there. If it fails in its own,
+      check the Services' selectors and the pod's `hostname` and `subdomain` (a StatefulSet's `serviceName`). Delete or
+      relabel a pod that owns an extra address. To suppress AAAA records, answer with an empty NOERROR. If a name should
+      not exist, correct `database.service`, `public_service` or `replicas` in the environment file.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -159,9 +159,9 @@ requirements:
         timeout of 4 s.
       inconclusive: Pods could not be listed, or a command could not run, for example because the image lacks `getent`.
     remedy: >-
-      For a wrong FQDN, check `database.service` in the environment file, then set the StatefulSet's `serviceName` or
-      the pod's `subdomain` to the headless Service. Otherwise check that the pods' `dnsPolicy` and `dnsConfig` keep
-      `svc.cluster.local` in the search list, and that the FQDNs resolve (NET-DNS-006).
+      For a wrong FQDN, set the StatefulSet's `serviceName` or the pod's `subdomain` to the headless Service that
+      `database.service` names. Otherwise check that the pods' `dnsPolicy` and `dnsConfig` keep `svc.cluster.local` in
+      the search list, and that the FQDNs resolve (NET-DNS-006).
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -182,8 +182,8 @@ requirements:
       violated: The Service is missing or lacks that setting, or such a name returns NXDOMAIN.
       inconclusive: A cluster's Services could not be listed.
     remedy: >-
-      Check `database.service` in the environment file. If the file is correct, make the Service headless and set
-      `publishNotReadyAddresses: true`. Database pods must resolve their peers to become Ready.
+      Make the Service that `database.service` names headless, and set `publishNotReadyAddresses: true`. Database pods
+      must resolve their peers to become Ready.
     layer: dns
     symptom_of: [pod-records-missing]
     causes: [dns-failure, NET-POD-008]
@@ -192,7 +192,6 @@ requirements:
     title: A nonexistent remote name returns NXDOMAIN within the DNS latency budget.
     severity: normal
     ground: measured
-    needs: [shared-dns]
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
@@ -251,8 +250,8 @@ requirements:
         pod resolves the local name, but not the new one after `budgets.convergence`.
       inconclusive: A probe or its control failed, the Service could not be created, or a node sent no query.
     remedy: >-
-      Check `dns.external_name`, `regions[].dns_address` and `service_cidr` in the environment file. If the file is
-      correct, check `kubernetes` and `forward` in the root server block, and egress from the DNS pods.
+      Check `kubernetes` and `forward` in the root server block, and egress from the DNS pods. If pods resolve the name,
+      correct `dns.external_name`, `regions[].dns_address` or `service_cidr` in the environment file.
     layer: dns
     symptom_of: [dns-failure]
     causes: [dns-failure, NET-POD-008]
@@ -262,7 +261,6 @@ requirements:
     severity: minor
     level: should
     risk: A response that is too large for UDP cannot be retried.
-    needs: [shared-dns]
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over TCP for names in each remote zone, and queries each
@@ -355,7 +353,6 @@ requirements:
       violated: A query gets a DNS response with any code.
       inconclusive: A probe failed, no public address is known, or an unresponsive address has no positive control.
     remedy: >-
-      Check `regions[].node_cidr` in the environment file. If the file is correct, restrict the security group rules for
-      the DNS ports to the node subnets. Use internal load balancers.
+      Restrict the security group rules for the DNS ports to the node subnets. Use internal load balancers.
     layer: dns
     affects_service: false

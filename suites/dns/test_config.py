@@ -20,14 +20,17 @@ from meshproof.analysis.dns.coredns import (
     unmodeled_source,
     zone_forwards,
 )
+from meshproof.analysis.dns.corrections import forwarding_correction, forwarding_remedy
 from meshproof.analysis.dns.forwarding import (
     RemoteForward,
     all_corefiles,
     planned_forwards,
     remote_forward,
+    remote_zone,
     server_corefiles,
     stays_in_cluster,
     trace_from_pod,
+    untested_without_zones,
 )
 from meshproof.analysis.dns.zones import (
     DEFINITIVE_RCODES,
@@ -54,6 +57,7 @@ from meshproof.model.facts import (
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
@@ -74,11 +78,15 @@ _RESOLUTION = ("NET-DNS-006",)
 @requirement("NET-DNS-001", skip_if=[_NO_SERVERS, _NO_FORWARDING])
 def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every cluster forwards exactly the zones of the other regions, which exist (NET-DNS-001)."""
+    if untested := untested_without_zones(plan, dns):
+        return untested
     corefiles = server_corefiles(dns)
     found = Findings(gaps=_config_gaps(plan, dns, "namespaces"))
     for region, other in plan.ordered_pairs():
         if region.name in corefiles and not remote_forward(plan, dns, region.name, other.name):
-            found.add(_explain_missing_forward(plan, dns, region.name, other.name))
+            missing = _explain_missing_forward(plan, dns, region.name, other.name)
+            found.violations += (_with_correction(plan, dns, region.name, other.name, x) for x in missing.violations)
+            found.gaps += missing.gaps
     for client, rule in _cluster_zone_forwards(plan, dns):
         found.add(_check_forward_is_planned(plan, dns, client, rule))
     return conclude(
@@ -92,8 +100,27 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
+def _with_correction(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
+    owners = [each.name for each in plan.others(client) if _is_forwarded_wrongly(plan, dns, client, each.name)]
+    correction = forwarding_correction(plan, dns, client, owners)
+    return replace(finding, remedy=forwarding_remedy(plan, dns, client, owner), correction=correction)
+
+
+def _is_forwarded_wrongly(plan: Plan, dns: Dns, client: str, owner: str) -> bool:
+    """Return whether a zone provably lacks its forward, or has one of which no upstream can work."""
+    rule = remote_forward(plan, dns, client, owner)
+    if rule is None:
+        return bool(_explain_missing_forward(plan, dns, client, owner).violations)
+    if _uses_intermediary(dns, client, owner, rule.forward) or not _frontends(plan, dns, owner):
+        return False
+    # With the owner's ClusterIP, what is missing may be the route to it.
+    own = {(each.address, each.port) for each in dns.frontends if each.region == owner}
+    targets = rule.forward.targets
+    return bool(targets) and not any(each in own or _may_be_load_balancer(dns, owner, each[0]) for each in targets)
+
+
 def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> Findings:
-    zone = zone_of(plan, owner)
+    zone = remote_zone(plan, dns, client, owner)
     subject = zone_ref(plan, client, zone)
     expected = f"to be forwarded to {owner}"
     found = Findings()
@@ -125,8 +152,13 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
     namespaces = dict(dns.namespaces)
     subject = zone_ref(plan, client, rule.zone)
     domain = cluster_domain_of(plan, rule.zone)
-    planned = sorted(zone_of(plan, other.name) for other in plan.others(client))
-    owners = {namespace_of(plan, each.name): each.name for each in plan.regions if each.cluster_domain == domain}
+    zones = {each.name: remote_zone(plan, dns, client, each.name) for each in plan.others(client)}
+    planned = sorted(zones.values())
+    owners = {
+        zone_namespace(plan, zones.get(each.name) or zone_of(plan, client)): each.name
+        for each in plan.regions
+        if each.cluster_domain == domain
+    }
     name = zone_namespace(plan, rule.zone)
     # A region that has a cluster domain to itself may share all of it.
     owner = domain_owner(plan, rule.zone) or owners.get(name)
@@ -144,10 +176,17 @@ def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForwa
     elif owner not in namespaces:
         found.gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
     elif name and name not in namespaces[owner]:
-        found.violations.append(
-            Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}")
-        )
+        found.violations.append(_missing_namespace(plan, subject, owner, name))
     return found
+
+
+def _missing_namespace(plan: Plan, subject: str, owner: str, name: str) -> Finding:
+    finding = Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}")
+    if plan.database:  # the zone is that of the file
+        remedy = f"Check `database.namespaces` in the environment file, or create the namespace {name} in {owner}."
+        return replace(finding, remedy=remedy)
+    remedy = f"Correct the name of the zone, or create the namespace {name} in {owner}."
+    return replace(finding, remedy=remedy, correction=Correction(SetupStep.DNS_FORWARDING))
 
 
 def _is_only_remote(namespace: str, client: str, namespaces: Mapping[str, Collection[str]]) -> bool:
@@ -347,6 +386,8 @@ def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Fi
 @requirement("NET-DNS-005", skip_if=[_NO_SERVERS, _NO_FORWARDING])
 def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
+    if untested := untested_without_zones(plan, dns):
+        return untested
     violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
     found = Findings(violations=violations, warnings=warnings)
     direct = _direct_responses(dns)
@@ -369,7 +410,8 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
                 found.warnings.append(f"{path}: {_describe_wrong_upstream(dns, target)}")
             elif is_unknown and not _may_be_load_balancer(dns, other.name, target[0]):
                 expected = f"a DNS address of {other.name}: {format_list(map(_format_target, sorted(usable)))}"
-                found.violations.append(Finding(path, expected, _describe_wrong_upstream(dns, target)))
+                finding = Finding(path, expected, _describe_wrong_upstream(dns, target))
+                found.violations.append(_with_upstream_remedy(plan, dns, region.name, other.name, finding))
                 continue
             found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
         found.gaps += _unsupported_upstreams(subject, rule.forward)
@@ -384,6 +426,12 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         gaps=[*found.gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
         warnings=[*found.warnings, *_public_load_balancers(dns)],
     )
+
+
+def _with_upstream_remedy(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
+    if _is_forwarded_wrongly(plan, dns, client, owner):
+        return _with_correction(plan, dns, client, owner, finding)
+    return finding
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:

@@ -7,7 +7,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 
 from meshproof import ClusterRef, ObjectRef, PathRef, RegionRef, Subject, requirement
-from meshproof.analysis.dns.forwarding import server_corefiles
+from meshproof.analysis.dns.forwarding import server_corefiles, untested_without_zones
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES, describe_dns_response, headless_name, zone_of
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.localization import check_samples, describe_samples
@@ -373,6 +373,8 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
 @requirement("NET-DNS-010")
 def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     """Verify that nonexistent remote names return NXDOMAIN within the DNS latency budget (NET-DNS-010)."""
+    if untested := untested_without_zones(plan, dns):
+        return untested
     limit = plan.budgets.dns_answer
     deviations: list[Deviation] = []
     responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
@@ -484,6 +486,8 @@ def _serves_selected_objects(dns: Dns, region: str) -> bool:
 @requirement("NET-DNS-013")
 def test_remote_zones_resolve_over_tcp(plan: Plan, dns: Dns) -> Verdict:
     """Verify that remote zones can be queried over TCP (NET-DNS-013)."""
+    if untested := untested_without_zones(plan, dns):
+        return untested
     udp_only = {
         (frontend.region, frontend.service)
         for frontend in dns.frontends

@@ -20,8 +20,8 @@ requirements:
       violated: A region has too few or too many live nodes, or a live node is in no planned region.
       inconclusive: The list could not be read, or a node's liveness, gossip entry or region is unknown.
     remedy: >-
-      Check `database.replicas` in the environment file. If the file is correct, check that the pod is running and
-      search its log for errors in connecting to its peers.
+      Check that the pod is running, and search its log for errors in connecting to its peers. If the number of nodes is
+      intended, correct `database.replicas` in the environment file.
     layer: sql
     symptom_of: [database-outage, database-node-down]
     causes: [database-outage]
@@ -98,9 +98,9 @@ requirements:
         A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
         has moved or needs a login (3xx, 4xx).
     remedy: >-
-      Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
-      correct, run `kubectl describe pod` and read the log of the database container. Then check DNS, network policy and
-      TLS on the console port (SEC-TLS-002).
+      Run `kubectl describe pod` and read the log of the database container. Then check DNS, network policy and TLS on
+      the console port (SEC-TLS-002). If no pod was found, check `database.service` and `database.namespaces` in the
+      environment file.
     layer: sql  # availability for a pod that is down; policy if only the kubelet gets no response
     symptom_of: [database-degraded]
     causes: [database-outage, database-node-down, pod-records-missing, NET-POD-022, NET-POD-023, DB-FORM-017]
@@ -129,8 +129,8 @@ requirements:
         StatefulSets, pods or Services could not be listed, a command is missing or could not be parsed, the list is
         computed or completed when the pod starts, or an entry is an IP address or a name outside cluster DNS.
     remedy: >-
-      Check `database.replicas`, `database.ports`, `database.namespaces` and `database.service` in the environment file.
-      If the file is correct, list at least two pods, or a Service, of every region in `--join`.
+      List at least two pods, or a Service, of every region in `--join`. If a reported entry is right, correct
+      `database.replicas`, `ports`, `namespaces` or `service` in the environment file.
     layer: sql
     causes: [database-outage]
     explains: [database-node-down, DB-FORM-002]
@@ -149,8 +149,8 @@ requirements:
       violated: A node advertises another host or port, or two live nodes advertise the same address.
       inconclusive: The list could not be read, a node is not in gossip, or it advertises a name outside cluster DNS.
     remedy: >-
-      Check `database.ports`, `database.namespaces`, `database.service` and `regions[].cluster_domain` in the
-      environment file. If the file is correct, set `--advertise-host` to the pod's FQDN under the headless Service.
+      Set `--advertise-host` to the pod's FQDN under the headless Service. If the advertised address is right, correct
+      `database.ports`, `namespaces`, `service` or `regions[].cluster_domain` in the environment file.
     layer: sql
     causes: [database-outage]
     explains: [database-node-down]
@@ -335,8 +335,8 @@ requirements:
         A region was not probed, its tunnel failed, or the server refused the login, is throttled or knows none of the
         queries.
     remedy: >-
-      Check `database.public_service` and `database.access` in the environment file. If the file is correct, inspect the
-      Service's EndpointSlices and the log of a backend pod.
+      Inspect the Service's EndpointSlices and the log of a backend pod. If clients use another Service or login,
+      correct `database.public_service` or `database.access` in the environment file.
     layer: sql
     end_to_end: true
     symptom_of: [database-degraded]

@@ -3,7 +3,7 @@
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
 from meshproof import (
@@ -16,6 +16,7 @@ from meshproof import (
     gap_findings,
     requirement,
 )
+from meshproof.analysis.formation.corrections import join_flag
 from meshproof.analysis.formation.members import (
     PlannedMember,
     advertised_member,
@@ -39,8 +40,9 @@ from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM,
 from meshproof.analysis.service.health import check_links, missing_nodes
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
-from meshproof.model.formatting import check_file_first, format_list, grouped, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_counts, format_values
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
@@ -341,8 +343,8 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdi
             gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} {_UNRESOLVED}"))
         else:
             starts[subject] = start
-            violations += _check_join_list(plan, workloads, subject, source.region, start, gaps)
-    names = (database_of(plan).join_name(member.region, member.pod) for member in expected_members(plan, workloads))
+            found = _check_join_list(plan, workloads, subject, source.region, start, gaps)
+            violations += (_with_join_list(plan, workloads, source, each) for each in found)
     return conclude(
         expected=expected,
         examined=len(sources),
@@ -351,11 +353,15 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdi
         violations=[*violations, *_check_cluster_names(starts)],
         gaps=gaps or database_region_gaps(plan, (source.region for source in sources.values()), "its start command"),
         reference_gaps=gap_findings(workloads.gaps, "pods", "services"),
-        remedy=check_file_first(
-            "database.replicas, database.ports, database.namespaces and database.service",
-            f"set --join {','.join(names)} and the same {CLUSTER_NAME}, if any, in every region",
-        ),
+        remedy=f"Set {join_flag(plan, workloads)} and the same {CLUSTER_NAME}, if any, in every region.",
     )
+
+
+def _with_join_list(plan: Plan, workloads: Workloads, source: StatefulSet | DatabasePod, finding: Finding) -> Finding:
+    if finding.advisory:
+        return finding
+    remedy = f"In {source.region}, start {source.namespace}/{source.name} with {join_flag(plan, workloads)}."
+    return replace(finding, remedy=remedy, correction=Correction(SetupStep.JOIN_LIST))
 
 
 def _check_join_list(
@@ -443,7 +449,9 @@ def _check_cluster_names(starts: Mapping[str, StartCommand]) -> Iterator[Finding
         for subject, name in names.items():
             if name != usual:
                 cause = "nodes with different cluster names reject each other"
-                yield Finding(subject, f"{CLUSTER_NAME} {usual!r}", f"{CLUSTER_NAME} {name!r}", cause)
+                finding = Finding(subject, f"{CLUSTER_NAME} {usual!r}", f"{CLUSTER_NAME} {name!r}", cause)
+                remedy = f"Start the nodes of all regions with the same {CLUSTER_NAME}, or all without one."
+                yield replace(finding, remedy=remedy, correction=Correction(SetupStep.JOIN_LIST))
 
 
 def _abbreviate_command(source: StatefulSet | DatabasePod) -> str:

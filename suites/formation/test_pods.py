@@ -13,6 +13,7 @@ from meshproof import ClusterRef, ObjectRef, PodRef, RegionRef, requirement
 from meshproof.analysis.availability import down_by_phase, down_finding
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.formation.connections import is_http_open, needs_port
+from meshproof.analysis.formation.corrections import with_setup_step
 from meshproof.analysis.formation.members import (
     current_nodes,
     database_of,
@@ -168,7 +169,9 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
     if ready == desired == planned:
         return
     down = _down_in(workloads, region)
-    yield from (_pod_finding(subject, each, database) for each in down)
+    is_new = _is_new_database(plan, workloads, database)
+    for each in down:
+        yield with_setup_step(plan, workloads, each, _pod_finding(subject, each, database), is_new=is_new)
     if down and desired in (0, planned):
         return
     expected = f"{planned} of {planned} pods Ready"
@@ -185,6 +188,13 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
             layer=Layer.AVAILABILITY if desired < planned else None,
             remedy="Restore its replicas. If the change is intended, correct `database.replicas`.",
         )
+
+
+def _is_new_database(plan: Plan, workloads: Workloads, database: Database) -> bool:
+    """Return whether all pods of all regions wait for initialization. A pod that is silent may hold the data."""
+    waiting = {(each.region, each.pod) for each in database.health if AWAITS_INIT in each.detail}
+    pods = {(pod.region, pod.name) for pod in workloads.pods}
+    return pods <= waiting and {region for region, _ in pods} == {region.name for region in plan.regions}
 
 
 def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int, int]:

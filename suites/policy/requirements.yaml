@@ -217,9 +217,9 @@ requirements:
         be read, or policy treats the test pods differently from the database pods.
         Also after any other reset from a real pod.
     remedy: >-
-      Check `policy.roles` and `policy.allow` in the environment file. Test pods have a role's label; those of `client`
-      also have its namespace and ServiceAccount, if the file names them. If the file is correct, allow ingress from
-      the role in every cluster that has database pods.
+      Allow ingress from the role in every cluster that has database pods. Test pods have a role's label; those of
+      `client` also have its namespace and ServiceAccount, if the file names them. If your clients differ from these,
+      correct `policy.roles` or `policy.allow` in the environment file.
     layer: policy
     end_to_end: true
     per_path: true

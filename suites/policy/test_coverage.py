@@ -29,6 +29,7 @@ from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import DATABASE, Cni, Plan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 from meshproof.suites import skips
@@ -127,7 +128,30 @@ def _explain_missing_policy(
         setting=_staged_policy(policies, snapshot, pod, missing),
         refutes=None if Direction.INGRESS in missing else (),
     )
-    return Findings(violations=[violation])
+    if violation.setting:
+        return Findings(violations=[violation])
+    return Findings(violations=[_with_policy_step(plan, policies, snapshot, pod, violation)])
+
+
+def _with_policy_step(
+    plan: Plan, policies: Policies, snapshot: PolicySnapshot, pod: Endpoint, violation: Finding
+) -> Finding:
+    """Name the policies that the other regions have. If the cluster has one too, the labels may be wrong."""
+    region = pod.cluster
+    elsewhere = {
+        (policy.name, other.name)
+        for other in plan.others(region)
+        for peer in database_endpoints(plan, policies, other.name)[:1]
+        for policy in snapshot.policies
+        if policy.cluster == other.name and policy.kind not in STAGED and selected_directions(snapshot, policy, peer)
+    }
+    names = {name for name, _ in elsewhere}
+    local = {policy.name for policy in snapshot.policies if policy.cluster == region}
+    remedy = f"In {region}, apply {_directions(plan)} policy that selects the database pods in {pod.namespace}"
+    if elsewhere:
+        remedy += f", like {format_list(sorted(names))} in {format_list(sorted({each for _, each in elsewhere}))}"
+    is_absent = bool(names) and names.isdisjoint(local)
+    return replace(violation, remedy=f"{remedy}.", correction=Correction(SetupStep.POLICY, is_inferred=not is_absent))
 
 
 def _staged_policy(

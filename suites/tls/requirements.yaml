@@ -92,8 +92,8 @@ requirements:
         number, a hash weaker than SHA-256, or a key other than RSA of 1024 to 8192 bits, Ed25519 or P-256 to P-521.
       inconclusive: Secrets or workloads could not be read, a region has no node certificate, or a port presented none.
     remedy: >-
-      Check `database.namespaces`, `database.service` and `database.public_service` in the environment file. If the file
-      is correct, reissue the certificate with all SANs, using `cockroach cert create-node`.
+      Reissue the certificate with all SANs, using `cockroach cert create-node`. If nothing dials a reported name,
+      correct `database.namespaces`, `service` or `public_service` in the environment file.
     layer: tls
     causes: [database-outage]
     depends_on: [DB-FORM-001]
@@ -117,8 +117,7 @@ requirements:
         Secrets could not be read, a region has no node certificate, or a handshake was not attempted or yielded no
         certificate.
     remedy: >-
-      Check `database.namespaces` in the environment file. If the file is correct, issue a separate key and certificate
-      for each region, with only that region's SANs.
+      Issue a separate key and certificate for each region, with only that region's SANs.
     layer: tls
 
   SEC-TLS-007:

@@ -9,6 +9,7 @@ from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_f
 from meshproof.analysis.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
 from meshproof.analysis.certificate_renewal import min_leaf_validity
 from meshproof.analysis.formation.connections import client_regions, closed_port_gap
+from meshproof.analysis.formation.corrections import create_node_command
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
@@ -16,6 +17,7 @@ from meshproof.model.facts import COCKROACHDB, Certificate, DatabasePort, Mounte
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DatabasePlan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Findings
 
 CA_ENTRY = "ca.crt"
@@ -31,6 +33,8 @@ GROUP_READ = 0o040
 
 NODE, ROOT = "node", "root"
 """The principals that CockroachDB requires."""
+
+_REISSUE = Correction(SetupStep.CERTIFICATES)
 
 
 @requirement("SEC-TLS-003")
@@ -67,16 +71,16 @@ def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
 def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
     anchors = {ca.key for ca in tls.trusted_cas}
     handshakes = [each for each in tls.presented if each.port is DatabasePort.SQL]
-    chains = {PodRef(each.region, each.pod): each.chain for each in handshakes if each.chain}
+    chains = {(each.region, each.pod): each.chain for each in handshakes if each.chain}
+    foreign = {pod: chain for pod, chain in chains.items() if not chains_to(chain, anchors)}
     return conclude(
         expected="every database pod presents a certificate from the planned CA",
         examined=len(chains),
         what="certificates on SQL ports",
         measured=f"issued under {_describe_bundle(tls.trusted_cas)}",
         violations=[
-            Finding(pod, _describe_bundle(tls.trusted_cas), f"certificate issued by another CA ({chain[-1].issuer})")
-            for pod, chain in chains.items()
-            if not chains_to(chain, anchors)
+            _foreign_issuer(plan, tls, pod, chain, is_trusted_elsewhere=len(foreign) < len(chains))
+            for pod, chain in foreign.items()
         ],
         gaps=[
             *gap_findings(tls.gaps, "presented"),
@@ -85,6 +89,18 @@ def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
         ],
         warnings=_left_out(tls),
     )
+
+
+def _foreign_issuer(
+    plan: Plan, tls: Tls, pod: tuple[str, str], chain: Sequence[Certificate], *, is_trusted_elsewhere: bool
+) -> Finding:
+    """The file's CA can be the wrong one only if no pod has a certificate from it."""
+    trusted = _describe_bundle(tls.trusted_cas)
+    finding = Finding(PodRef(*pod), trusted, f"certificate issued by another CA ({chain[-1].issuer})")
+    if not is_trusted_elsewhere:
+        return finding
+    remedy = f"Issue the node certificate of {pod[0]} from the CA {trusted}, as for the other pods"
+    return replace(finding, remedy=f"{remedy}: {create_node_command(plan, pod[0])}.", correction=_REISSUE)
 
 
 def _left_out(tls: Tls) -> list[str]:
@@ -165,7 +181,9 @@ def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate
         missing.append(for_clients[0])
     if missing:
         observed = f"{format_list(missing, limit=8)} missing"
-        return Findings(violations=[Finding(location, "a SAN for each name that peers and clients dial", observed)])
+        finding = Finding(location, "a SAN for each name that peers and clients dial", observed)
+        remedy = f"Reissue the node certificate of {region}: {create_node_command(plan, region, missing)}."
+        return Findings(violations=[replace(finding, remedy=remedy, correction=_REISSUE)])
     usual = [name for name in planned_sans(plan, region) if not matches_hostname(certificate, name)]
     # With cert-manager, the Helm chart requests the address as a DNS name.
     has_loopback_address = any(address.is_loopback for address in certificate.addresses)

@@ -7,9 +7,16 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.dns.coredns import Forward, QueryHandling, load_corefile, trace_query, zone_forwards
+from meshproof.analysis.dns.coredns import (
+    Forward,
+    QueryHandling,
+    ZoneForward,
+    load_corefile,
+    trace_query,
+    zone_forwards,
+)
 from meshproof.analysis.dns.coredns_plugins import Version, parse_version
-from meshproof.analysis.dns.zones import domain_owner, shared_zone, zone_namespace
+from meshproof.analysis.dns.zones import domain_owner, shared_zone, zone_namespace, zone_of
 from meshproof.analysis.parsers.corefile import (
     PORTS,
     Corefile,
@@ -22,7 +29,9 @@ from meshproof.analysis.parsers.corefile import (
 )
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Dns, DnsConfiguration
+from meshproof.model.fleet import ENABLED_BY, Capability
 from meshproof.model.plan import Plan, RegionPlan
+from meshproof.model.verdict import Verdict, not_tested
 
 CLUSTER_DNS_PLACEHOLDER = "__PILLAR__CLUSTER__DNS__"
 """NodeLocal DNSCache replaces this with the ClusterIP of the cluster's DNS when it starts."""
@@ -97,13 +106,43 @@ def trace_from_pod(dns: Dns, region: str, name: str) -> tuple[QueryHandling, ...
 
 
 def remote_zone(plan: Plan, dns: Dns, region: str, owner: str) -> str:
-    """Return the owner's zone that a region must resolve. Without a database, any namespace that it forwards counts."""
+    """Return the owner's zone that a region must resolve.
+
+    Without a database, it is a namespace that this region forwards to the owner, or else one that another region does.
+    """
     if not plan.database and not plan.uses_clusterset:
-        rules = (rule for name, corefile in all_corefiles(dns) if name == region for rule in zone_forwards(corefile))
-        for rule in rules:
-            if domain_owner(plan, rule.zone) == owner and zone_namespace(plan, rule.zone) and ".svc." in rule.zone:
-                return rule.zone
+        for client, corefile in sorted(all_corefiles(dns), key=lambda each: each[0] != region):
+            for rule in zone_forwards(corefile):
+                if client != owner and _is_namespace_of(plan, dns, client, owner, rule):
+                    return rule.zone
     return shared_zone(plan, owner)
+
+
+def _is_namespace_of(plan: Plan, dns: Dns, client: str, owner: str, rule: ZoneForward) -> bool:
+    if not (zone_namespace(plan, rule.zone) and ".svc." in rule.zone):
+        return False
+    named = {zone_of(plan, each.name): each.name for each in plan.regions}
+    if known := domain_owner(plan, rule.zone) or named.get(rule.zone):
+        return known == owner
+    return forwards_to(dns, client, owner, rule.forward)
+
+
+def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
+    """Return whether an upstream is a DNS address of `owner`. Where service CIDRs overlap, the client's own wins."""
+    regions = {each.region for each in dns.frontends if (each.address, each.port) in forward.targets}
+    return owner in regions and client not in regions
+
+
+def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
+    """Return the verdict of a check of remote zones if the plan has none, and no cluster forwards one to another."""
+    if plan.has_shared_zones or any(planned_forwards(plan, dns)):
+        return None
+    corefiles = all_corefiles(dns)
+    is_read = len(server_corefiles(dns)) == len(plan.regions) and not any(each.unread for _, each in corefiles)
+    if not is_read:
+        return not_tested("", f"needs {ENABLED_BY[Capability.SHARED_DNS]}", opt_in=True)
+    verdict = not_tested("", "DNS forwarding is absent: no cluster forwards a zone to another", opt_in=True)
+    return replace(verdict, prerequisites=2)  # the forwarding, and then the database
 
 
 def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "name") -> RemoteForward | None:

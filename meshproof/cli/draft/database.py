@@ -63,7 +63,7 @@ def _entries(plan: DatabasePlan) -> Entries:
         "ports": observed(dict(zip(("sql", "http", "rpc"), plan.ports, strict=False)), container),
         "service": observed(plan.service, "the pods' headless Service"),
         "public_service": observed(plan.public_service, "the Service with the SQL port"),
-        "replicas": observed(plan.replicas, "the number of pods"),
+        "replicas": observed(plan.replicas, "the StatefulSet, or else the number of pods"),
         "service_account": observed(plan.service_account, "the pods"),
     }
     if plan.certificate_folder != DatabasePlan.certificate_folder:
@@ -139,6 +139,10 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDr
         if intent := _installed_intent(policies):
             return _describe_intent(intent)
     directions = {direction for each in clusters for direction in each.directions}
+    if not directions:
+        survey.notes.append(
+            "no network policy selects the database pods of any cluster, so their ports are not verified"
+        )
     region_label = _region_label(regions)
     key, value = _database_label(regions, clusters, region_label)
     ports = database["ports"].value

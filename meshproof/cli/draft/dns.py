@@ -1,10 +1,12 @@
 """Read the DNS Service, its configuration and the domain under which other clusters resolve a cluster's names."""
 
+import re
 from collections.abc import Sequence
 
 from meshproof.analysis.dns.coredns import trace_query, zone_forwards
 from meshproof.analysis.dns.forwarding import kube_dns_corefile, load_configuration
 from meshproof.analysis.parsers.corefile import Corefile, normalize_dns_name
+from meshproof.cli.draft.database import start_flag
 from meshproof.cli.draft.document import assumed, estimated, observed
 from meshproof.cli.draft.survey import Survey
 from meshproof.kube.database import controller_of
@@ -74,12 +76,28 @@ def relate_dns(surveys: Sequence[Survey]) -> None:
     addresses = [survey.region["dns_address"].value for survey in surveys if "dns_address" in survey.region]
     routed = len(set(addresses)) == len(addresses) and not targets.isdisjoint(addresses)
     for survey in surveys:
-        domain = _served_domain(survey.corefile, sorted(forwarded))
+        domain = _served_domain(survey.corefile, [*sorted(forwarded), *_joined_domains(survey)])
         survey.region["cluster_domain"] = (
             observed(domain, "the DNS configuration") if domain else assumed(CLUSTER_DOMAIN, "the default")
         )
         if routed and "bgp" not in survey.cni:
             survey.cni["services_routed"] = observed(True, "DNS servers forward to remote ClusterIPs")
+        if len(surveys) > 1 and _lacks_forwarding(survey):
+            survey.notes.append("its DNS forwards no zone to another cluster; a database across clusters needs that")
+
+
+def _joined_domains(survey: Survey) -> list[str]:
+    """The join list shows the domains of the design, even before any cluster forwards them."""
+    domains = re.findall(r"\.svc\.([a-z0-9.-]+)", start_flag(survey, "--join"))
+    return sorted(set(map(normalize_dns_name, domains)) - {CLUSTER_DOMAIN})
+
+
+def _lacks_forwarding(survey: Survey) -> bool:
+    """A ClusterSet and Cloud DNS need none, and what was not read may have it."""
+    corefile = survey.corefile
+    if not corefile.blocks or corefile.unread or survey.region.keys() & {"clusterset_id", "node_local_dns"}:
+        return False
+    return all(rule.zone == "." for rule in zone_forwards(corefile))
 
 
 def _served_domain(corefile: Corefile, preferred: Sequence[str]) -> str | None:

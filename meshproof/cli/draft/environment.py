@@ -23,7 +23,7 @@ from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
 from meshproof.cli.draft.flows import PolicyDraft, fit_flows
 from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey, SurveyedClusters
-from meshproof.cli.draft.unsupported import describe_unsupported
+from meshproof.cli.draft.unsupported import describe_unsupported, published_domains
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster
 from meshproof.model.fleet import ENABLED_BY, Capability, Fleet
@@ -130,11 +130,12 @@ def draft_environment(
     regions = _name_regions(surveys)
     database = database_section(regions)
     sections = [list(render(top)), *_sections(regions, database, login or {})]
-    notes = tuple(one_line(f"{survey.context}: {note}") for survey in surveys for note in survey.notes)
+    flow_notes: tuple[str, ...] = ()
     if database:
         policy = _fitted_policy(policy_section(regions, database), sections, regions)
         sections.append(_policy_lines(policy))
-        notes += tuple(map(one_line, policy.notes))
+        flow_notes = tuple(map(one_line, policy.notes))
+    notes = (*(one_line(f"{survey.context}: {note}") for survey in surveys for note in survey.notes), *flow_notes)
     problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
     unsupported = tuple(map(one_line, describe_unsupported(surveys)))
@@ -194,6 +195,10 @@ def _survey(cluster: Cluster, databases: Sequence[str]) -> Survey:
             read_dns(survey)
         with survey.reading("the database"):
             read_database(survey, databases)
+    if domains := published_domains(survey):
+        survey.notes.append(
+            f"names in *{domains[0]}, from ExternalDNS, are not verified; the DNS checks use cluster DNS"
+        )
     return survey
 
 

@@ -20,6 +20,9 @@ AMBIENT = "ambient.istio.io/redirection"
 NODE_FIELDS = ("status.hostIP", "spec.nodeName")
 """The fields of the downward API that identify a pod's node."""
 
+EXTERNAL_DNS = "external-dns.alpha.kubernetes.io/"
+"""The prefix of ExternalDNS's annotations. For a headless Service, it publishes POD.HOSTNAME with the pod's address."""
+
 STILL_VERIFIED = ("DB-FORM-001", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "DB-FORM-014", "DB-SURV-012")
 """These need only connections to the database from within each cluster."""
 
@@ -89,10 +92,22 @@ def _is_external(survey: Survey, address: str) -> bool:
     labels = host.split(".")
     is_short_name = labels[1:-1] == [survey.database["service"].value]
     is_service_name = "svc" in labels or host.endswith(".cluster.local")
-    if is_short_name or is_service_name:
+    if is_short_name or is_service_name or host.endswith(published_domains(survey)):
         return False
     namespace = survey.members[0]["metadata"]["namespace"]
     return len(labels) > 2 and labels[-1].isalpha() and labels[-1] != namespace
+
+
+def published_domains(survey: Survey) -> tuple[str, ...]:
+    """Return ".DOMAIN" for each domain in which ExternalDNS points names at the addresses of the database's pods."""
+    domains: list[str] = []
+    for service in survey.services:
+        annotations = service["metadata"].get("annotations") or {}
+        has_other_targets = any(EXTERNAL_DNS + key in annotations for key in ("target", "endpoints-type"))
+        is_headless = service["spec"].get("clusterIP") == "None"
+        if is_headless and not has_other_targets and any(service_selects(service, pod) for pod in survey.members):
+            domains += annotations.get(f"{EXTERNAL_DNS}hostname", "").replace(",", " ").split()
+    return tuple(f".{each.lower().strip('.')}" for each in domains)
 
 
 def _exposes_each_pod(survey: Survey) -> bool:

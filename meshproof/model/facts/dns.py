@@ -243,3 +243,6 @@ class Dns(FactFamily):
     gaps: tuple[Gap, ...] = ()
     down: tuple[Down, ...] = ()
     """The DNS pods that are not Ready, or their Deployment if it has none."""
+
+    nodes: tuple[tuple[str, IPv4Address], ...] = ()
+    """(region, address) of the nodes, at which a NodePort would expose the DNS pods."""

@@ -245,6 +245,9 @@ def merge_objects(by_region: Mapping[str, DnsObjects]) -> Dns:
         services=tuple(service for objects in regions for service in objects.services),
         frontends=tuple(frontend for objects in regions for frontend in objects.frontends),
         gaps=tuple(gap for objects in regions for gap in objects.gaps),
+        nodes=tuple(
+            (node.region, node.internal_ip) for objects in regions for node in objects.nodes if node.internal_ip
+        ),
     )
 
 

@@ -1,5 +1,6 @@
 """Describe the databases of a cluster without an environment file. Read-only."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from http import HTTPStatus
@@ -41,12 +42,23 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
             plan,
             engine=cast(Engine, engine),
             ports=_ports(container),
-            replicas=len(members),
+            replicas=_desired_replicas(cluster, members),
             service_account=members[0]["spec"].get("serviceAccountName") or "default",
             certificate_folder=certificate_folder(container, plan),
             operator=_operator(pods, metadata["namespace"]) if _has_operator(cluster, members[0]) else None,
         )
         yield replace(plan, public_service=_public_service(services, members[0], plan))
+
+
+def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
+    """Count what the pods' StatefulSets ask for: with `OrderedReady`, the other pods wait until the first is Ready."""
+    counts = Counter(map(controller_of, members))
+    if any(kind == STATEFUL_SET for kind, _ in counts):
+        with suppress_status(HTTPStatus.FORBIDDEN):
+            for each in cluster.items(f"/apis/apps/v1/namespaces/{members[0]['metadata']['namespace']}/statefulsets"):
+                if (owner := (STATEFUL_SET, each["metadata"]["name"])) in counts:
+                    counts[owner] = each["spec"].get("replicas") or counts[owner]
+    return counts.total()
 
 
 def _engine(container: KubeObject) -> str:

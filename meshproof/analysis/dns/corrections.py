@@ -1,0 +1,173 @@
+"""Build the commands that make a cluster forward the zones of the others.
+
+One correction covers all zones of a cluster: a patch replaces a whole file, so a second one would undo the first.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+
+from meshproof.analysis.dns.coredns import MAX_UPSTREAMS, Forward, ZoneForward, zone_forwards
+from meshproof.analysis.dns.forwarding import (
+    forwards_to,
+    remote_forward,
+    remote_zone,
+    server_corefiles,
+    trace_from_pod,
+)
+from meshproof.analysis.dns.stub_zones import (
+    CUSTOM_CONFIG_MAP,
+    NODE_PORT,
+    imports_custom_blocks,
+    node_port_service,
+    server_block,
+)
+from meshproof.analysis.dns.zones import domain_owner, zone_namespace
+from meshproof.analysis.kubectl import create_object, patch_object
+from meshproof.analysis.parsers.corefile import Position
+from meshproof.model.facts import Dns, DnsConfiguration, DnsFrontend, ProbeProtocol
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import CLUSTER_DOMAIN, Plan
+from meshproof.model.setup import Correction, Kubectl, SetupStep
+from meshproof.model.suggestions import closest_match
+
+Files = dict[str, str]
+"""Texts by "CONFIGMAP/KEY"."""
+
+
+def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
+    """Return ADDRESS[:PORT] of a region's DNS for other clusters. If nothing exposes it, `NODE_PORT` is assumed."""
+    if plan.services_routed:
+        return [str(plan.region(owner).dns_address)]
+    exposed = _exposed_frontends(dns, owner)
+    preferred = [each for each in exposed if each.balancer] or exposed
+    planned = [(address, NODE_PORT) for region, address in dns.nodes if region == owner]
+    targets = [(each.address, each.port) for each in preferred] or planned
+    return [f"{address}:{port}" for address, port in targets[:MAX_UPSTREAMS]]
+
+
+def forwarding_remedy(plan: Plan, dns: Dns, client: str, owner: str) -> str:
+    """Describe the step by which one cluster forwards the zone of another."""
+    upstreams = format_list(upstreams_of(plan, dns, owner)) or f"the DNS servers of {owner}"
+    zone = _zone_to_forward(plan, dns, client, owner) or f"the zone of {owner}"
+    step = f"In {client}, forward {zone} to {upstreams}."
+    if _needs_service(plan, dns, owner):
+        return f"Expose the DNS pods of {owner} on node port {NODE_PORT}, and allow it over UDP and TCP. {step}"
+    return step
+
+
+def forwarding_correction(plan: Plan, dns: Dns, client: str, owners: Collection[str]) -> Correction:
+    """Return the correction of a cluster that forwards the zones of `owners` wrongly, or not at all.
+
+    It has no commands unless they correct all of these zones, in files that no controller overwrites.
+    """
+    config = next(each for each in dns.configurations if each.region == client)
+    files = dict(config.files)
+    is_complete = all(_correct_zone(plan, dns, config, owner, files) for owner in owners)
+    changed = {name: text for name, text in files.items() if (name, text) not in config.files}
+    if not is_complete or not _can_be_edited(config, changed):
+        return Correction(SetupStep.DNS_FORWARDING)
+    services = (_create_service(plan, dns, owner) for owner in owners if _needs_service(plan, dns, owner))
+    commands = (*services, *_write_files(plan, config, changed), *_restart_servers(plan, client))
+    return Correction(SetupStep.DNS_FORWARDING, commands)
+
+
+def _exposed_frontends(dns: Dns, region: str) -> list[DnsFrontend]:
+    frontends = (each for each in dns.frontends if each.region == region and not each.internal)
+    return [each for each in frontends if each.protocol is ProbeProtocol.UDP]
+
+
+def _needs_service(plan: Plan, dns: Dns, owner: str) -> bool:
+    is_known = any(region == owner for region, _ in dns.nodes)
+    return is_known and not plan.services_routed and not _exposed_frontends(dns, owner)
+
+
+def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
+    ports = (each.port for each in dns.configurations if each.region == owner)
+    return create_object(owner, node_port_service(plan.dns.namespace, next(ports, 53)))
+
+
+def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
+    """Return "" if there is no database, and nothing else shows which namespace the owner is to share."""
+    zone = remote_zone(plan, dns, client, owner)
+    if plan.database or zone_namespace(plan, zone) in dict(dns.namespaces).get(owner, ()):
+        return zone
+    domain = plan.region(owner).cluster_domain
+    return domain if domain != CLUSTER_DOMAIN and domain_owner(plan, zone) else ""
+
+
+def _correct_zone(plan: Plan, dns: Dns, config: DnsConfiguration, owner: str, files: Files) -> bool:
+    """Edit `files` so that they forward the owner's zone. Return False if no simple edit does that."""
+    client = config.region
+    zone, upstreams = _zone_to_forward(plan, dns, client, owner), upstreams_of(plan, dns, owner)
+    if config.kube_dns_domain or not (zone and upstreams):
+        return False
+    if rule := remote_forward(plan, dns, client, owner):
+        is_editable = rule.forward.position.file in files and _count_zones(plan, dns, client, rule.forward) == 1
+        return is_editable and _set_upstreams(files, rule.forward, upstreams)
+    handling = trace_from_pod(dns, client, f"name.{zone}")[-1]
+    if handling.zone == zone or handling.block not in server_corefiles(dns)[client].blocks:
+        return False  # the zone has a block already, or NodeLocal DNSCache sends its queries elsewhere
+    if typo := _mistyped_zone(plan, dns, client, owner, zone):
+        return _edit_line(files, typo.address.position, rf"(?<![\w.-]){re.escape(typo.zone)}(?![\w-])", zone)
+    _add_block(files, config, zone, server_block(zone, upstreams, config.port))
+    return True
+
+
+def _count_zones(plan: Plan, dns: Dns, client: str, forward: Forward) -> int:
+    rules = (remote_forward(plan, dns, client, other.name) for other in plan.others(client))
+    return sum(rule.forward.position == forward.position for rule in rules if rule)
+
+
+def _mistyped_zone(plan: Plan, dns: Dns, client: str, owner: str, zone: str) -> ZoneForward | None:
+    """Return a forward to the owner of a zone that resembles the right one, and whose namespace exists nowhere."""
+    existing = {name for _, names in dns.namespaces for name in names}
+    for rule in zone_forwards(server_corefiles(dns)[client]):
+        is_unused = zone_namespace(plan, rule.zone) not in existing and rule.zone == rule.address.zone
+        if is_unused and forwards_to(dns, client, owner, rule.forward) and closest_match(rule.zone, [zone]):
+            return rule
+    return None
+
+
+def _set_upstreams(files: Files, forward: Forward, upstreams: list[str]) -> bool:
+    present = r"\s+".join(re.escape(each.text) for each in forward.upstreams)
+    return _edit_line(files, forward.position, rf"(?<=\s){present}(?!\S)", " ".join(upstreams))
+
+
+def _edit_line(files: Files, position: Position, pattern: str, replacement: str) -> bool:
+    lines = files[position.file].split("\n")
+    lines[position.line - 1], count = re.subn(pattern, replacement, lines[position.line - 1], count=1)
+    files[position.file] = "\n".join(lines)
+    return count == 1
+
+
+def _add_block(files: Files, config: DnsConfiguration, zone: str, block: str) -> None:
+    corefile, text = config.files[0]
+    name = f"{CUSTOM_CONFIG_MAP}/{zone}.server" if imports_custom_blocks(text) else corefile
+    files[name] = f"{files[name].rstrip()}\n{block}" if name in files else block
+
+
+def _can_be_edited(config: DnsConfiguration, changed: Files) -> bool:
+    """A controller reverts the ConfigMaps that it owns."""
+    main = config.files[0][0].partition("/")[0] if config.files else ""
+    config_maps = {name.partition("/")[0] for name in changed}
+    return not any(config.reconciler if name == main else config.custom_reconciler for name in config_maps)
+
+
+def _write_files(plan: Plan, config: DnsConfiguration, changed: Files) -> Iterator[Kubectl]:
+    namespace, existing = plan.dns.namespace, {name.partition("/")[0] for name, _ in config.files}
+    entries = grouped((name.partition("/")[0], (name.partition("/")[2], text)) for name, text in changed.items())
+    for name, data in entries.items():
+        if name in existing:
+            yield patch_object(config.region, "configmap", name, {"data": dict(data)}, namespace)
+            continue
+        # It is absent on k3s and empty on AKS. A server-side apply serves both, and keeps any other key.
+        metadata = {"name": name, "namespace": namespace}
+        manifest = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": dict(data)}
+        yield replace(create_object(config.region, manifest), arguments=("apply", "--server-side", "-f", "-"))
+
+
+def _restart_servers(plan: Plan, region: str) -> Iterator[Kubectl]:
+    """Even with `reload`, the new file takes minutes to arrive, and cached denials outlast that."""
+    for verb in ("restart", "status"):
+        yield Kubectl(region, ("-n", plan.dns.namespace, "rollout", verb, f"deployment/{plan.dns.deployment}"))

@@ -1,0 +1,36 @@
+"""Render the CoreDNS server blocks that forward a remote zone, and the Service to which they forward."""
+
+import re
+from collections.abc import Iterable
+from typing import Any
+
+LABELS = {"k8s-app": "kube-dns"}
+NODE_PORT = 30053
+"""Fixed, because other clusters' Corefiles name it."""
+
+CACHE_SECONDS = 10
+CUSTOM_CONFIG_MAP = "coredns-custom"
+
+_CUSTOM_IMPORT = re.compile(r"^\s*import \S*custom/\*\.server", re.MULTILINE)
+
+
+def server_block(zone: str, upstreams: Iterable[str], port: int = 53) -> str:
+    """Render the block for a zone. An upstream is ADDRESS[:PORT]; `port` is that on which CoreDNS listens."""
+    return f"{zone}:{port} {{\n    errors\n    cache {CACHE_SECONDS}\n    forward . {' '.join(upstreams)}\n}}\n"
+
+
+def imports_custom_blocks(corefile: str) -> bool:
+    """Return whether blocks belong in `CUSTOM_CONFIG_MAP`, as on k3s and AKS, which overwrite their Corefile."""
+    return bool(_CUSTOM_IMPORT.search(corefile))
+
+
+def node_port_service(namespace: str, target_port: int = 53) -> dict[str, Any]:
+    """Return the Service through which other clusters reach the DNS pods, if ClusterIPs are not routed."""
+    port = {"port": 53, "nodePort": NODE_PORT} | ({} if target_port == 53 else {"targetPort": target_port})
+    ports = [{"name": each.lower(), "protocol": each, **port} for each in ("UDP", "TCP")]
+    return {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "kube-dns-mesh", "namespace": namespace},
+        "spec": {"type": "NodePort", "selector": dict(LABELS), "ports": ports},
+    }

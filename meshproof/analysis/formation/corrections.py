@@ -1,0 +1,95 @@
+"""Describe the steps that start the database, with the values of the plan: certificates, join list and init."""
+
+import re
+import shlex
+from collections.abc import Iterable
+from dataclasses import replace
+
+from meshproof.analysis.certificate_names import planned_sans
+from meshproof.analysis.formation.members import database_of, expected_members
+from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, PROGRAM, expanded_start
+from meshproof.model.availability import Down, State
+from meshproof.model.facts import DatabasePod, Workloads
+from meshproof.model.plan import Plan
+from meshproof.model.setup import Correction, Kubectl, SetupStep
+from meshproof.model.verdict import Finding
+
+_MISSING_SECRET = re.compile(r'volume "(?P<volume>[^"]+)"\s*: secrets? "(?P<secret>[^"]+)" not found')
+"""In the kubelet's event FailedMount."""
+
+
+def join_flag(plan: Plan, workloads: Workloads) -> str:
+    """Return `--join=...` with every planned pod, under a name that is valid in all regions."""
+    database = database_of(plan)
+    names = (database.join_name(member.region, member.pod) for member in expected_members(plan, workloads))
+    return "--join=" + ",".join(f"{name}:{database.rpc_port}" for name in names)
+
+
+def create_node_command(plan: Plan, region: str, further_names: Iterable[str] = ()) -> str:
+    """Return the command that issues a region's node certificate, in backticks."""
+    names = dict.fromkeys((*planned_sans(plan, region), "127.0.0.1", *_not_covered(plan, region, further_names)))
+    return f"`{PROGRAM} cert create-node {shlex.join(names)} --certs-dir=DIR --ca-key=FILE`"
+
+
+def _not_covered(plan: Plan, region: str, names: Iterable[str]) -> list[str]:
+    planned = planned_sans(plan, region)
+    return [name for name in names if f"*.{name.partition('.')[2]}" not in planned]
+
+
+def with_setup_step(plan: Plan, workloads: Workloads, down: Down, finding: Finding, *, is_new: bool) -> Finding:
+    """Add to the finding of a database pod that is down the step that it waits for, if its state shows one.
+
+    `is_new` says that every pod of every region waits for initialization.
+    """
+    if finding.state is State.VOLUME_MISSING:
+        return _with_missing_secret(plan, down, finding)
+    if finding.state is not State.UNINITIALIZED:
+        return finding
+    if is_new:
+        return _with_init(plan, workloads.pods[0], finding)
+    if any(pod.ready for pod in workloads.pods):
+        remedy = f"The database exists, so do not initialize it again. Make {down.name} in {down.region} reach it"
+        correction = Correction(SetupStep.JOIN_LIST, is_inferred=True)
+        return replace(finding, remedy=f"{remedy}, with {join_flag(plan, workloads)}.", correction=correction)
+    return finding
+
+
+def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
+    """`init` reads no Secret, so the file may not have its name."""
+    match = _MISSING_SECRET.search(down.problem.message)
+    if match is None:
+        return finding
+    is_planned = match["secret"] == database_of(plan).node_secret
+    if not is_planned and not re.search("cert|tls", f"{match['volume']} {match['secret']}"):
+        return finding
+    remedy = f"Create the Secret {down.namespace}/{match['secret']} in {down.region}"
+    if is_planned:
+        remedy += f", with ca.crt and the key pair from {create_node_command(plan, down.region)}"
+    correction = Correction(SetupStep.CERTIFICATES, is_inferred=not is_planned)
+    return replace(finding, remedy=f"{remedy}.", correction=correction)
+
+
+def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
+    """It is inferred: pods that cannot reach each other, or that have lost their stores, wait in the same way."""
+    database = database_of(plan)
+    host = f"--host={database.pod_fqdn(pod.region, pod.name)}:{database.rpc_port}"
+    init = (PROGRAM, "init", host, *_init_flags(pod, database.certificate_folder))
+    command = Kubectl(pod.region, ("-n", pod.namespace, "exec", pod.name, "--", *init))
+    remedy = (
+        f"If the database is new, run `{shlex.join(init)}` once, in the pod {pod.namespace}/{pod.name} of {pod.region} "
+        "or in another that has the client certificate of root."
+    )
+    return replace(finding, remedy=remedy, correction=Correction(SetupStep.CLUSTER_INIT, (command,), is_inferred=True))
+
+
+def _init_flags(pod: DatabasePod, certificate_folder: str) -> list[str]:
+    """Return the flags that must agree with those of `cockroach start`."""
+    secure = f"--certs-dir={certificate_folder}"
+    try:
+        start = expanded_start(pod.command, dict(pod.variables))
+    except ValueError:  # DB-FORM-007 reports it
+        start = None
+    if start is None:
+        return [secure]
+    name = start.value(CLUSTER_NAME)
+    return ["--insecure" if start.enables("--insecure") else secure, *([f"{CLUSTER_NAME}={name}"] if name else [])]
