@@ -6,6 +6,7 @@ import pytest
 
 from meshproof.kube.join_list import list_join_config_maps
 from meshproof.model.fleet import Capability
+from meshproof.probes.observers.formation.discovery import discover_databases
 from meshproof.probes.observers.observer import families
 from meshproof.probes.runtime.permissions import DatabaseNames, RbacScope
 from tests.cases.manifests.fake_cluster import merged
@@ -91,3 +92,17 @@ def test_a_host_port_is_unsupported_only_if_peers_use_it(host, code):
     node_ip = {"name": "NODE_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}}
     container = {"env": [node_ip], "ports": [{"name": "grpc", "containerPort": 26257, "hostPort": 26257}]}
     assert init(design(f"--advertise-host={host}", container))[0] == code
+
+
+@pytest.mark.parametrize(("others", "code"), [({}, "exit 0"), ({"endpoints-type": "NodeExternalIP"}, "exit 11")])
+def test_init_accepts_names_that_external_dns_points_at_pods(others, code):
+    keys = {"hostname": "<region>.db.example.com"} | others
+    annotations = {f"external-dns.alpha.kubernetes.io/{key}": value for key, value in keys.items()}
+    service = {"Service <ns>/cockroachdb": {"metadata": {"annotations": annotations}}}
+    assert init(merged(design("--advertise-host=$POD.<region>.db.example.com"), {"objects": service}))[0] == code
+
+
+def test_replicas_are_those_of_the_stateful_set_while_its_first_pod_starts():
+    _, _, (east, *_) = fake_mesh(BASE)
+    east.objects = [each for each in east.objects if each["metadata"]["name"] not in east.database_pods[1:]]
+    assert [plan.replicas for plan in discover_databases(east)] == [3]

@@ -16,6 +16,7 @@ from tests.unit.analysis.large_world import LargeMesh
 
 ROOT_ZONE = ".:53 {\n    kubernetes cluster.local in-addr.arpa ip6.arpa\n    forward . /etc/resolv.conf\n}\n"
 LOCAL = (QueryPurpose.LOCAL, QueryPurpose.EXTERNAL)
+OF_REMOTE_ZONES = ("NET-DNS-001", "NET-DNS-005", "NET-DNS-010", "NET-DNS-013")
 
 
 @cache
@@ -45,6 +46,6 @@ def outcomes(profile, regions, *, database=True):
 def test_verdicts_do_not_depend_on_the_shape(profile, regions, database):
     reference, verdicts = outcomes(profile, 3), outcomes(profile, regions, database=database)
     changed = {key[0]: each.outcome for key, each in verdicts.items() if each.outcome is not reference[key].outcome}
-    assert changed == {}
+    assert changed == ({} if database else dict.fromkeys(OF_REMOTE_ZONES, Outcome.NOT_TESTED))
     areas = {key[0].rpartition("-")[0] for key, each in verdicts.items() if each.outcome is Outcome.MET}
     assert areas >= {"NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP"}

@@ -91,7 +91,7 @@ def test_misspelt_region_gets_suggestion(plan):
         "did you mean 'cockroachdb-0.cockroachdb.us-west-1'?" in unplanned.observed
     )
     assert missing.observed.startswith("cockroachdb-0.cockroachdb.us-west-1, ")
-    assert "--join cockroachdb-0.cockroachdb.us-east-1," in verdict.remedy
+    assert "--join=cockroachdb-0.cockroachdb.us-east-1:26257," in verdict.remedy
 
 
 @pytest.mark.parametrize(("working", "advisory"), [(9, True), (4, True), (3, False), (0, False)])
