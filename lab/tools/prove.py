@@ -67,6 +67,7 @@ from meshproof.model.formatting import grouped
 from meshproof.model.plan import Waiver
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import KUBEADM
 from meshproof.provision.progress import NoProgress
 from meshproof.reporting.model import TraceEntry
 from meshproof.scenarios.survival.experiments import experiments_for, plan_experiments
@@ -644,7 +645,9 @@ def _parser() -> argparse.ArgumentParser:
 
 def _select_faults(options: argparse.Namespace) -> Faults:
     """Return the selected faults of the running lab or of the profiles. Raises ValueError for an unknown name."""
-    if options.lab:
+    if options.setup:
+        selected = [(each.profile, fault) for each in _labs(options) for fault in missing_steps(each)]
+    elif options.lab:
         lab = LabAccess(state.find_lab(options.lab)).topology
         selected = [(lab.profile, fault) for fault in supported_faults(lab)]
     else:
@@ -653,8 +656,6 @@ def _select_faults(options: argparse.Namespace) -> Faults:
         table = [(each.profile, fault) for each in _labs(options) for fault in incidents(each)]
         selected += [(each.profile, fault) for each in _labs(options) for fault in unready_by_network(each)]
         selected = selected + table if options.fault else table
-    if options.setup:
-        selected = [(each.profile, fault) for each in _labs(options) for fault in missing_steps(each)]
     if options.fault:
         selected += _generated(options)
         selected += list(_combinations(options.fault, selected))
@@ -676,7 +677,8 @@ def _select_faults(options: argparse.Namespace) -> Faults:
 def _labs(options: argparse.Namespace) -> list[LabTopology]:
     if options.lab:
         return [LabAccess(state.find_lab(options.lab)).topology]
-    return [TOPOLOGIES[profile](LAB_NAME, database=True) for profile in options.profile or CATALOGUES]
+    profiles = options.profile or [*CATALOGUES, *([KUBEADM] if options.setup else [])]
+    return [TOPOLOGIES[profile](LAB_NAME, database=True) for profile in profiles]
 
 
 def _seeds(names: Iterable[str] | None) -> list[int]:

@@ -73,7 +73,10 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
 
 def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity) -> Finding:
     planned = plan.region(identity.region).as_number
-    remedy = f"Set `asNumber: {planned}` in the BGPConfiguration default of {identity.region}; its sessions restart."
+    verb = "Patch" if identity.has_bgp_configuration else "Create"
+    remedy = (
+        f"{verb} the BGPConfiguration default of {identity.region} with `asNumber: {planned}`; its sessions restart."
+    )
     if identity.has_default_as:
         cause = "no BGPConfiguration sets an ASN, so the cluster has Calico's default"
     else:

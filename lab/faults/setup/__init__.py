@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from meshproof.lab.faults import discover_faults
 from meshproof.lab.faults.model import Fault
 from meshproof.lab.topology import LabTopology
+from meshproof.model.plan import Cni
 
 
 def missing_steps(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults of a lab with a database, from the modules of this package."""
-    return discover_faults(__name__, lab)
+    """Yield the faults of a lab with a database; with native routing, only those of its network."""
+    return discover_faults(f"{__name__}.network" if lab.cni is Cni.NATIVE else __name__, lab)

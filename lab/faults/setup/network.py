@@ -15,6 +15,18 @@ from meshproof.model.setup import SetupStep
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults, all between the first and the last region."""
+    return _natively_routed(lab) if lab.cni is Cni.NATIVE else _tunnelled(lab)
+
+
+def _natively_routed(lab: LabTopology) -> Iterator[Fault]:
+    first, _, third = lab.regions
+    unrouted = ChangeVpcRoute(first, str(third.plan.pod_cidr), None)
+    yield left_out("pod-routes", SetupStep.POD_ROUTES, (unrouted,), f"{third.plan.pod_cidr} to {third.name}")
+    closed = edit_security_group(lab, third, with_sources("pods", str(third.plan.pod_cidr)))
+    yield left_out("pod-firewall", SetupStep.POD_FIREWALL, (closed,), f"Allow all traffic .* to {third.plan.pod_cidr}")
+
+
+def _tunnelled(lab: LabTopology) -> Iterator[Fault]:
     first, _, third = lab.regions
     sessions = restart_sessions(first, third) if lab.cni is Cni.CALICO_BGP else ()
     pair = f"Peer the networks of {first.name} with {third.name}"

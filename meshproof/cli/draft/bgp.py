@@ -3,10 +3,11 @@
 from collections.abc import Iterator, Sequence
 from itertools import combinations, count
 
+from meshproof.analysis.dns.coredns import zone_forwards
 from meshproof.cli.draft.cidrs import SERVICES
 from meshproof.cli.draft.document import assumed
 from meshproof.cli.draft.survey import Survey
-from meshproof.model.cidr import overlaps
+from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import MeshConfiguration
 from meshproof.model.plan import BgpTopology
 from meshproof.probes.observers.calico.configuration import DEFAULT_AS
@@ -65,19 +66,21 @@ def _complete_reflectors(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
-    """Services are meant to be routed once a cluster advertises its CIDR, or has an IPPool for that of another."""
+    """Services are meant to be routed once a cluster advertises its CIDR, or relies on that of another."""
     surveys = [survey for survey, _ in speakers]
     pairs = [(one.used.get(SERVICES, ()), other.used.get(SERVICES, ())) for one, other in combinations(surveys, 2)]
     if any(overlaps(one, *other) for one, other in pairs):
         return
     silent = [survey for survey in surveys if not survey.cni["services_routed"].value]
-    if len(silent) == len(surveys) and not any(_has_remote_service_pool(each, surveys) for each in surveys):
+    if len(silent) == len(surveys) and not any(_uses_remote_services(each, surveys) for each in surveys):
         return
     for survey in silent:
         survey.cni["services_routed"] = assumed(True, "the mesh is prepared for routed Service CIDRs")
         survey.notes.append("it does not advertise its Service CIDR yet; the file assumes that it will")
 
 
-def _has_remote_service_pool(survey: Survey, surveys: Sequence[Survey]) -> bool:
+def _uses_remote_services(survey: Survey, surveys: Sequence[Survey]) -> bool:
+    """Return whether a cluster has an IPPool for a remote Service CIDR, or a DNS upstream in one."""
     remote = [cidr for other in surveys if other is not survey for cidr in other.used.get(SERVICES, ())]
-    return any(pool in remote for pool in survey.disabled_pools)
+    upstreams = (address for rule in zone_forwards(survey.corefile) for address, _ in rule.forward.targets)
+    return any(pool in remote for pool in survey.disabled_pools) or any(covers(remote, each) for each in upstreams)

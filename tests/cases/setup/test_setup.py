@@ -16,6 +16,7 @@ RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/flee
 OTHER_CNI = {
     "aws-calico": re.compile("(?i)cilium|clustermesh|kvstore"),
     "azure-cilium": re.compile("(?i)calico|bgp|ippool|typha|felix"),
+    "kubeadm": re.compile("(?i)calico|cilium|bgp|tunnel"),
 }
 
 

@@ -74,6 +74,7 @@ def test_a_reflector_that_lacks_its_label_is_not_planned_by_name(mesh):
         (lambda cluster: None, False),
         (lambda cluster: configure(cluster, serviceClusterIPs=[{"cidr": "172.22.0.0/16"}]), True),
         (lambda cluster: cluster.add("ippools", "services", spec={"cidr": "172.21.0.0/16", "disabled": True}), True),
+        (lambda cluster: cluster.dns.update(Corefile="db.svc.cluster.local {\n forward . 172.21.0.10\n}\n"), True),
     ],
 )
 def test_services_are_routed_once_any_cluster_prepares_for_it(mesh, prepare, is_routed):
