@@ -28,6 +28,7 @@ nav:
   - index.md
   - Guides:
       - guides/attach.md
+      - guides/building.md
       - guides/init.md
       - guides/doctor.md
       - guides/flows.md

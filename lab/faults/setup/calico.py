@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from meshproof.lab.calico.resources import REFLECTOR_ANNOTATION
-from meshproof.lab.faults.model import Delete, Fault, Patch
+from meshproof.lab.faults.model import Delete, Fault, Patch, Step
 from meshproof.lab.faults.steps.calico import (
     BGP_CONFIGURATION,
     CALICO,
@@ -31,7 +31,7 @@ def _sessions(lab: LabTopology) -> Iterator[Fault]:
     # A stateful rule that is missing at one end is not enough: that end opens the session itself.
     closed = [edit_security_group(lab, each, with_sources("bgp", str(each.plan.node_cidr))) for each in (first, third)]
     rule = f"Allow TCP 179 from {third.plan.node_cidr} to {first.plan.node_cidr}"
-    steps = (*closed, *restart_sessions(first, third))
+    steps: tuple[Step, ...] = (*closed, *restart_sessions(first, third))
     yield left_out("bgp-firewall", SetupStep.BGP_FIREWALL, steps, rule, confirm=is_down)
 
     unnumbered = Delete(third.name, BGP_CONFIGURATION)

@@ -181,8 +181,8 @@ class RegionTraffic:
 
     @cached_property
     def _sessions(self) -> dict[Direction, list[BgpSession]]:
-        owners = {node.internal_ip: node.region for node in self.inventory.registered_nodes if node.internal_ip}
-        known = (each for each in self.routing.sessions if each.peer_address in owners)
+        owners = {node.internal_ip: node.region for node in self.inventory.registered_nodes}
+        known = (each for each in self.routing.sessions if each.peer_address and each.peer_address in owners)
         return dict(grouped(((each.region, owners[each.peer_address]), each) for each in known))
 
     @cached_property
