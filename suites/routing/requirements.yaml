@@ -179,8 +179,8 @@ requirements:
         address, such as a load balancer, that accepts a TCP connection.
       violated: An address or port does not match, or a required BGPPeer, address or Service is missing.
       inconclusive: >-
-        The inventory or peer configuration could not be read, or the addresses of a connected Cilium endpoint are known
-        only to DNS.
+        The inventory or peer configuration could not be read, a Calico cluster has no route reflector, or the addresses
+        of a connected Cilium endpoint are known only to DNS.
     remedy: Point the peering at the current address of the remote cluster.
     cni_remedy:
       calico: Set `peerIP` to the InternalIP of a remote route reflector, or delete a BGPPeer that is no longer needed.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 from itertools import permutations, product
@@ -320,7 +320,8 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     """Verify that cross-cluster BGPPeers point to current border nodes of all remote clusters (NET-ROUTE-007)."""
     owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
     planned = {region.name for region in plan.regions}
-    border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
+    topology = Peerings(plan, inventory, configuration)
+    border = {node for region in plan.regions for node in _possible_peers(topology, region)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
     in_plan = [each for each in configuration.peerings if each.region in planned]
     peerings = [each for each in in_plan if _is_cross_cluster(plan, each, owners)]
@@ -335,16 +336,25 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
     named = {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
     disconnected = set(permutations(observed, 2)) - named
-    violations[:0] = _missing_peerings(Peerings(plan, inventory, configuration), observed, peered, disconnected, role)
+    violations[:0] = _missing_peerings(topology, observed, peered, disconnected, role)
     return conclude(
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=len(peerings),
         what="cross-cluster BGPPeers",
         measured=format_groups((peering.region, peering.peer_ip) for peering in configuration.peerings),
         violations=violations,
-        gaps=gap_findings(configuration.gaps) + identity_gaps(plan, configuration) + gap_findings(inventory.gaps),
+        gaps=[
+            *gap_findings(configuration.gaps),
+            *identity_gaps(plan, configuration),
+            *(gap_findings(inventory.gaps) or _reflector_gaps(plan, inventory)),
+        ],
         reference_gaps=inventory.in_listed_regions(inventory.gaps),
     )
+
+
+def _possible_peers(topology: Peerings, region: RegionPlan) -> Sequence[Node]:
+    """A BGPPeer is not wrong because its node has yet to become a route reflector; NET-ROUTE-003 reports that."""
+    return list_border_nodes(topology.plan, topology.inventory, region.name) or topology.speakers(region)
 
 
 def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Finding:
@@ -363,18 +373,15 @@ def _missing_peerings(
     for region, other in peerings.plan.ordered_pairs():
         if not {region.name, other.name} <= observed or (region.name, other.name) in peered:
             continue
-        finding = Finding(
+        addresses = format_list(node.internal_ip for node in peerings.speakers(other))
+        yield Finding(
             ClusterRef(region.name),
             expected=f"a peering with {other.name}",
             observed=f"no BGPPeer names a {role} of {other.name}",
             refutes=refuted_questions(peerings.plan, (region.name, other.name), disconnected),
+            remedy=f"Give {region.name} a BGPPeer for {addresses}, with AS {other.as_number} and keepOriginalNextHop.",
+            correction=peerings.peer_with(region, other),
         )
-        correction = peerings.peer_with(region, other)
-        if correction.commands:  # otherwise the BGPPeer exists, and its node is not a route reflector yet
-            addresses = format_list(node.internal_ip for node in peerings.speakers(other))
-            remedy = f"Give {region.name} a BGPPeer for {addresses}, with AS {other.as_number} and keepOriginalNextHop."
-            finding = replace(finding, remedy=remedy, correction=correction)
-        yield finding
 
 
 @dataclass(frozen=True)

@@ -124,7 +124,7 @@ def _missing_pool(
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
     fields = {"vxlanMode": "Never"} | {key: value for key, value in spec.items() if key != "cidr"}
     correction = Correction(SetupStep.IP_POOLS, (patch_calico_object(pool, "IPPool", pool.name, fields),))
-    remedy = f"Correct the IPPool {pool.name} in {pool.region} to {finding.expected}."
+    remedy = f"The IPPool {pool.name} in {pool.region} needs {finding.expected}."
     return replace(finding, remedy=remedy, correction=correction)
 
 

@@ -203,11 +203,12 @@ def test_routes_lead_to_remote_vpcs(plan: Plan, node_networks: CloudNetworks) ->
         for other in plan.others(region.name):
             for part, route in _routes_to(plan, node_networks, table, other):
                 used.add(route)
+                is_for_nodes = overlaps(cluster_subnets(other, node_networks), part)
                 findings.add(
                     RegionRef(region.name) + f": route table {table.name}, {part} of " + RegionRef(other.name),
                     f"a route to {other.name} via a peering or transit gateway",
                     trace_to_region(node_networks, region.name, other.name, part, route),
-                    Correction(SetupStep.PEERINGS),
+                    Correction(SetupStep.PEERINGS if is_for_nodes else SetupStep.POD_ROUTES),
                 )
         _add_blackhole_routes(findings, plan, region, table)
     return conclude(
