@@ -55,24 +55,26 @@ def _verify_declared_firewall(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
     if not probe_set.on_pods() or len(clusters.regions) < 2:
         return fleet
     with ignore_errors("looking for traffic that passes the firewall between the regions", ProbeError):
-        if _does_database_respond(clusters, probe_set) or _does_probe_pass(clusters, probe_set):
+        if all(_reaches_another_region(clusters, probe_set, region) for region in clusters.regions):
             return fleet
-    log.info("no packet has crossed between the regions, so they are probed although underlay.probe_traffic is false")
+    log.info("no packet of a region has reached another, so they are probed although underlay.probe_traffic is false")
     return replace(fleet, plan=replace(plan, underlay=replace(plan.underlay, probe_traffic=None)))
 
 
-def _does_probe_pass(clusters: Clusters, probe_set: ProbeSet) -> bool:
-    return any(ProbeOutcome.OPEN in _probe_other_regions(clusters, probe_set, region) for region in clusters.regions)
+def _reaches_another_region(clusters: Clusters, probe_set: ProbeSet, region: str) -> bool:
+    if _does_database_respond(clusters, probe_set, region):
+        return True
+    return ProbeOutcome.OPEN in _probe_other_regions(clusters, probe_set, region)
 
 
-def _does_database_respond(clusters: Clusters, probe_set: ProbeSet) -> bool:
-    """Return whether a database pod accepts or refuses a connection from another region. Its checks judge a refusal.
+def _does_database_respond(clusters: Clusters, probe_set: ProbeSet, source: str) -> bool:
+    """Return whether a remote database pod accepts or refuses a region's connection. Its checks judge a refusal.
 
     If clients must stay in their region, the checks of that policy send the database's own traffic instead.
     """
     if Capability.DATABASE_WORKLOAD not in clusters.fleet.effective_capabilities:
         return False
-    for source, target in permutations(clusters.regions, 2):
+    for target in (each for each in clusters.regions if each != source):
         outcomes = _connect_to_database(clusters, probe_set, source, target)
         if outcomes is None or outcomes & {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}:
             return True

@@ -359,9 +359,15 @@ def _sentence_fields(run: _Run, regions: int) -> dict[str, str]:
         "other_clusters": _describe_other_clusters(regions - 1),
         "nodes": _describe_nodes(run.measured),
         "size_fits": f"Packets of {size} bytes fit" if size else "The pods' MTU fits",
-        "paths": "paths" if all(map(any, run.measured.pairs.values())) else "working paths",
+        "paths": _describe_paths([any(results) for results in run.measured.pairs.values()]),
         "tunnel": ", in the planned tunnel" if "NET-MTU-004" in met else "",
     }
+
+
+def _describe_paths(working: Sequence[bool]) -> str:
+    if all(working):
+        return "paths"
+    return "working paths" if any(working) else "planned paths"
 
 
 def _describe_other_clusters(count: int) -> str:

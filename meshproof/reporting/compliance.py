@@ -18,7 +18,7 @@ from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.service.state import DatabaseState, database_state, state_of_pods
 from meshproof.analysis.trace import places_of
 from meshproof.analysis.underlay.firewall_rules import MAX_RULES, tunnel_traffic
-from meshproof.kube.redaction import redact
+from meshproof.kube.redaction import MASK, redact
 from meshproof.logs import ignore_errors
 from meshproof.model.catalogue import FILE, Requirement
 from meshproof.model.facts import (
@@ -42,7 +42,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
 from meshproof.model.layer import Layer
-from meshproof.model.setup import Correction
+from meshproof.model.setup import Correction, Kubectl
 from meshproof.model.subjects import Location, NodeRef, PodRef
 from meshproof.model.verdict import Finding, Outcome, Setting, conclude
 from meshproof.model.version import VERSION
@@ -450,11 +450,18 @@ def _step_remedy(findings: Sequence[Finding]) -> str:
     return " ".join(list(dict.fromkeys(each.remedy_or("") for each in findings))[:MAX_RULES]).strip()
 
 
+def _has_credential(command: Kubectl) -> bool:
+    """A report must not print one, and the command would write the mask over it."""
+    return any(MASK in redact(text) for text in (*command.arguments, command.stdin))
+
+
 def _correction_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:
     if not (corrections and report.fleet):
         return {}
     met = {row.requirement.id for row in report.gate.results.with_outcome(Outcome.MET)}
-    commands = (command for each in corrections for command in each.commands)
+    commands = [command for each in corrections for command in each.commands]
+    if any(map(_has_credential, commands)):
+        commands.clear()
     return {
         "step": corrections[0].step,
         "confirmed_steps": confirmed_steps(report.fleet.plan, corrections[0].step, met),

@@ -239,8 +239,11 @@ class RootCauseEntry(_Model):
     @property
     def step_text(self) -> str:
         """The step, and those that are done; "" if the cause is no step."""
-        done = f"; confirmed: {', '.join(each.value for each in self.confirmed_steps)}" if self.confirmed_steps else ""
-        return f"{self.step.value}{done}" if self.step else ""
+        if not self.step:
+            return ""
+        names = [each.value for each in self.confirmed_steps]
+        done = ", ".join(names) if len(names) <= 3 else f"{len(names)} steps, from {names[0]} to {names[-1]}"
+        return f"{self.step.value} (already done: {done})" if done else self.step.value
 
     @property
     def text_label(self) -> str:

@@ -14,6 +14,8 @@ _ALL: _Steps = {
     SetupStep.CIDRS: ("NET-ADDR-005",),
     SetupStep.PEERINGS: ("NET-UNDR-006", _SESSIONS, _PODS),
     SetupStep.DNS_FORWARDING: ("NET-DNS-006",),
+    SetupStep.CERTIFICATES: ("SEC-TLS-004",),
+    SetupStep.JOIN_LIST: ("DB-FORM-007",),
 }
 _BY_CNI: dict[Cni, _Steps] = {
     Cni.CALICO_BGP: {
@@ -25,6 +27,9 @@ _BY_CNI: dict[Cni, _Steps] = {
     },
     Cni.CILIUM_CLUSTERMESH: {
         SetupStep.CLUSTER_IDS: ("NET-ROUTE-001",),
+        SetupStep.MESH_CA: (_SESSIONS,),
+        SetupStep.MESH_API_SERVER: (_SESSIONS,),
+        SetupStep.MESH_FIREWALL: (_SESSIONS,),
         SetupStep.MESH_CONNECTIONS: (_SESSIONS,),
     },
 }
@@ -32,7 +37,9 @@ _BY_CNI: dict[Cni, _Steps] = {
 
 def confirmed_steps(plan: Plan, missing: SetupStep, met: Collection[str]) -> list[SetupStep]:
     """Return the steps before a missing one that the met requirements confirm, earliest first."""
-    data_path = SetupStep.POD_ROUTES if plan.vpc_routes_pods else SetupStep.TUNNEL_FIREWALL
-    steps = _ALL | _BY_CNI.get(plan.cni, {}) | {data_path: (_PODS,)}
+    data_path = (SetupStep.POD_ROUTES, SetupStep.POD_FIREWALL) if plan.vpc_routes_pods else (SetupStep.TUNNEL_FIREWALL,)
+    steps = _ALL | _BY_CNI.get(plan.cni, {}) | dict.fromkeys(data_path, (_PODS,))
+    if plan.cni is Cni.CALICO_BGP and plan.services_routed:
+        steps[SetupStep.SERVICE_CIDRS] = ("NET-POD-008",)
     earlier = list(SetupStep)[: missing.position]
     return [step for step in earlier if any(each in met for each in steps.get(step, ()))]

@@ -348,7 +348,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
 
 
 def _remedy(cause: RootCauseEntry) -> str:
-    return f"{cause.remedy} The report has the commands." if cause.apply else cause.remedy
+    return f"{cause.remedy} The report has the commands for the whole step." if cause.apply else cause.remedy
 
 
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:

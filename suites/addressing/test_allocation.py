@@ -216,7 +216,10 @@ def _separate(plan: Plan, outer: _CidrUse, inner: _CidrUse, pools: Mapping[_Cidr
     cidr, (region, kind) = changed
     avoided = "{}, the {} of {}".format(kept[0], *reversed(kept[1]))
     if changed in pools and not _is_planned(plan, changed):
-        return f"In {region}, stop allocating from {pools[changed]}, or move that pool out of {avoided}."
+        remedy = f"In {region}, stop allocating from {pools[changed]}, or move that pool out of {avoided}."
+        if any(_is_planned(plan, use) for use in pools if use[1][0] == region):
+            return remedy
+        return f"Check `regions[].pod_cidr` in the environment file, since {region} has no pool in it. {remedy}"
     return f"In {region}, replace the {kind} {cidr} with one outside {avoided}."
 
 

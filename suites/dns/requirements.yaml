@@ -17,7 +17,7 @@ requirements:
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount, and looks up
         the namespace of each forwarded zone. A region's zone is `NAMESPACE.svc.DOMAIN`. Zones outside the cluster
         domains are ignored. Not applicable with `regions[].clusterset_id`. Without a database, a region's zone is the
-        one that clusters forward to it; if none forwards any, this is not tested.
+        one that clusters forward to it; if some region has none, this is not tested.
       met: >-
         Queries for each other region's zone reach a `forward` for exactly that zone, its namespace exists in that
         region, and a further zone, which produces a remark, is that of a namespace that only other clusters have.

@@ -20,7 +20,7 @@ from meshproof.analysis.dns.coredns import (
     unmodeled_source,
     zone_forwards,
 )
-from meshproof.analysis.dns.corrections import forwarding_correction, forwarding_remedy
+from meshproof.analysis.dns.corrections import forwarding_correction, forwarding_remedy, node_port_rule
 from meshproof.analysis.dns.forwarding import (
     RemoteForward,
     all_corefiles,
@@ -413,7 +413,10 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
                 finding = Finding(path, expected, _describe_wrong_upstream(dns, target))
                 found.violations.append(_with_upstream_remedy(plan, dns, region.name, other.name, finding))
                 continue
-            found.add(_check_direct_query(path, rule.forward, direct.get((region.name, target), [])))
+            query = _check_direct_query(path, rule.forward, direct.get((region.name, target), []))
+            if _is_closed_node_port(dns, region.name, other.name, rule.forward):
+                query.violations = [_with_firewall_rule(plan, other.name, target[1], each) for each in query.violations]
+            found.add(query)
         found.gaps += _unsupported_upstreams(subject, rule.forward)
         found.violations += _file_upstreams(subject, rule.forward, other.name)
     found.gaps += _resolved_without_forwards(plan, dns)
@@ -425,6 +428,25 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         violations=found.violations,
         gaps=[*found.gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
         warnings=[*found.warnings, *_public_load_balancers(dns)],
+    )
+
+
+def _is_closed_node_port(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
+    """Return whether all upstreams are NodePorts of the owner, and no direct query to any of them is answered."""
+    frontends = (each for each in dns.frontends if each.region == owner and not (each.internal or each.balancer))
+    if not {(each.address, each.port) for each in frontends}.issuperset(forward.targets):
+        return False
+    direct = _direct_responses(dns)
+    responses = (response for target in forward.targets for response in direct.get((client, target), []))
+    return {each.outcome for each in responses} == {ProbeOutcome.DROPPED}
+
+
+def _with_firewall_rule(plan: Plan, owner: str, port: int, finding: Finding) -> Finding:
+    return replace(
+        finding,
+        cause=f"a firewall drops the node port: the upstreams are current, but no node of {owner} answers on it",
+        remedy=node_port_rule(plan, owner, port),
+        correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True),
     )
 
 

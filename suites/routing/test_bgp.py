@@ -147,12 +147,15 @@ def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding
 
 
 def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Finding:
+    remedy = f"Annotate the route reflectors of {region.name} with a cluster id."
+    if peerings.has_other_reflectors(region):
+        remedy = f"Check `regions[].route_reflectors` in the environment file, since other nodes have an id. {remedy}"
     return Finding(
         subject,
         expected="a route reflector cluster id",
         observed="no cluster id",
         cause="a node without a cluster id does not reflect routes",
-        remedy=f"Annotate the route reflectors of {region.name} with a cluster id.",
+        remedy=remedy,
         correction=peerings.set_up_reflectors(region),
     )
 

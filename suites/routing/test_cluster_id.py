@@ -36,7 +36,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
     violations: list[Finding] = []
     clusters_by_id: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     for identity in identities:
-        violations += _unplanned_identifiers(plan, identity)
+        violations += _unplanned_identifiers(plan, identity, configuration)
         for kind, value in _observed_identity(identity).items():
             clusters_by_id[kind, str(value)].add(identity.region)
     violations += _overridden_asns(planned, configuration)
@@ -53,7 +53,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
     )
 
 
-def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Finding]:
+def _unplanned_identifiers(plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Iterator[Finding]:
     region = plan.region(identity.region)
     actual = _observed_identity(identity)
     for kind, value in _planned_identity(plan, region).items():
@@ -63,7 +63,7 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
                 ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
             )
             if kind == AS:
-                yield _with_as_remedy(finding, plan, identity)
+                yield _with_as_remedy(finding, plan, identity, configuration)
             elif (kind, actual.get(kind)) in _UNSET:
                 cause = "that is Cilium's default, with which a cluster cannot join a mesh"
                 yield replace(finding, cause=cause, refutes=None, correction=Correction(SetupStep.CLUSTER_IDS))
@@ -71,7 +71,7 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity) -> Iterator[Findi
                 yield finding
 
 
-def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity) -> Finding:
+def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Finding:
     planned = plan.region(identity.region).as_number
     verb = "Patch" if identity.has_bgp_configuration else "Create"
     remedy = (
@@ -82,7 +82,9 @@ def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity) -> Fin
     else:
         cause = f"its BGPConfiguration differs from the planned AS {planned}"
         remedy = f"Check `regions[].as_number` in the environment file. {remedy}"
-    return replace(finding, cause=cause, remedy=remedy, correction=correct_as_number(plan, identity))
+    return replace(
+        finding, cause=cause, remedy=remedy, correction=correct_as_number(plan, identity, configuration.peerings)
+    )
 
 
 def _with_helm_values(plan: Plan, identities: Sequence[MeshIdentity], findings: Sequence[Finding]) -> Iterator[Finding]:

@@ -7,7 +7,13 @@ from ipaddress import IPv4Network, collapse_addresses
 from itertools import chain
 
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, requirement
-from meshproof.analysis.routing.calico_objects import Spec, create_calico_object, patch_calico_object, remote_pool_spec
+from meshproof.analysis.routing.calico_objects import (
+    Spec,
+    correct_tunnel_sources,
+    create_calico_object,
+    patch_calico_object,
+    remote_pool_spec,
+)
 from meshproof.analysis.routing.expected import effective_mode, planned_nodes
 from meshproof.analysis.routing.settings import calico_setting, pool_without_tunnel
 from meshproof.model.cidr import covers, overlaps
@@ -77,7 +83,9 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
             for pool in matching:
                 deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=other)
                 spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, other, addressing))
-                found.violations += (_with_pool_patch(each, pool, spec) for each in deviations)
+                if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
+                    deviations = (_with_pool_patch(each, pool, spec) for each in deviations)
+                found.violations += deviations
         found.add(_check_extra_pools(plan, unplanned))
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
@@ -352,10 +360,7 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
         return findings
-    spec = {"externalNodesList": [str(cidr) for cidr in (*accepted, *missing)]}
-    correction = Correction(
-        SetupStep.TUNNEL_FIREWALL, (patch_calico_object(identity, "FelixConfiguration", "default", spec),)
-    )
+    correction = correct_tunnel_sources(identity, missing)
     remedy = f"Add {format_list(missing)} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
     corrected = [replace(each, remedy=remedy, correction=correction) for each in findings[: len(missing)]]
     excess = findings[len(missing) :]

@@ -92,6 +92,12 @@ def test_forwarding_is_optional_without_a_database(run):
     assert "DNS forwarding is absent" in " ".join(" ".join(report["screen"]).split())
 
 
+def test_the_zones_of_one_application_require_no_others(run):
+    report = run(0, fleet=without_database, dns=without_zones(ZONE, REGIONS))
+
+    assert f"no cluster forwards a zone to {THIRD}" in " ".join(" ".join(report["screen"]).split())
+
+
 def waiting_database(regions, joins=None, problem=Problem(State.NOT_READY)):  # noqa: B008
     """Return the edits for CockroachDB, whose pods in `regions` are not Ready. `joins` has other flags by region."""
 

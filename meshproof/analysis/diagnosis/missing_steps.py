@@ -101,7 +101,9 @@ class RegionTraffic:
 
     def _bgp_firewall(self) -> InferredStep:
         pairs = self._without_bgp & self._connected
-        cause = f"a firewall drops {BGP}: both ends have their BGPPeer, and other traffic passes between these regions"
+        cause = (
+            f"a firewall drops {BGP}: both ends have a BGPPeer and other traffic passes. A wrong password looks alike"
+        )
         remedy = allow_rules(self.plan, BGP, self._directions(pairs))
         return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, remedy)
 

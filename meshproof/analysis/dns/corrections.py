@@ -25,6 +25,7 @@ from meshproof.analysis.dns.stub_zones import (
 from meshproof.analysis.dns.zones import domain_owner, zone_namespace
 from meshproof.analysis.kubectl import create_object, patch_object
 from meshproof.analysis.parsers.corefile import Position
+from meshproof.analysis.underlay.firewall_rules import allow_rules
 from meshproof.model.facts import Dns, DnsConfiguration, DnsFrontend, ProbeProtocol
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan
@@ -52,8 +53,14 @@ def forwarding_remedy(plan: Plan, dns: Dns, client: str, owner: str) -> str:
     zone = _zone_to_forward(plan, dns, client, owner) or f"the zone of {owner}"
     step = f"In {client}, forward {zone} to {upstreams}."
     if _needs_service(plan, dns, owner):
-        return f"Expose the DNS pods of {owner} on node port {NODE_PORT}, and allow it over UDP and TCP. {step}"
+        return f"Expose the DNS pods of {owner} on a node port. {node_port_rule(plan, owner, NODE_PORT)} {step}"
     return step
+
+
+def node_port_rule(plan: Plan, owner: str, port: int) -> str:
+    """Return the firewall rule that admits the other clusters' queries, which leave with their nodes' addresses."""
+    directions = ((other.name, owner) for other in plan.others(owner))
+    return allow_rules(plan, f"UDP and TCP {port}", directions)
 
 
 def forwarding_correction(plan: Plan, dns: Dns, client: str, owners: Collection[str]) -> Correction:
@@ -90,7 +97,9 @@ def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
 def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
     """Return "" if there is no database, and nothing else shows which namespace the owner is to share."""
     zone = remote_zone(plan, dns, client, owner)
-    if plan.database or zone_namespace(plan, zone) in dict(dns.namespaces).get(owner, ()):
+    holders = [region for region, names in dns.namespaces if zone_namespace(plan, zone) in names]
+    hides_local_names = client in holders and not domain_owner(plan, zone)
+    if plan.database or (owner in holders and not hides_local_names):
         return zone
     domain = plan.region(owner).cluster_domain
     return domain if domain != CLUSTER_DOMAIN and domain_owner(plan, zone) else ""

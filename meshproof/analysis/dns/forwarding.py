@@ -30,6 +30,7 @@ from meshproof.analysis.parsers.corefile import (
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Dns, DnsConfiguration
 from meshproof.model.fleet import ENABLED_BY, Capability
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import Plan, RegionPlan
 from meshproof.model.verdict import Verdict, not_tested
 
@@ -134,14 +135,21 @@ def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
 
 
 def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
-    """Return the verdict of a check of remote zones if the plan has none, and no cluster forwards one to another."""
-    if plan.has_shared_zones or any(planned_forwards(plan, dns)):
+    """Return the verdict of a check of remote zones if the plan has none, and some region has no forwarded zone.
+
+    The zones that are forwarded may then be those of one application, which the other clusters do not need.
+    """
+    if plan.has_shared_zones:
+        return None
+    owners = {owner.name for _, owner, _ in planned_forwards(plan, dns)}
+    if not (absent := [region.name for region in plan.regions if region.name not in owners]):
         return None
     corefiles = all_corefiles(dns)
     is_read = len(server_corefiles(dns)) == len(plan.regions) and not any(each.unread for _, each in corefiles)
     if not is_read:
         return not_tested("", f"needs {ENABLED_BY[Capability.SHARED_DNS]}", opt_in=True)
-    verdict = not_tested("", "DNS forwarding is absent: no cluster forwards a zone to another", opt_in=True)
+    target = format_list(absent) if owners else "another"
+    verdict = not_tested("", f"DNS forwarding is absent: no cluster forwards a zone to {target}", opt_in=True)
     return replace(verdict, prerequisites=2)  # the forwarding, and then the database
 
 

@@ -3,12 +3,13 @@
 The source is Calico's resource reference for IPPool, BGPPeer, BGPConfiguration and FelixConfiguration.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 
 from meshproof.analysis.kubectl import create_object, patch_object
-from meshproof.model.facts import AddressPool, MeshIdentity, Node
+from meshproof.model.cidr import covers
+from meshproof.model.facts import AddressPool, BgpPeering, MeshIdentity, Node
 from meshproof.model.plan import REFLECTOR_LABEL, Plan, RegionPlan
 from meshproof.model.setup import Correction, Kubectl, SetupStep
 
@@ -84,17 +85,33 @@ def patch_calico_object(
     return patch_object(cluster.region, f"{kind.lower()}s.{group}", name, {"spec": spec})
 
 
-def correct_as_number(plan: Plan, identity: MeshIdentity) -> Correction:
-    """Return the correction of a cluster that does not have its planned ASN."""
-    spec: Spec = {"asNumber": plan.region(identity.region).as_number}
+def correct_as_number(plan: Plan, identity: MeshIdentity, peerings: Iterable[BgpPeering]) -> Correction:
+    """Return the correction of a cluster without its planned ASN. No command ends sessions that use the present one."""
+    region = plan.region(identity.region)
+    inbound = (each for each in peerings if each.region != region.name and covers(region.node_cidrs, each.peer_ip))
+    if any(each.as_number == identity.as_number for each in inbound):
+        return Correction(SetupStep.AS_NUMBERS)
+    spec: Spec = {"asNumber": region.as_number}
     return Correction(SetupStep.AS_NUMBERS, (_configure_bgp(plan, identity, spec),))
 
 
 def correct_service_cidrs(plan: Plan, identity: MeshIdentity) -> Correction:
     """Return the correction of a cluster that does not advertise its service CIDR. It keeps the other CIDRs."""
+    if "serviceClusterIPs" in identity.incomplete_fields:
+        return Correction(SetupStep.SERVICE_CIDRS)
     cidrs = (*identity.advertised_service_cidrs, plan.region(identity.region).service_cidr)
     spec: Spec = {"serviceClusterIPs": [{"cidr": str(each)} for each in cidrs]}
     return Correction(SetupStep.SERVICE_CIDRS, (_configure_bgp(plan, identity, spec),))
+
+
+def correct_tunnel_sources(identity: MeshIdentity, missing: Iterable[IPv4Network]) -> Correction:
+    """Return the correction of a cluster whose Felix drops tunnel packets from some subnets. It keeps the others."""
+    if "externalNodesList" in identity.incomplete_fields:
+        return Correction(SetupStep.TUNNEL_FIREWALL)
+    spec = {"externalNodesList": [str(cidr) for cidr in (*identity.accepted_tunnel_sources, *missing)]}
+    return Correction(
+        SetupStep.TUNNEL_FIREWALL, (patch_calico_object(identity, "FelixConfiguration", "default", spec),)
+    )
 
 
 def _configure_bgp(plan: Plan, identity: MeshIdentity, spec: Spec) -> Kubectl:

@@ -1,8 +1,9 @@
 """Work out the route reflectors and BGPPeers that a mesh lacks, so that they fit those that it has."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from meshproof.analysis.routing.bgp import peer_covers
 from meshproof.analysis.routing.calico_objects import (
     RECOMMENDED_REFLECTORS,
     REFLECTOR_ANNOTATION,
@@ -16,6 +17,7 @@ from meshproof.analysis.routing.calico_objects import (
     speaker_selector,
 )
 from meshproof.analysis.routing.expected import list_border_nodes
+from meshproof.model.cidr import covers
 from meshproof.model.facts import BgpPeering, Inventory, MeshConfiguration, Node
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 from meshproof.model.setup import Correction, Kubectl, SetupStep
@@ -46,6 +48,8 @@ class Peerings:
 
     def set_up_reflectors(self, region: RegionPlan) -> Correction:
         """Return what a region's `speakers` lack to be its route reflectors."""
+        if self.has_other_reflectors(region):
+            return Correction(SetupStep.ROUTE_REFLECTORS)
         return Correction(SetupStep.ROUTE_REFLECTORS, tuple(self._reflector_commands(region)))
 
     def _reflector_commands(self, region: RegionPlan) -> Iterator[Kubectl]:
@@ -55,14 +59,30 @@ class Peerings:
         unlabelled = [node.name for node in speakers if node.label(key) != value]
         if unlabelled and region.route_reflector_selector:
             yield Kubectl(region.name, ("label", "--overwrite", "node", *unlabelled, f"{key}={value}"))
-        if speakers and not any(each.peer_selector for each in self._of(region)):
+        labelled = [replace(node, labels=(*node.labels, (key, value))) for node in speakers]
+        if not self._have_clients(region, labelled if region.route_reflector_selector else speakers):
             yield from self._create(region, "route-reflectors", local_peer_spec(speaker_selector(region, speakers)))
         if anonymous := [node.name for node in speakers if not self._has_cluster_id(node)]:
             annotation = f"{REFLECTOR_ANNOTATION}={reflector_cluster_id(self.plan, region)}"
             yield Kubectl(region.name, ("annotate", "node", *anonymous, annotation))
 
+    def _have_clients(self, region: RegionPlan, reflectors: Sequence[Node]) -> bool:
+        """Return whether BGPPeers connect every node of the region to each of the reflectors."""
+        nodes = (node for node in self.inventory.nodes if node.region == region.name)
+        sessions = ((node, each) for node in nodes for each in reflectors if node.name != each.name)
+        peerings = self._of(region)
+        return all(any(peer_covers(peering, *session) for peering in peerings) for session in sessions)
+
+    def has_other_reflectors(self, region: RegionPlan) -> bool:
+        """Return whether only nodes that are not the `speakers` have a cluster id. The plan may then be wrong."""
+        nodes = (node for node in self.inventory.nodes if node.region == region.name)
+        actual = set(filter(self._has_cluster_id, nodes))
+        return bool(actual) and actual.isdisjoint(self.speakers(region))
+
     def peer_with(self, region: RegionPlan, remote: RegionPlan) -> Correction:
-        """Return the BGPPeers that a region lacks for the `speakers` of another. One with a stale address is reused."""
+        """Return the BGPPeers that a region lacks for the `speakers` of another. A stale one is reused."""
+        if self.has_other_reflectors(region) or self.has_other_reflectors(remote):
+            return Correction(SetupStep.BGP_PEERS)
         addresses = {each.peer_ip for each in self._of(region)}
         unpeered = [node for node in self.speakers(remote) if node.internal_ip not in addresses]
         stale = self._stale(region, remote)
@@ -85,12 +105,14 @@ class Peerings:
         return (create_calico_object(identity, "BGPPeer", name, spec, taken),) if identity else ()
 
     def _stale(self, region: RegionPlan, remote: RegionPlan) -> list[BgpPeering]:
-        """Return the BGPPeers that have an ASN that only `remote` has, and the address of none of its speakers."""
-        if sum(each.as_number == remote.as_number for each in self.plan.regions) > 1:
-            return []
-        addresses = {node.internal_ip for node in self.speakers(remote)}
-        peerings = (each for each in self._of(region) if each.as_number == remote.as_number)
-        return [each for each in peerings if each.peer_ip not in addresses and not each.peer_selector]
+        """Return the BGPPeers for an address in the subnets of `remote` that no node has. A router's is left alone."""
+        addresses = {node.internal_ip for node in self.inventory.registered_nodes}
+        return [
+            each
+            for each in self._of(region)
+            if each.keep_next_hop and each.as_number == remote.as_number and each.peer_ip not in addresses
+            if covers(remote.node_cidrs, each.peer_ip) and not covers(region.node_cidrs, each.peer_ip)
+        ]
 
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
         """If the other end has a TCP MD5 password, refer to the Secret that this cluster's other BGPPeers use."""

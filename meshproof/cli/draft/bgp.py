@@ -37,6 +37,7 @@ def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
     for survey in reversed(unnumbered):  # the first can keep the default
         used = [other.region["as_number"].value for other, _ in speakers]
         if used.count(DEFAULT_AS) > 1:
+            used += (each.as_number for _, other in speakers for each in other.peerings)  # such as those of routers
             free = DEFAULT_AS + [other for other, _ in speakers].index(survey)
             _assume_as_number(survey, next(each for each in count(free) if each not in used), "a free private ASN")
 
@@ -66,13 +67,13 @@ def _complete_reflectors(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
-    """Services are meant to be routed once a cluster advertises its CIDR, or relies on that of another."""
+    """Services are meant to be routed once half of the clusters advertise their CIDR, or one relies on another's."""
     surveys = [survey for survey, _ in speakers]
     pairs = [(one.used.get(SERVICES, ()), other.used.get(SERVICES, ())) for one, other in combinations(surveys, 2)]
     if any(overlaps(one, *other) for one, other in pairs):
         return
     silent = [survey for survey in surveys if not survey.cni["services_routed"].value]
-    if len(silent) == len(surveys) and not any(_uses_remote_services(each, surveys) for each in surveys):
+    if 2 * len(silent) > len(surveys) and not any(_uses_remote_services(each, surveys) for each in surveys):
         return
     for survey in silent:
         survey.cni["services_routed"] = assumed(True, "the mesh is prepared for routed Service CIDRs")

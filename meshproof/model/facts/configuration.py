@@ -25,6 +25,7 @@ class MeshIdentity:
         has_bgp_configuration: whether Calico's BGPConfiguration `default` exists.
         has_default_as: nothing sets `as_number`, so it is Calico's default.
         api_version: that in which the cluster serves Calico's objects.
+        incomplete_fields: Calico's lists that a patch must not replace: they have IPv6 entries, or are overridden.
     """
 
     region: str
@@ -41,6 +42,7 @@ class MeshIdentity:
     has_bgp_configuration: bool = True
     has_default_as: bool = False
     api_version: str = CALICO_API
+    incomplete_fields: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -95,6 +95,10 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     sources = override.split(",") if override else felix.get("externalNodesList") or []
     if override and override.lower() == "none":  # Felix's notation for an empty value
         sources = []
+    is_incomplete = {
+        "serviceClusterIPs": any(":" in each.get("cidr", "") for each in bgp.get("serviceClusterIPs") or ()),
+        "externalNodesList": bool(override) or any(":" in each for each in sources),
+    }
     return MeshIdentity(
         region=region,
         as_number=parse_asn(bgp.get("asNumber")) or DEFAULT_AS,
@@ -104,6 +108,7 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
         accepted_tunnel_sources=_parse_cidrs(sources),
         advertised_external_cidrs=_advertised(bgp, "serviceLoadBalancerIPs", "serviceExternalIPs"),
         program_cluster_routes=bgp.get("programClusterRoutes") or "",
+        incomplete_fields=tuple(name for name in is_incomplete if is_incomplete[name]),
     )
 
 

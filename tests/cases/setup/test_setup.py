@@ -34,3 +34,26 @@ def test_the_first_cause_is_the_missing_step(recording, tmp_path, fast_python):
     assert review_setup(faults_of(profile)[recording.name], report) == (True, []), "\n".join(report["screen"])
     causes = [report["root_cause"], *report["other_causes"]]
     assert not OTHER_CNI[profile].search(" ".join(each[key] for each in causes for key in ("text", "remedy", "apply")))
+
+
+@pytest.mark.parametrize(
+    ("recording", "steps", "remedy"),
+    [
+        (
+            "from-nothing-1",
+            ["AS numbers", "remote BGPPeers", "IPPools for remote CIDRs", "firewall for the tunnel", "DNS forwarding"],
+            "Create the BGPConfiguration default of us-east-2 with `asNumber: 64513`",
+        ),
+        (
+            "from-nothing-2",
+            ["DNS forwarding"],
+            "Allow UDP and TCP 30053 from 10.0.1.0/24 and 10.2.1.0/24 to 10.1.1.0/24.",
+        ),
+    ],
+)
+def test_unconnected_clusters_get_their_steps_in_order(recording, steps, remedy, tmp_path, fast_python):
+    """All of Calico's mesh and DNS steps were undone. The second run follows the commands of the first."""
+    report = replay(Path(__file__).with_name(recording), "", tmp_path)
+
+    assert [each["step"] for each in (report["root_cause"], *report["other_causes"])] == steps
+    assert report["root_cause"]["remedy"].startswith(remedy)

@@ -1,0 +1,96 @@
+"""A printed command must not change what works, whatever else the clusters or the environment file have."""
+
+from dataclasses import replace
+
+import pytest
+
+from meshproof.model.plan import RouteReflectors
+from meshproof.model.setup import Kubectl
+from meshproof.probes.observers.calico.configuration import read_identity, read_peering
+from meshproof.reporting.compliance import _has_credential
+from tests.unit.analysis.judges import verdicts
+from tests.unit.analysis.world import healthy_world, network, remove_item, where
+
+WORLD = healthy_world(nodes=2)
+EAST, _, WEST = WORLD.plan.regions
+REFLECTOR, WORKER = (node for node in WORLD.inventory.nodes if node.region == WEST.name)
+
+
+def commands(world):
+    findings = (each for verdict in verdicts(world).values() for each in verdict.violations if each.correction)
+    printed = dict.fromkeys(command for each in findings for command in each.correction.commands)
+    return [" ".join((each.region, *each.arguments, *each.stdin.split())) for each in printed]
+
+
+def with_planned_west(**changes):
+    *others, west = WORLD.plan.regions
+    return replace(WORLD, plan=replace(WORLD.plan, regions=(*others, replace(west, **changes))))
+
+
+def without_peer():
+    return WORLD.edit("configuration", "peerings", remove_item, where(region=EAST.name, as_number=WEST.as_number))
+
+
+@pytest.mark.parametrize(
+    "mistake", [{"as_number": 64541}, {"route_reflectors": RouteReflectors(nodes=(WORKER.name,))}], ids=str
+)
+def test_a_mistake_in_the_file_brings_no_command_for_a_working_mesh(mistake):
+    assert commands(with_planned_west(**mistake)) == []
+
+
+@pytest.mark.parametrize("address", ["10.0.1.1", "fd00::10"])
+def test_another_peer_with_the_remote_asn_is_left_alone(address):
+    spec = {"peerIP": address, "asNumber": WEST.as_number, "keepOriginalNextHop": True}
+    other = read_peering(EAST.name, {"metadata": {"name": "router"}, "spec": spec})
+
+    (command,) = commands(without_peer().add("configuration", "peerings", other))
+
+    assert command.startswith(f"{EAST.name} create")
+    assert f"peerIP: {REFLECTOR.internal_ip} asNumber: {WEST.as_number} keepOriginalNextHop: true" in command
+
+
+def test_a_reflector_gets_its_clients_before_it_leaves_the_node_mesh():
+    world = WORLD.edit("configuration", "node_overrides", remove_item, where(region=WEST.name))
+    world = world.edit(
+        "configuration",
+        "peerings",
+        lambda each: replace(each, peer_selector="rack == 'b'"),
+        lambda each: each.region == WEST.name and each.peer_selector,
+    )
+
+    peering, annotation = commands(world)
+
+    assert "peerSelector: route-reflector == 'true'" in peering
+    assert annotation.startswith(f"{WEST.name} annotate node {REFLECTOR.name}")
+
+
+def test_a_pool_that_is_wider_than_the_remote_cidr_is_not_patched():
+    widen = lambda each: replace(each, cidr=network("172.16.0.0/12"), nat_outgoing=True)  # noqa: E731
+    world = WORLD.edit("addressing", "pools", widen, where(region=EAST.name, cidr=WEST.service_cidr))
+    assert commands(world) == []
+
+
+@pytest.mark.parametrize(
+    ("field", "bgp", "felix", "environment"),
+    [
+        ("serviceClusterIPs", {"serviceClusterIPs": [{"cidr": "fd00:96::/108"}]}, {}, {}),
+        ("externalNodesList", {}, {"externalNodesList": ["fd00::/64"]}, {}),
+        ("externalNodesList", {}, {}, {"FELIX_EXTERNALNODESCIDRLIST": "none"}),
+    ],
+)
+def test_a_list_is_replaced_only_if_all_of_it_is_known(field, bgp, felix, environment):
+    def printed(identity):
+        world = WORLD.edit("configuration", "identities", lambda _: identity, where(region=WEST.name))
+        return [each for each in commands(world) if field in each]
+
+    assert printed(read_identity(WEST.name, {}, {}, {}))
+    assert printed(read_identity(WEST.name, bgp, felix, environment)) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "is_withheld"),
+    [("credentials coredns correct-horse", True), ("credentials REDACTED", True), ("endpoint 10.0.0.1", False)],
+)
+def test_a_corefile_with_a_credential_is_not_printed(line, is_withheld):
+    patch = f'{{"data": {{"Corefile": "example.org {{\\n  etcd {{\\n    {line}\\n  }}\\n}}\\n"}}}}'
+    assert _has_credential(Kubectl(EAST.name, ("patch", "configmap", "coredns", "-p", patch))) is is_withheld
