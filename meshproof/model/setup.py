@@ -34,6 +34,11 @@ class SetupStep(str, Enum):
         """Its index, earliest first."""
         return list(SetupStep).index(self)
 
+    @property
+    def shares_identities(self) -> bool:
+        """Whether it is a step of Cluster Mesh, without which policy does not know the new pods of other clusters."""
+        return SetupStep.CLUSTER_IDS.position <= self.position <= SetupStep.MESH_CONNECTIONS.position
+
 
 @dataclass(frozen=True)
 class Kubectl:

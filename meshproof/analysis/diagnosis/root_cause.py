@@ -438,7 +438,7 @@ def _explains(cause: Violation, effect: Violation) -> bool:
         return effect.symptom_of in _broken_by(cause.requirement) and not _is_elsewhere(cause, effect)
     if _directly_linked(effect, cause):
         return False
-    if _directly_linked(cause, effect):
+    if _directly_linked(cause, effect) or _hides_new_pods(cause, effect):
         return True
     is_below = cause.is_read or cause.layer_index < effect.layer_index
     return is_below and effect.requirement.id in cause.requirement.higher_layer_effects
@@ -474,13 +474,22 @@ def _depends_on(effect: Violation, down: Violation) -> bool:
         return effect.effects != () and effect.state is None and _overlaps(down, effect)
     if not _may_affect(down, effect):
         return False
-    if down.requirement.id == _CNI and effect.requirement.layer is Layer.POLICY and effect.requirement.symptom_of:
-        return True  # without it, policy does not learn of a new pod
+    if _hides_new_pods(down, effect):
+        return True
     if effect.requirement.id == _UNMATCHED_SELECTOR:
         return True  # a pod without an address is no endpoint
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
     return not links.isdisjoint(_broken_by(down.requirement))
+
+
+def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
+    """Return whether `cause` keeps policy from learning of new pods. The probes between other pods can still pass."""
+    if effect.requirement.layer is not Layer.POLICY or not effect.requirement.symptom_of:
+        return False
+    if cause.is_down:
+        return cause.requirement.id == _CNI
+    return bool(cause.step and cause.step.shares_identities) and effect.layer is None
 
 
 def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
@@ -500,6 +509,7 @@ def _prevents_verdict(cause: Violation, undecided: Violation) -> bool:
     """Return whether a violation can explain why another requirement is inconclusive."""
     source, target = cause.requirement, undecided.requirement
     linked = not _broken_by(source).isdisjoint((target.id, *target.depends_on))
+    linked |= not cause.is_down and _hides_new_pods(cause, undecided)
     linked |= cause.is_down and bool(undecided.regions) and undecided.regions <= cause.regions
     return linked and source.id != target.id and _may_affect(cause, undecided)
 
