@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshproof.analysis.certificate_names import planned_sans
+from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults.expectations import SQL_WRITES, ids
 from meshproof.lab.faults.model import Control, Delete, Fault, Step

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import Any
 
-from meshproof.analysis.underlay.firewall_rules import ALL_TRAFFIC
+from meshproof.analysis.firewall_rules import ALL_TRAFFIC
 from meshproof.lab.faults.model import Control, FaultError, Step
 from meshproof.lab.faults.steps.cloud import add_rule
 from meshproof.lab.network.cloud import TCP, UDP

@@ -15,9 +15,9 @@ from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
+from meshproof.analysis.firewall_rules import MAX_RULES, tunnel_traffic
 from meshproof.analysis.service.state import DatabaseState, database_state, state_of_pods
 from meshproof.analysis.trace import places_of
-from meshproof.analysis.underlay.firewall_rules import MAX_RULES, tunnel_traffic
 from meshproof.kube.redaction import MASK, redact
 from meshproof.logs import ignore_errors
 from meshproof.model.catalogue import FILE, Requirement

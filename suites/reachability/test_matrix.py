@@ -16,10 +16,10 @@ from meshproof import (
     gap_findings,
     requirement,
 )
+from meshproof.analysis.firewall_rules import tunnel_traffic
 from meshproof.analysis.reachability.matrix import MatrixView, check_source_preserved
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.analysis.underlay.firewall_rules import tunnel_traffic
 from meshproof.concurrency import map_concurrently
 from meshproof.model.facts import Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.formatting import grouped, missing_pair_gaps, qualify_name

@@ -7,7 +7,7 @@ same region.
 from collections.abc import Iterable, Iterator
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.certificate_names import chains_to
+from meshproof.analysis.formation.certificate_names import chains_to
 from meshproof.analysis.formation.connections import client_regions, closed_port_gap
 from meshproof.analysis.formation.members import database_of
 from meshproof.model.facts import (

@@ -6,8 +6,8 @@ from dataclasses import replace
 from datetime import timedelta
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
 from meshproof.analysis.certificate_renewal import min_leaf_validity
+from meshproof.analysis.formation.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
 from meshproof.analysis.formation.connections import client_regions, closed_port_gap
 from meshproof.analysis.formation.corrections import create_node_command
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members

@@ -6,7 +6,7 @@ The lab's database has neither a join list nor `cockroach init`; tests/cases/tes
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.certificate_names import planned_sans
+from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.analysis.formation.members import database_of
 from meshproof.lab.faults import discover_faults, tls
 from meshproof.lab.faults.model import Control, Delete, Fault

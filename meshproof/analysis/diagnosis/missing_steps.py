@@ -12,9 +12,9 @@ from itertools import combinations
 from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
+from meshproof.analysis.firewall_rules import ALL_TRAFFIC, BGP, allow_rules, tunnel_traffic
 from meshproof.analysis.routing.bgp import is_unanswered
 from meshproof.analysis.trace import Hop
-from meshproof.analysis.underlay.firewall_rules import ALL_TRAFFIC, BGP, allow_rules, tunnel_traffic
 from meshproof.analysis.underlay.nodes import UNFILTERED
 from meshproof.model.facts import (
     BgpSession,

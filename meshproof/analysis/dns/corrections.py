@@ -23,9 +23,9 @@ from meshproof.analysis.dns.stub_zones import (
     server_block,
 )
 from meshproof.analysis.dns.zones import domain_owner, zone_namespace
+from meshproof.analysis.firewall_rules import allow_rules
 from meshproof.analysis.kubectl import create_object, patch_object
 from meshproof.analysis.parsers.corefile import Position
-from meshproof.analysis.underlay.firewall_rules import allow_rules
 from meshproof.model.facts import Dns, DnsConfiguration, DnsFrontend, ProbeProtocol
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Iterable
 from dataclasses import replace
 
-from meshproof.analysis.certificate_names import planned_sans
+from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.analysis.formation.members import database_of, expected_members
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, PROGRAM, expanded_start
 from meshproof.model.availability import Down, State

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from meshproof.analysis.underlay.firewall_rules import allow_rules
+from meshproof.analysis.firewall_rules import allow_rules
 from meshproof.model.facts import DatastoreProbe, Federation, Inventory, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT
 from meshproof.model.fleet import Fleet

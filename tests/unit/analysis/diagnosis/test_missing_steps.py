@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from meshproof.analysis.diagnosis.missing_steps import RegionTraffic
-from meshproof.analysis.underlay.firewall_rules import allow_rules
+from meshproof.analysis.firewall_rules import allow_rules
 from meshproof.model.facts import Routing, Underlay
 from meshproof.model.plan import Cni, Encapsulation
 from meshproof.model.setup import SetupStep

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from meshproof.analysis.certificate_names import chains_to, matches_hostname
+from meshproof.analysis.formation.certificate_names import chains_to, matches_hostname
 from meshproof.model.facts import DatabasePort, Gap, LoginKind, Workloads
 from meshproof.model.verdict import Outcome
 from meshproof.suites.tls.test_authentication import (

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from ipaddress import IPv4Address
 
-from meshproof.analysis.certificate_names import planned_sans
+from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.model.facts import (
     Certificate,
     DatabasePort,
