@@ -481,7 +481,9 @@ class _SessionIndex:
         remote = self._topology.configuration.identity(peer.region)
         if not wrong or (remote and remote.as_number != planned):  # the BGPPeer may be right, and the plan wrong
             return replace(fault, cause=cause, remedy=_WRONG_AS_REMEDY)
-        commands = tuple(command for each in wrong for command in self._topology.patch(each, {"asNumber": planned}))
+        commands = tuple(
+            command for each in wrong for command in self._topology.patch_command(each, {"asNumber": planned})
+        )
         return replace(
             fault,
             cause=cause,

@@ -88,14 +88,14 @@ class Peerings:
         stale = self._stale(region, remote)
         commands: list[Kubectl] = []
         for peering, node in zip(stale, unpeered, strict=False):
-            commands += self.patch(peering, {"peerIP": str(node.internal_ip)})
+            commands += self.patch_command(peering, {"peerIP": str(node.internal_ip)})
         selector = speaker_selector(region, self.speakers(region))
         for node in unpeered[len(stale) :]:
             spec = remote_peer_spec(selector, node.internal_ip, remote) | self._password(region, remote)
             commands += self._create(region, f"{remote.name}-{node.name}", spec)
         return Correction(SetupStep.BGP_PEERS, tuple(commands))
 
-    def patch(self, peering: BgpPeering, spec: Spec) -> tuple[Kubectl, ...]:
+    def patch_command(self, peering: BgpPeering, spec: Spec) -> tuple[Kubectl, ...]:
         """Return the command that sets some fields of a BGPPeer."""
         identity = self.configuration.identity(peering.region)
         return (patch_calico_object(identity, "BGPPeer", peering.name, spec),) if identity else ()

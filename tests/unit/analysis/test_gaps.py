@@ -246,11 +246,11 @@ def test_sessions_without_reflector_are_inconclusive():
     assert {requirement for requirement, outcome in results.items() if outcome is Outcome.VIOLATED} == {
         "NET-ROUTE-003",
         "NET-ROUTE-004",
-        "NET-ROUTE-007",
         "MESH-CP-015",
     }
     assert results["NET-ROUTE-005"] is Outcome.INCONCLUSIVE
     assert results["NET-ROUTE-006"] is Outcome.INCONCLUSIVE
+    assert results["NET-ROUTE-007"] is Outcome.INCONCLUSIVE, "the BGPPeers are right once the label is set"
 
 
 @pytest.mark.parametrize(

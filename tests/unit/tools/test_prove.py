@@ -118,6 +118,11 @@ def test_replaces_a_damaged_lab_and_skips_an_unhealthy_kind(tmp_path, monkeypatc
     monkeypatch.setattr(prove.state, "all_labs", list)
     keys = [(AZURE, "z"), *((AWS, name) for name in "abc")]
     record = ProofRecord(tmp_path, keys)
-    prove.prove({key: SimpleNamespace(name=key[1], database=False) for key in keys}, record, tmp_path, narrow=False)
+    prove.prove(
+        {key: SimpleNamespace(name=key[1], database=False, left_out=None) for key in keys},
+        record,
+        tmp_path,
+        narrow=False,
+    )
     assert events == [AZURE, "baseline", AWS, "baseline", "a", "b", AWS, "c"]
     assert record.pending == [(AZURE, "z")]

@@ -2,10 +2,10 @@
 
 import pytest
 
+from meshproof.analysis.routing.calico_objects import RECOMMENDED_REFLECTORS
 from meshproof.lab.calico.policy.objects import read_network_set, read_policy
 from meshproof.lab.calico.policy.seed import isolation_policy, objects
 from meshproof.lab.topology import aws_calico, azure_cilium
-from meshproof.provision.addons.calico import REFLECTORS
 from meshproof.provision.lab_options import PolicyPeers
 
 LAB = aws_calico("lab")
@@ -26,7 +26,7 @@ def test_network_sets_come_with_the_design_of_the_addon():
     assert [each["geography"] for each in labels if each["app"] == "cockroachdb"] == [OHIO.name, WEST.name]
     for namespace, selected in {EAST.name: True, "meshproof": False}.items():
         assert read_policy(policy).selects({"app": "cockroachdb", "projectcalico.org/namespace": namespace}) is selected
-    assert ({len(region.reflectors) for region in lab.regions}, lab.plan.waivers) == ({REFLECTORS}, ())
+    assert ({len(region.reflectors) for region in lab.regions}, lab.plan.waivers) == ({RECOMMENDED_REFLECTORS}, ())
 
 
 def test_network_sets_require_calico():
