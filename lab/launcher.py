@@ -111,15 +111,16 @@ def launch(
     return Lab(folder, state)
 
 
-def await_stage(lab: Lab, stage: Stage, *, timeout: timedelta = START_TIMEOUT, progress: Progress) -> None:
+def await_stage(lab: Lab, stage: Stage, *, progress: Progress) -> None:
     """Wait until the lab reaches a stage. Raises ProvisionError if it exits first or the timeout expires."""
-    deadline = time.monotonic() + timeout.total_seconds()
     reported = 0
     try:
         pidfd = pidfd_open(lab.state.process.pid)
     except ProcessLookupError:
         raise _exit_error(lab) from None
     try:
+        timeout = START_TIMEOUT * lab.folder.topology().slowdown
+        deadline = time.monotonic() + timeout.total_seconds()
         poller = select.poll()
         poller.register(pidfd, select.POLLIN)
         while True:

@@ -247,14 +247,15 @@ def run_script(lab: Lab, namespace: str, script: str) -> None:
     """
     where = f"{lab.state.name}: {namespace or 'management'}"
     try:
-        argv = LabAccess(lab).management_command(_in_namespace(namespace, script))
+        access = LabAccess(lab)
+        argv = access.management_command(_in_namespace(namespace, script))
         result = subprocess.run(
             argv,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             env=environment(),
-            timeout=SCRIPT_TIMEOUT.total_seconds(),
+            timeout=SCRIPT_TIMEOUT.total_seconds() * access.topology.slowdown,
         )
     except ProvisionError as error:
         raise OutageError(error.what, where=where, observed=error.observed, remedy=error.remedy) from None

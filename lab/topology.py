@@ -4,6 +4,7 @@ The first three regions match two published environments, tigera-solutions/calic
 and cockroachlabs-field/cockroachdb-multiregion-k3s-ciliumcni-azure. Further regions continue the series.
 """
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
@@ -116,6 +117,8 @@ _RTO = timedelta(seconds=40)
 
 _REJOIN = timedelta(seconds=90)
 """The database holds only a few megabytes, so a returning member catches up quickly."""
+
+_RTT, _RTT_SPREAD = timedelta(milliseconds=25), timedelta(milliseconds=5)
 
 _EXTERNAL_NAME = "www.example.net"
 _DATABASE_CPU, _DATABASE_MEMORY, _DATABASE_STORAGE = 500, 1 << 30, 1 << 30
@@ -252,6 +255,7 @@ class LabTopology:
         real_cni: whether the add-on stage installs Calico or Cilium instead of its stand-in.
         wide_area: whether the peerings have delay and several paths, and AWS nodes jumbo frames.
         database_pods: the stand-in's members in each region, if not the default of one.
+        slowdown: the factor for the budgets and timeouts that depend on the host's speed; see `runtime.speed`.
     """
 
     profile: str
@@ -266,6 +270,7 @@ class LabTopology:
     real_cni: bool = False
     wide_area: bool = False
     database_pods: int | None = None
+    slowdown: float = 1.0
 
     def __post_init__(self) -> None:
         """Raise ValueError for a number of database pods that the lab cannot run."""
@@ -336,7 +341,7 @@ class LabTopology:
                 return region
         raise KeyError(name)
 
-    def to_spec(self) -> dict[str, str | int | None]:
+    def to_spec(self) -> dict[str, str | float | None]:
         """Return the JSON parameters from which `topology_from_spec` rebuilds the topology."""
         return {
             "profile": self.profile,
@@ -350,7 +355,33 @@ class LabTopology:
             "real_cni": self.real_cni,
             "wide_area": self.wide_area,
             "database_pods": self.database_pods,
+            "slowdown": self.slowdown,
         }
+
+    @property
+    def budgets(self) -> Budgets:
+        """The limits of a healthy lab on this host.
+
+        Each wake-up on a path may wait for a core, so the tails of the RTT grow with `slowdown` too. The limits of
+        `stall`, `dns_answer` and `clock_offset` are far above such waits, and peers share the host's speed.
+        """
+        rejoin = 3 * _REJOIN if self.real_cni else _REJOIN  # real agents take minutes after a reboot
+        rtt = Budgets.rtt if self.wide_area else _RTT
+        rtt_spread = Budgets.rtt_spread if self.wide_area else _RTT_SPREAD
+        return Budgets(
+            convergence=Budgets.convergence * self.slowdown,
+            pod_ready=Budgets.pod_ready * self.slowdown,
+            dns_change=_DNS_CHANGE * self.slowdown,
+            rejoin=rejoin * self.slowdown,
+            rto=_RTO * self.slowdown,
+            rtt=rtt * self.slowdown,
+            rtt_spread=rtt_spread * self.slowdown,
+            rtt_overhead=Budgets.rtt_overhead * self.slowdown,
+            jitter=Budgets.jitter * self.slowdown,
+            # Pod traffic needs more CPU than that of nodes, which the peerings' rate limits.
+            throughput_ratio=round(Budgets.throughput_ratio / self.slowdown, 2),
+            throughput_mbps=math.ceil(Budgets.throughput_mbps / self.slowdown),
+        )
 
     @property
     def plan(self) -> Plan:
@@ -369,13 +400,7 @@ class LabTopology:
                 federation=(self.cni is Cni.CALICO_BGP and self.policy_peers is PolicyPeers.FEDERATION) or None,
             ),
             regions=tuple(region.plan for region in self.regions),
-            budgets=Budgets(
-                dns_change=_DNS_CHANGE,
-                rejoin=3 * _REJOIN if self.real_cni else _REJOIN,  # real agents take minutes after a reboot
-                rto=_RTO,
-                rtt=Budgets.rtt if self.wide_area else timedelta(milliseconds=25),
-                rtt_spread=Budgets.rtt_spread if self.wide_area else timedelta(milliseconds=5),
-            ),
+            budgets=self.budgets,
             database=DatabasePlan(
                 engine=cast(Engine, self.engine),
                 namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),
@@ -389,7 +414,7 @@ class LabTopology:
             flows=(
                 DeclaredFlow("database-to-dns", DATABASE, "service/kube-system/kube-dns", 53, "udp"),
                 DeclaredFlow("client-to-website", CLIENT, _EXTERNAL_NAME, EGRESS.port),
-                DeclaredFlow("client-to-resolver", CLIENT, str(RESOLVER), 53, latency=timedelta(milliseconds=25)),
+                DeclaredFlow("client-to-resolver", CLIENT, str(RESOLVER), 53, latency=_RTT * self.slowdown),
                 DeclaredFlow("database-to-resolver", DATABASE, str(RESOLVER), 53, expect="closed"),
                 DeclaredFlow(
                     name="others-to-database",
@@ -550,7 +575,12 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
         engine=spec["engine"],
         policy_peers=PolicyPeers(spec["policy_peers"]),
     )
-    topology = replace(topology, wide_area=bool(spec.get("wide_area")), database_pods=spec.get("database_pods"))
+    topology = replace(
+        topology,
+        wide_area=bool(spec.get("wide_area")),
+        database_pods=spec.get("database_pods"),
+        slowdown=spec.get("slowdown", 1.0),
+    )
     return with_real_cni(topology) if spec.get("real_cni") else topology
 
 

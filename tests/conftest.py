@@ -13,6 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from meshproof.fixtures.workers import usable_cpus, usable_memory
+from meshproof.lab.runtime import speed
 from tests.fork_server import fork_server
 
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab", "tests.snapshot_plugin"]
@@ -28,6 +29,7 @@ WORKER_BYTES = 1 << 30
 """The memory of a worker and of the programs that its tests start."""
 
 os.umask(0o022)  # under a stricter one, the tests of file modes would fail, or pass for the wrong reason
+speed.host_slowdown = lambda: 1.0  # no plan or fault in a test may depend on this host's speed
 
 settings.register_profile(
     "deterministic", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True

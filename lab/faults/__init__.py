@@ -55,8 +55,8 @@ def supported_faults(lab: LabTopology) -> list[Fault]:
     return [fault for fault in catalogue(lab) if lab.database or not fault.database]
 
 
-def _catalogue(profile: str) -> tuple[Fault, ...]:
-    return catalogue(TOPOLOGIES[profile]("faults"))
+def _catalogue(profile: str, slowdown: float = 1.0) -> tuple[Fault, ...]:
+    return catalogue(replace(TOPOLOGIES[profile]("faults"), slowdown=slowdown))
 
 
 def _with_same_paths(fault: Fault) -> Fault:
@@ -79,7 +79,7 @@ def discover_faults(name: str, lab: LabTopology) -> Iterator[Fault]:
         yield from module.faults(lab)
 
 
-CATALOGUES: dict[str, Callable[[], tuple[Fault, ...]]] = {
+CATALOGUES: dict[str, Callable[..., tuple[Fault, ...]]] = {
     profile: partial(_catalogue, profile) for profile in (AWS_CALICO, AZURE_CILIUM)
 }
-"""By profile, a function that returns the faults for its default lab."""
+"""By profile, a function that returns the faults for its default lab, optionally with a `slowdown`."""

@@ -119,7 +119,7 @@ class LabControl:
         except ProvisionError as error:
             raise FaultError(str(error)) from error
         # Let the child's timeout expire first, because its error names the failing check.
-        _run_command(command, "lab readiness check", None, check=True, timeout=2 * timeout)
+        _run_command(command, "lab readiness check", None, check=True, timeout=2 * timeout * self.topology.slowdown)
 
     def _call(
         self, region: str, method: str, path: str, body: object = None, tolerated: HTTPStatus | None = None

@@ -26,7 +26,6 @@ _BGP_PORT = 179
 _ASYNCHRONOUS = {"synchronous_mode": False, "synchronous_mode_strict": False}
 _PAUSED = {"pause": True}
 _PATRONI_SETTINGS = (
-    ("failover-slow", "failover takes two minutes", "DB-SURV-002", {"ttl": 120}),
     ("split-brain", "a partitioned primary keeps acknowledging writes", "DB-SURV-003", _PAUSED | _ASYNCHRONOUS),
     ("region-does-not-rejoin", "Patroni is paused, so a recovered member needs a manual start", "DB-SURV-004", _PAUSED),
     ("acknowledges-unreplicated", "writes are acknowledged before they are replicated", "DB-SURV-005", _ASYNCHRONOUS),
@@ -43,6 +42,10 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults. Those on nodes or pods are in every region, because any of them may have the primary."""
     first, second, _ = lab.regions
     plan = database_of(lab.plan)
+    ttl = round(3 * lab.budgets.rto.total_seconds())
+    yield database_fault(
+        "database-failover-slow", f"failover takes {ttl} s", "DB-SURV-002", PatchPatroniConfig({"ttl": ttl})
+    )
     for name, summary, requirement, settings in _PATRONI_SETTINGS:
         fault = database_fault(f"database-{name}", summary, requirement, PatchPatroniConfig(settings))
         yield replace(fault, options=_OPTIONS.get(name, ()))

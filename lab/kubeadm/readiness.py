@@ -57,10 +57,10 @@ def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = ST
     """Wait for the CNI on every node, and for pods, DNS and egress in every region.
 
     Raises:
-        NotReadyError: a condition does not hold at the deadline.
+        NotReadyError: a condition does not hold after `timeout` times the lab's slowdown.
         UnreadableError: an API server does not respond.
     """
-    deadline = time.monotonic() + timeout.total_seconds()
+    deadline = time.monotonic() + timeout.total_seconds() * topology.slowdown
 
     def wait_for(check: Callable[..., None], *arguments: object) -> None:
         poll(

@@ -44,6 +44,7 @@ from meshproof.lab.faults.setup import missing_steps
 from meshproof.lab.faults.steps.database_client import database_health_error
 from meshproof.lab.in_use.events import random_events
 from meshproof.lab.in_use.tenants import add_tenants
+from meshproof.lab.runtime import speed
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.tools.cause_review import (
     judge_confirm,
@@ -202,7 +203,7 @@ class SuiteRun:
 
 
 @contextmanager
-def temporary_lab(kind: LabKind, name: str = LAB_NAME) -> Iterator[str]:
+def temporary_lab(kind: LabKind, name: str = LAB_NAME, slowdown: float = 1.0) -> Iterator[str]:
     """Start a lab, yield its name once it is ready, and remove it. It also stops if this process is killed.
 
     Raises:
@@ -211,7 +212,8 @@ def temporary_lab(kind: LabKind, name: str = LAB_NAME) -> Iterator[str]:
     profile, database = kind
     folder = state.claim(name)
     try:
-        lab = launcher.launch(TOPOLOGIES[profile](name, database=database), folder, progress=NoProgress())
+        topology = replace(TOPOLOGIES[profile](name, database=database), slowdown=slowdown)
+        lab = launcher.launch(topology, folder, progress=NoProgress())
         launcher.await_stage(lab, Stage.READY, progress=NoProgress())
         yield name
     finally:
@@ -222,7 +224,8 @@ def temporary_lab(kind: LabKind, name: str = LAB_NAME) -> Iterator[str]:
 def await_database(control: LabControl) -> None:
     """Wait until the lab's database, if it has one, is healthy. Raises FaultError."""
     if control.topology.database:
-        wait_for(lambda: not database_health_error(control), DATABASE_TIMEOUT, "the database to be healthy")
+        timeout = DATABASE_TIMEOUT * control.topology.slowdown
+        wait_for(lambda: not database_health_error(control), timeout, "the database to be healthy")
 
 
 class TrialLab:
@@ -314,9 +317,8 @@ class TrialLab:
                 start_new_session=True,
             )
             try:
-                wait_for(
-                    lambda: process.poll() is not None or not self._lab.state.process.alive, SUITE_TIMEOUT, "pytest"
-                )
+                timeout = SUITE_TIMEOUT * self._topology.slowdown
+                wait_for(lambda: process.poll() is not None or not self._lab.state.process.alive, timeout, "pytest")
             finally:
                 if self._outlives_run:
                     process.send_signal(signal.SIGINT)  # it ends its outage and deletes its probe pods
@@ -573,7 +575,7 @@ def prove(
         needs_baseline = not (narrow or queue[0].left_out)  # these run `init` themselves, and end with a pass
         try:
             while queue:
-                with temporary_lab(kind) as name:
+                with temporary_lab(kind, slowdown=speed.host_slowdown()) as name:
                     lab = TrialLab(name, scratch, record.folder / EVIDENCE, narrow=narrow, seed=seed)
                     if seed is not None:
                         add_tenants(lab.control)
@@ -651,7 +653,8 @@ def _select_faults(options: argparse.Namespace) -> Faults:
         lab = LabAccess(state.find_lab(options.lab)).topology
         selected = [(lab.profile, fault) for fault in supported_faults(lab)]
     else:
-        selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
+        profiles, slowdown = options.profile or CATALOGUES, speed.host_slowdown()
+        selected = [(profile, fault) for profile in profiles for fault in CATALOGUES[profile](slowdown)]
     if options.incidents:  # only the table is sampled; the other faults can be named
         table = [(each.profile, fault) for each in _labs(options) for fault in incidents(each)]
         selected += [(each.profile, fault) for each in _labs(options) for fault in unready_by_network(each)]

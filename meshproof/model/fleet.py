@@ -15,6 +15,9 @@ DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
 DEFAULT_FULL_MESH_LIMIT = 100_000
 """Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
 
+SCALED_BUDGETS = "budgets"
+"""The component in `Fleet.stand_ins` whose text says how a lab scaled its budgets for a slow host."""
+
 LAB_LABEL = "meshproof/lab"
 """On every node of a lab, with the name of the lab. It tells a run that attaches to one how to reach its nodes."""
 

@@ -27,13 +27,15 @@ from meshproof.lab.launcher import (
     select_cni,
 )
 from meshproof.lab.network import cloud_facts
+from meshproof.lab.runtime import speed
 from meshproof.lab.runtime.kernel import supports_tcp_md5
 from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.topology import TOPOLOGIES, LabTopology
 from meshproof.model.facts import POSTGRESQL, CloudNetworks, Gap
-from meshproof.model.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from meshproof.model.plan import Cni, Encapsulation
+from meshproof.model.fleet import SCALED_BUDGETS, Capability, ClusterHandle, Fleet, OutageMode
+from meshproof.model.plan import Budgets, Cni, Encapsulation
+from meshproof.model.section import keys
 from meshproof.model.suggestions import did_you_mean
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.model import Environment
@@ -92,7 +94,7 @@ class LabProvider:
                 for region in environment.regions
             ),
             capabilities=_capabilities(profile, topology, environment),
-            stand_ins=_stand_ins(lab, profile, topology),
+            stand_ins=(*_stand_ins(lab, profile, topology), *scaling_note(topology, environment.budgets)),
             state_dir=str(lab.folder.path),
             probe_image=environment.probes.image,
             probe_namespace=environment.probes.namespace,
@@ -122,7 +124,7 @@ class LabProvider:
             state.delete_directory(folder)
             raise
         detach(lab)
-        return load_environment(lab.folder.environment)
+        return replace(load_environment(lab.folder.environment), budgets=environment.budgets)
 
     def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
         """Wait until BGP sessions, routes, pods and DNS have converged once.
@@ -231,6 +233,14 @@ def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple
     )
 
 
+def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, str], ...]:
+    """Return an entry of `Fleet.stand_ins` that names those of a run's budgets which the lab scaled, if any."""
+    scaled, unscaled = topology.budgets, replace(topology, slowdown=1.0).budgets
+    names = [key for key in keys(Budgets) if getattr(budgets, key) == getattr(scaled, key) != getattr(unscaled, key)]
+    text = f"scaled by {topology.slowdown:g} for this host's speed: {', '.join(names)}"
+    return ((SCALED_BUDGETS, text),) if names else ()
+
+
 def _capabilities(profile: Profile, topology: LabTopology, environment: Environment) -> frozenset[Capability]:
     conditions = {
         Capability.FEDERATION: topology.policy_peers is not PolicyPeers.NETWORK_SETS,
@@ -283,7 +293,11 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             where=f"{environment.name}: database.engine",
             remedy=f'set ${IMAGES_VARIABLE} (see "Use the lab" in the manual), or use the engine {POSTGRESQL}',
         )
-    return select_cni(topology)
+    return _on_this_host(topology)
+
+
+def _on_this_host(topology: LabTopology) -> LabTopology:
+    return replace(select_cni(topology), slowdown=speed.host_slowdown())
 
 
 def _lab(fleet: Fleet) -> state.Lab:
@@ -309,7 +323,7 @@ def lab_environment(
     nodes: int | None = None,
     pods: int = 1,
 ) -> Environment:
-    """Return the environment of a lab that has not been started.
+    """Return the environment of a lab that has not been started, with the budgets for this host.
 
     `nodes` is per region and includes the control plane; None selects the profile's default. `pods` is the number of
     sample workload pods per node.
@@ -322,4 +336,4 @@ def lab_environment(
         topology = TOPOLOGIES[profile](name, regions=regions, pods=pods, engine=database_engine(profile), **size)
     except ValueError as error:
         raise EnvironmentSpecError(str(error), where=f"lab:{profile}") from None
-    return Environment.from_plan(select_cni(topology).plan, provider=LabSettings(kind="lab", pods=pods))
+    return Environment.from_plan(_on_this_host(topology).plan, provider=LabSettings(kind="lab", pods=pods))

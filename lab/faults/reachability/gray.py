@@ -168,22 +168,23 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     tunnel = tunnel_of(lab)
     slow, jittery = second.nodes[1], third.nodes[0]
+    small_ms, large_ms = 12 * lab.slowdown, 40 * lab.slowdown  # they grow with the budgets
     yield Fault(
         name="delay-on-one-node",
-        summary=f"the tunnels of {slow.ref} add 12 ms, which is within the budget but far above its peers",
+        summary=f"the tunnels of {slow.ref} add {small_ms:g} ms, which is within the budget but far above its peers",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-017",
-        steps=(TunRelay(slow, f"iif lo {tunnel.selector}", delay=timedelta(milliseconds=12)),),
+        steps=(TunRelay(slow, f"iif lo {tunnel.selector}", delay=timedelta(milliseconds=small_ms)),),
         follows=frozenset({"NET-POD-018", "NET-POD-019"}),
         place=slow.ref,
     )
     yield Fault(
         name="delay-between-regions",
-        summary=f"all traffic from {first.name} to {third.name} takes 40 ms longer",
+        summary=f"all traffic from {first.name} to {third.name} takes {large_ms:g} ms longer",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-017",
         steps=tuple(
-            TunRelay(node, f"iif lo to {third.plan.node_cidr}", delay=timedelta(milliseconds=40))
+            TunRelay(node, f"iif lo to {third.plan.node_cidr}", delay=timedelta(milliseconds=large_ms))
             for node in first.nodes
         ),
         follows=_THROUGHPUT | {"NET-POD-012", "NET-POD-018", "NET-UNDR-011"},
@@ -191,10 +192,10 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
     )
     yield Fault(
         name="jitter-on-one-link",
-        summary=f"the tunnels from {jittery.ref} to {second.name} add 0 to 40 ms at random",
+        summary=f"the tunnels from {jittery.ref} to {second.name} add 0 to {large_ms:g} ms at random",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-018",
-        steps=(TunRelay(jittery, tunnel.selector_to(second), jitter=timedelta(milliseconds=40)),),
+        steps=(TunRelay(jittery, tunnel.selector_to(second), jitter=timedelta(milliseconds=large_ms)),),
         follows=frozenset({"NET-POD-015", "NET-POD-017", "NET-POD-019"}),
         place=f"{jittery.ref} <-> {second.name}",
     )
@@ -208,7 +209,8 @@ def _shaping(lab: LabTopology) -> Iterator[Fault]:
     # the relay that stands in for a missing IP-in-IP module carries about 50.
     if lab.cni is not Cni.CALICO_BGP:
         place = f"any node -> {control_plane.ref}"
-        limits.append(("downlink-shaped", router_location(third), control_plane.alias, "20mbit", place))
+        rate = f"{2 * lab.budgets.throughput_mbps}mbit"
+        limits.append(("downlink-shaped", router_location(third), control_plane.alias, rate, place))
     for name, location, device, rate, place in limits:
         yield Fault(
             name=name,
@@ -420,13 +422,13 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
         database=True,
         place=f"{a.ref} -> {b.ref}",
     )
-    tunnel = tunnel_of(lab).device
+    tunnel, delay_ms = tunnel_of(lab).device, 15 * lab.slowdown
     yield Fault(
         name="delay-on-sql-port",
-        summary=f"{b.ref} delays the packets from other nodes to port {sql} by 15 ms",
+        summary=f"{b.ref} delays the packets from other nodes to port {sql} by {delay_ms:g} ms",
         layer=Layer.POLICY,
         requirement="NET-POD-022",
-        steps=(TunRelay(b, f"iif {tunnel} ipproto tcp dport {sql}", delay=timedelta(milliseconds=15)),),
+        steps=(TunRelay(b, f"iif {tunnel} ipproto tcp dport {sql}", delay=timedelta(milliseconds=delay_ms)),),
         database=True,
         place=f"any node -> {b.ref}",
     )

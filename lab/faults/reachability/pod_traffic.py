@@ -77,13 +77,16 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         # The fewest other checks depend on the last node of a middle region.
         steps=(FillEndpointMap(remote),),
     )
+    delay_ms = 20 * lab.slowdown  # it grows with the budget
     yield Fault(
         name="slow-tunnel",
-        summary=f"tunnels from {first.name} to {second.name} add 20 ms of latency over the underlay",
+        summary=f"tunnels from {first.name} to {second.name} add {delay_ms:g} ms of latency over the underlay",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-012",
-        steps=tuple(TunRelay(each, tunnel.selector_to(second), timedelta(milliseconds=20)) for each in first.nodes),
-        confirm=_rtt_exceeds(neighbour, second.nodes[0], milliseconds=15),
+        steps=tuple(
+            TunRelay(each, tunnel.selector_to(second), timedelta(milliseconds=delay_ms)) for each in first.nodes
+        ),
+        confirm=_rtt_exceeds(neighbour, second.nodes[0], milliseconds=0.75 * delay_ms),
         follows=frozenset({"NET-POD-013"}),
     )
     yield Fault(
@@ -96,7 +99,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     )
 
 
-def _rtt_exceeds(source: LabNode, target: LabNode, milliseconds: int) -> Confirm:
+def _rtt_exceeds(source: LabNode, target: LabNode, milliseconds: float) -> Confirm:
     """Confirm the round-trip time through the tunnel."""
     ping = ("ping", "-c", "1", "-W", "1", "-I", str(source.tunnel_address), str(target.tunnel_address))
 

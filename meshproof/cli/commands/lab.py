@@ -215,6 +215,7 @@ def _control(name: str) -> Iterator["LabControl"]:
 
 def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
     from meshproof.lab.launcher import database_engine, select_cni
+    from meshproof.lab.runtime import speed
 
     profile = DEFAULT_LAB_PROFILE if spec == LAB else spec.removeprefix(f"{LAB}:")
     if profile not in TOPOLOGIES:
@@ -235,7 +236,8 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
         if options["pull"]:
             _pull(build())
         topology = build(engine=database_engine(profile))
-        return select_cni(replace(topology, wide_area=options["wide_area"], database_pods=options["database_pods"]))
+        topology = replace(topology, wide_area=options["wide_area"], database_pods=options["database_pods"])
+        return replace(select_cni(topology), slowdown=speed.host_slowdown())
     except ValueError as error:
         raise ProvisionError(str(error), where=f"lab up {spec}") from None
 

@@ -93,7 +93,7 @@ def test_replaces_a_damaged_lab_and_skips_an_unhealthy_kind(tmp_path, monkeypatc
     events = []
 
     @contextmanager
-    def temporary_lab(kind):
+    def temporary_lab(kind, slowdown):
         events.append(kind[0])
         yield kind[0]
 

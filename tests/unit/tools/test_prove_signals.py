@@ -35,7 +35,8 @@ class Step:
 faults = [Fault(name, "", Layer.POLICY, "NET-POD-002", (Step(),)) for name in "ab"]
 topology = TOPOLOGIES["aws-calico"]("test")
 launcher.launch, launcher.await_stage = launch, lambda *_, **__: None
-prove.CATALOGUES, prove.supported_faults = {"aws-calico": lambda: faults}, lambda _lab: faults
+prove.CATALOGUES, prove.supported_faults = {"aws-calico": lambda _slowdown: faults}, lambda _lab: faults
+prove.speed.host_slowdown = lambda: 1.0
 prove.LabAccess = lambda _lab: SimpleNamespace(topology=topology)
 prove.LabControl = lambda name: SimpleNamespace(
     topology=topology, folder=state.find_lab(name).folder, wait_healthy=lambda _timeout: None

@@ -1,0 +1,45 @@
+"""Measure how much slower this host is than the one for which the lab's budgets and timeouts were chosen.
+
+The workload has nothing to do with a lab, and is timed before one starts: a broken lab cannot loosen its own budgets.
+"""
+
+import time
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from statistics import median
+
+REFERENCE_S = 0.135
+"""The duration of one round on two idle cores of a 2 GHz Xeon."""
+
+MAX_SLOWDOWN = 4.0
+"""Beyond this, the throughput budgets would come too close to the rates of the planted faults."""
+
+_CORES = 2
+"""What a lab needs. With fewer, or with a lower CPU quota, a round takes longer."""
+
+_ROUNDS = 5
+
+
+@cache
+def host_slowdown() -> float:
+    """Return the factor of `slowdown_of` for this host. It is measured once for each process, in about a second."""
+    return slowdown_of(time_rounds())
+
+
+def time_rounds() -> list[float]:
+    """Return the seconds that each round takes to compress 1 MB on every core, by the clock that counts stolen time."""
+    data = " ".join(str(number * number) for number in range(100_000)).encode()
+    seconds = []
+    with ThreadPoolExecutor(_CORES) as pool:
+        for _ in range(_ROUNDS):
+            start = time.monotonic()
+            list(pool.map(zlib.compress, [data] * _CORES))  # zlib releases the GIL
+            seconds.append(time.monotonic() - start)
+    return seconds
+
+
+def slowdown_of(seconds: list[float]) -> float:
+    """Return a factor from 1 to `MAX_SLOWDOWN`, in steps of 0.5 so that the runs on one host have the same budgets."""
+    factor = round(2 * median(seconds) / REFERENCE_S) / 2
+    return min(max(1.0, factor), MAX_SLOWDOWN)
