@@ -29,6 +29,12 @@ GATE_EXIT_CODES = (0, 1, 11)
 COMMAND_TIMEOUT = timedelta(minutes=30)
 CLEANUP_TIMEOUT = timedelta(seconds=30)
 
+WITH_PEAK = (
+    "import atexit, runpy, sys; atexit.register(lambda: print(open('/proc/self/status').read()));"
+    "runpy.run_module(sys.argv.pop(1), run_name='__main__')"
+)
+"""A script that runs a module and prints its VmHWM. ru_maxrss includes the parent's memory from before the exec."""
+
 
 class BenchError(Exception):
     """A measurement failed."""
@@ -47,6 +53,11 @@ class Timing:
     wall_s: float
     cpu_s: float
     machine_cpu_s: float
+
+    @property
+    def peak_mb(self) -> float:
+        """The peak memory of a command that ran under `WITH_PEAK`."""
+        return int(self.output.rpartition("VmHWM:")[2].split()[0]) / 1000
 
 
 @dataclass(frozen=True)

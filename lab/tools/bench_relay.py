@@ -1,19 +1,12 @@
-"""Add a round-trip time between the runner and a lab's API servers, with a TCP relay on loopback.
+"""Add a round-trip time between the runner and an API server, with a TCP relay.
 
 Unlike netem, it needs no kernel module. It delays the handshake and the data, but does not model congestion control.
 """
 
 import asyncio
-import tempfile
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from pathlib import Path
-from urllib.parse import urlsplit
-
-import yaml
 
 ROUND_TRIP = timedelta(milliseconds=80)
 
@@ -67,29 +60,6 @@ async def _relay(
             stream.close()
 
 
-@contextmanager
-def delayed_environment(environment: Path, round_trip: timedelta = ROUND_TRIP) -> Iterator[Path]:
-    """Yield a copy of a running lab's environment file in which the API servers are `round_trip` away."""
-    document = yaml.safe_load(environment.read_text())
-    kubeconfig = yaml.safe_load(Path(document["kubeconfig"]).read_text())
-    with asyncio.Runner() as runner, tempfile.TemporaryDirectory(prefix="meshproof-relay-") as scratch:
-        servers = []
-        for entry in kubeconfig["clusters"]:
-            url = urlsplit(entry["cluster"]["server"])
-            relay = partial(_relay, url.hostname, url.port, round_trip.total_seconds())
-            servers.append(runner.run(asyncio.start_server(relay, "127.0.0.1", 0)))
-            entry["cluster"]["server"] = f"https://127.0.0.1:{servers[-1].sockets[0].getsockname()[1]}"
-        document["kubeconfig"] = f"{scratch}/kubeconfig"
-        Path(document["kubeconfig"]).write_text(yaml.safe_dump(kubeconfig))
-        copy = Path(scratch, environment.name)
-        copy.write_text(yaml.safe_dump(document))
-        loop = runner.get_loop()
-        thread = threading.Thread(target=loop.run_forever, name="relay")
-        thread.start()
-        try:
-            yield copy
-        finally:
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            for server in servers:
-                server.close()
+async def start_relay(host: str, port: int, target_port: int, round_trip: timedelta = ROUND_TRIP) -> asyncio.Server:
+    """Serve `port`, from which another port of the same host is `round_trip` away."""
+    return await asyncio.start_server(partial(_relay, host, target_port, round_trip.total_seconds()), host, port)

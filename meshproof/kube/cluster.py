@@ -30,7 +30,7 @@ from meshproof.kube.errors import (
     suppress_status,
 )
 from meshproof.kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, describe_command, run_to_completion
-from meshproof.kube.multiplex import MultiplexedStream
+from meshproof.kube.multiplex import KEEPALIVE_INTERVAL, MultiplexedStream
 from meshproof.kube.objects import KubeObject, ObjectList, Transform, trim
 from meshproof.kube.retries import RequestPolicy
 from meshproof.kube.transport import Transport, retry_after, status_message
@@ -110,13 +110,18 @@ class Cluster:
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
         self._streams: dict[tuple[str, str], MultiplexedStream] = {}
         self._streams_lock = threading.Lock()
+        self._stop_keepalives: threading.Event | None = None
         self._cancelled = False
 
     def close(self) -> None:
         """Close all idle connections and streams."""
         self.view.close()
-        while self._streams:
-            self._streams.popitem()[1].close()
+        with self._streams_lock:
+            if self._stop_keepalives:
+                self._stop_keepalives.set()
+            self._stop_keepalives = None
+            while self._streams:
+                self._streams.popitem()[1].close()
         self._transport.close()
 
     def cancel(self) -> None:
@@ -455,7 +460,16 @@ class Cluster:
                 if stream:
                     stream.close()
                 stream = self._streams[namespace, pod] = MultiplexedStream()
+            if self._stop_keepalives is None:
+                self._stop_keepalives = stop = threading.Event()
+                threading.Thread(target=self._send_keepalives, args=(stop,), name="keepalive", daemon=True).start()
             return stream
+
+    def _send_keepalives(self, stop: threading.Event) -> None:
+        """A new stream would cost an exec, an interpreter and another copy of the agent."""
+        while not stop.wait(KEEPALIVE_INTERVAL.total_seconds()):
+            for stream in list(self._streams.values()):
+                stream.keep_alive()
 
     @contextmanager
     def _exec_slot(self, deadline: float) -> Iterator[None]:

@@ -9,6 +9,9 @@ import re
 from collections.abc import Iterator
 
 OPEN, DATA, END = b"OPEN", b"DATA", b"END"
+KEEPALIVE = 0
+"""The channel of the multiplexer on which it returns every frame."""
+
 _HEADER = re.compile(rb"\x1e(OPEN|DATA|END) (\d+) (\d+)\n")
 
 

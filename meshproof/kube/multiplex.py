@@ -12,10 +12,14 @@ from urllib3.util import wait_for_read
 
 from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.kube.exec import OUTPUT_LIMIT, ExecResult, ExecStream, StdoutHandler, deadline_in
-from meshproof.kube.frames import DATA, END, frame, pop_frames
+from meshproof.kube.frames import DATA, END, KEEPALIVE, frame, pop_frames
 
 IDLE_TIMEOUT = timedelta(seconds=45)
-"""For reusing a stream: load balancers drop idle connections, the earliest after a minute."""
+"""For reusing a silent stream: load balancers drop idle connections, the earliest after a minute."""
+
+KEEPALIVE_INTERVAL = timedelta(seconds=15)
+KEEPALIVE_TIMEOUT = timedelta(seconds=1)
+"""For the rest of a frame that has begun to arrive, or to leave."""
 
 
 @dataclass
@@ -56,6 +60,26 @@ class MultiplexedStream:
         self._usable_until = 0
         if self._stream:
             self._stream.abort()
+
+    def keep_alive(self) -> None:
+        """Read the reply to the last keepalive, and send another. Without replies, the stream ceases to be `usable`."""
+        if not self._changed.acquire(blocking=False):
+            return  # it is in use
+        try:
+            if self._stream and self.usable and not self._responses:
+                self._exchange_keepalive(self._stream, deadline_in(KEEPALIVE_TIMEOUT))
+        except (ExecFailed, DeadlineExceeded, OSError):
+            self.close()
+        finally:
+            self._changed.release()
+
+    def _exchange_keepalive(self, stream: ExecStream, deadline: float) -> None:
+        while wait_for_read(stream, 0):  # type: ignore[arg-type]
+            stream.receive(deadline)
+            if stream.ended:
+                raise ExecFailed("the persistent command has exited")
+            self._distribute(stream.stdout)
+        stream.write(frame(DATA, KEEPALIVE), deadline)
 
     def request(
         self, connect: Callable[[], ExecStream], stdin: bytes, deadline: float, on_stdout: StdoutHandler | None

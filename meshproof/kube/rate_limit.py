@@ -1,4 +1,4 @@
-"""Limit the rate of requests to one API server."""
+"""Limit a rate, by default that of the requests to one API server."""
 
 import threading
 import time
@@ -9,20 +9,20 @@ BURST = 300
 
 
 class TokenBucket:
-    """Admits `burst` requests at once, and `rate` per second on average. Thread-safe."""
+    """Admits `burst` units at once, and `rate` per second on average. Thread-safe."""
 
-    def __init__(self, rate: float = REQUESTS_PER_SECOND, burst: int = BURST) -> None:
+    def __init__(self, rate: float = REQUESTS_PER_SECOND, burst: float = BURST) -> None:
         self._rate = rate
         self._burst = burst
         self._tokens = float(burst)
         self._updated = time.monotonic()
         self._lock = threading.Lock()
 
-    def acquire(self) -> None:
-        """Wait until a request may be sent. Callers are served in order."""
+    def acquire(self, units: float = 1) -> None:
+        """Wait until that many requests or bytes may be sent. Callers are served in order."""
         with self._lock:
             now = max(time.monotonic(), self._updated)
-            self._tokens = min(self._burst, self._tokens + (now - self._updated) * self._rate) - 1
+            self._tokens = min(self._burst, self._tokens + (now - self._updated) * self._rate) - units
             self._updated = now
             delay = -self._tokens / self._rate
         if delay > 0:

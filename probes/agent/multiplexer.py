@@ -13,7 +13,7 @@ import socket
 import sys
 from typing import Any
 
-from meshproof.kube.frames import DATA, END, frame, pop_frames
+from meshproof.kube.frames import DATA, END, KEEPALIVE, frame, pop_frames
 from meshproof.probes.agent.run import main
 
 IDLE_MS = 900_000
@@ -65,6 +65,8 @@ class Multiplexer:
         data = os.read(0, CHUNK)
         self.received += data
         for _, request, payload in pop_frames(self.received):
+            if request == KEEPALIVE:
+                self.unsent[1] += frame(DATA, KEEPALIVE)
             if request > self.last_id:
                 self.fork(request)
             if request in self.descriptors:

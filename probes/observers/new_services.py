@@ -15,7 +15,7 @@ from ipaddress import IPv4Address
 from tenacity import wait_exponential
 
 from meshproof.concurrency import map_concurrently
-from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster, KubeObject
+from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import DnsServer, Gap, ProbeOutcome, ServicePropagation
 from meshproof.model.plan import Plan
@@ -23,7 +23,7 @@ from meshproof.polling import poll
 from meshproof.probes.messages import BatchSpec, DnsAnswer
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
-from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.clusters import MAX_ACTIVE_AGENTS, Clusters
 from meshproof.probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
 from meshproof.probes.runtime.permissions import RbacRule, RbacScope
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
@@ -136,7 +136,7 @@ def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
     pending = list(followers)
 
     def poll_pending() -> bool:
-        results = map_concurrently(advance, pending, limit=MAX_CONCURRENT_EXECS)
+        results = map_concurrently(advance, pending, limit=MAX_ACTIVE_AGENTS)
         pending[:] = [follower for follower, finished in results if not finished]
         return not pending
 

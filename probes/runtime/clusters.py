@@ -23,9 +23,14 @@ from meshproof.model.facts import CloudNetworks, Gap, Policies, ReachabilityMatr
 from meshproof.model.fleet import Fleet
 from meshproof.model.unreachable import UnreachableCluster
 from meshproof.probes.runtime.measurements import MeasurementCache
+from meshproof.probes.runtime.probe_pods import ProbePod
+from meshproof.probes.runtime.traffic import PROBE_RATE, TRANSFER_RATE, TrafficLimit
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+MAX_ACTIVE_AGENTS = 64
+"""Per cluster and observer. A request to a running agent is no API request, and mostly waits for the network."""
 
 
 def raise_open_file_limit() -> None:
@@ -38,9 +43,9 @@ def raise_open_file_limit() -> None:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
-def region_pool() -> ThreadPoolExecutor:
-    """Return a thread pool for concurrent requests to one cluster."""
-    return ThreadPoolExecutor(max_workers=MAX_CONCURRENT_EXECS, thread_name_prefix="probes")
+def region_pool(size: int = 0) -> ThreadPoolExecutor:
+    """Return a thread pool for concurrent requests to one cluster, by default as many as execs may start."""
+    return ThreadPoolExecutor(max_workers=size or MAX_CONCURRENT_EXECS, thread_name_prefix="probes")
 
 
 class Clusters:
@@ -60,6 +65,7 @@ class Clusters:
         read_unreachable: returns the clusters that any process of the run has given up on; see `unreachable`.
         pod_ip_lock: returns the lock to hold while test pods start on a region's last node.
         bulk_traffic: returns the reservation to hold while sending it, for an observer that mostly sends none.
+        probe_rate: to be waited for before each of many nodes sends probes; `transfer_rate` likewise for transfers.
         repetition: how often facts have been gathered again, because the clusters changed.
         measurements: what a repetition need not send again; see `with_measurements`.
         dead_paths: the result of `find_dead_paths`, for an observer that starts after the reachability matrix. It need
@@ -88,6 +94,8 @@ class Clusters:
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self.bulk_traffic: Callable[[], AbstractContextManager[object]] = nullcontext
+        self.probe_rate = TrafficLimit(PROBE_RATE)
+        self.transfer_rate = TrafficLimit(TRANSFER_RATE)
         self._clients: dict[str, ObservedCluster] = {}
         self._lock = threading.Lock()
         self._cancelled = threading.Event()
@@ -149,9 +157,9 @@ class Clusters:
             return self._clients[region]
 
     def each(
-        self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R]
+        self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R], *, limit: int = 0
     ) -> list[tuple[T, R | ProbeError]]:
-        """Run a task for each item, at most 8 at once per region; return (item, result) in input order.
+        """Run a task for each item, at most `limit` (0: 8) at once per region; return (item, result) in input order.
 
         A ProbeError is returned as the item's result. Other exceptions are bugs and propagate.
         """
@@ -163,13 +171,19 @@ class Clusters:
                 return error
 
         # The pools are not shared between calls: a probe that waits for its timeout must not delay other observers.
-        pools: defaultdict[str, ThreadPoolExecutor] = defaultdict(region_pool)
+        pools: defaultdict[str, ThreadPoolExecutor] = defaultdict(partial(region_pool, limit))
         try:
             futures = [(item, pools[region(item)].submit(attempt, item)) for item in items]
             return [(item, future.result()) for item, future in futures]
         finally:
             for pool in pools.values():
                 pool.shutdown(wait=False, cancel_futures=True)  # do not delay the teardown after Ctrl-C
+
+    def each_agent(
+        self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
+    ) -> list[tuple[ProbePod, R | ProbeError]]:
+        """Like `each`, for a task that only uses the pod's agent and loads no shared server, such as the database."""
+        return self.each(pods, lambda pod: pod.region, task, limit=MAX_ACTIVE_AGENTS)
 
     def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, as `each` does."""

@@ -25,9 +25,13 @@ from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 MIN_PACKET_BYTES = 512
 """Lower bound of the search, in bytes. Loss at this size is not an MTU problem."""
+
+SMALL_PACKETS = 10
+"""Of a search that ends in its first round: the replies, and a TCP connection."""
 
 TIMEOUT_S = 1.0
 TRIES = 3
@@ -89,9 +93,13 @@ def _search_paths(clusters: Clusters, pairs: Sequence[tuple[ProbePod, ProbePod]]
     )
     targets = grouped(batch.pending)
     found: dict[tuple[ProbePod, ProbePod], PathMtuResult] = {}
-    for source, results in clusters.each(
-        targets, lambda pod: pod.region, lambda cluster, pod: _search_pmtu(cluster, pod, targets[pod])
-    ):
+
+    def search(cluster: Cluster, source: ProbePod) -> list[PathMtuResult]:
+        size = clusters.fleet.plan.underlay.path_mtu + MIN_PACKET_BYTES + SMALL_PACKETS * PACKET_BYTES
+        clusters.probe_rate.wait(source.region, (target.region for target in targets[source]), size)
+        return _search_pmtu(cluster, source, targets[source])
+
+    for source, results in clusters.each_agent(targets, search):
         if isinstance(results, ProbeError):
             gaps.append(
                 Gap.of(source.region, f"{source.identity} on {source.node}: path MTU", results, node=source.node)

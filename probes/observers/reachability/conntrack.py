@@ -36,7 +36,7 @@ def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
     """Read the connection tables of every node that has a host network probe pod."""
     fleet, hosts, gaps = clusters.fleet, probe_set.on_hosts(), list(probe_set.gaps)
     planes = clusters.observe_regions(read_data_planes, gaps, "the nodes' data planes")
-    results = clusters.each(hosts, lambda pod: pod.region, _read_netfilter)
+    results = clusters.each_agent(hosts, _read_netfilter)
     netfilter = [table for _, table in node_results(results, gaps, "conntrack")]
     tables = [table for table in netfilter if table]
     if fleet.plan.cni is Cni.CILIUM_CLUSTERMESH and Capability.CNI_AGENTS in fleet.effective_capabilities:

@@ -39,7 +39,7 @@ from meshproof.model.plan import Budgets, DatabasePlan
 from meshproof.probes.messages import BatchSpec, DialTarget, PayloadOptions, PayloadTarget
 from meshproof.probes.observers.database_pods import MemberPod, list_members
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, QUEUE_DRAIN_S, PairProber
+from meshproof.probes.observers.reachability.pairs import QUEUE_DRAIN_S, PairProber
 from meshproof.probes.observers.service_samples import ServicePath, sample_services
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import first_try_rtts, run_operation
@@ -47,6 +47,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 REQUEST_BYTES = 9700
 """More than a jumbo frame, and less than PostgreSQL's limit for a StartupMessage."""
@@ -306,7 +307,7 @@ def observe_database_routes(clusters: Clusters, probe_set: ProbeSet) -> Database
 
     found = []
     sources = [NodePair(node, node, on_host=True) for node in planned]
-    for (own,), results in prober.run("routes to the database", sources, operations, AGENT_TIMEOUT):
+    for (own,), results in prober.run("routes to the database", sources, operations, AGENT_TIMEOUT, size=0):
         if prober.failed("routes to the database", own, results):
             continue
         routes = iter(ops.route_get.result(results[0])["routes"])

@@ -10,12 +10,13 @@ from meshproof.model.changes import Dependency
 from meshproof.model.facts import HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber, Results
+from meshproof.probes.observers.reachability.pairs import PairProber, Results
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 TIMEOUT_S = 3.5
 """Allows for four retransmissions of data, or two of a SYN."""
@@ -27,6 +28,7 @@ MIN_LOST_BEATS = 4
 """Random loss of 1% in each direction loses this many in a row once in a week."""
 
 BEAT_BYTES = 2 * PACKET_BYTES
+CONNECTIONS_BYTES = 16 * PACKET_BYTES
 AGENT_TIMEOUT = timedelta(seconds=20)
 
 
@@ -83,7 +85,7 @@ def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
         )
         return [start]
 
-    return prober.run("heartbeat", planned, operations, AGENT_TIMEOUT)
+    return prober.run("heartbeat", planned, operations, AGENT_TIMEOUT, size=BEAT_BYTES)
 
 
 def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:
@@ -93,4 +95,5 @@ def _hold(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Resu
         return [hold, ops.check_idle(name=name)] if check else [hold]
 
     planned = plan_pairs(prober.nodes())
-    return prober.run("idle connections", planned + prober.between_hosts(planned), operations, AGENT_TIMEOUT)
+    planned += prober.between_hosts(planned)
+    return prober.run("idle connections", planned, operations, AGENT_TIMEOUT, size=CONNECTIONS_BYTES)

@@ -12,12 +12,13 @@ from meshproof.model.formatting import NodeKey
 from meshproof.model.network_use import NetworkUse
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from meshproof.probes.observers.reachability.pairs import PairProber
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 FLOWS = 36
 """From each end. 72 flows miss one bad path in 16 with a probability of (15/16)^72, which is below 1%."""
@@ -107,7 +108,8 @@ def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: i
     live = [pair for pair in planned if not prober.is_dead(pair)]
     batch = prober.measurements.begin(live, partial(prober.describe, (flows, segments, datagrams)), _is_lossless)
     samples = [_nothing_sent(pair) for pair in planned if prober.is_dead(pair)]
-    for pairs, results in prober.run("loss", batch.pending, operations, timedelta(seconds=30)):
+    size = _cost(flows, segments, datagrams)
+    for pairs, results in prober.run("loss", batch.pending, operations, timedelta(seconds=30), size=size):
         if prober.failed("loss", pairs[0], results):
             continue
         tcp_results = ops.flow_loss.result(results[0])["targets"]

@@ -20,16 +20,20 @@ from meshproof.probes.messages import BatchResult, BatchSpec, ColumnName
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import AgentRun, column, run_agent, start_port_listeners
-from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.clusters import MAX_ACTIVE_AGENTS, Clusters
 from meshproof.probes.runtime.deploy import POD_TTL
 from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 TIMEOUT_S = 3.0
 """Allows for one SYN retransmission (after 1 s) or three datagrams."""
 
 TRIES = 3
 WINDOW = 256
+PAIR_BYTES = 10 * PACKET_BYTES
+"""An echo, a datagram and a TCP connection, with their replies."""
+
 POD_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP, ProbeProtocol.UDP)
 NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)
 
@@ -55,7 +59,7 @@ def _listen_on_ipv6(clusters: Clusters, probe_set: ProbeSet) -> ProbeSet:
             raise ProbeError(f"UDP port {pod.udp_port} could not be bound")
         return pod
 
-    results = clusters.each(probe_set.on_pods(), lambda pod: pod.region, listen)
+    results = clusters.each_agent(probe_set.on_pods(), listen)
     gaps = (
         Gap.of(pod.region, f"listeners of {pod.name}", result)
         for pod, result in results
@@ -78,10 +82,12 @@ def _probe_matrix(clusters: Clusters, probe_set: ProbeSet) -> ReachabilityMatrix
     targets = {a: tuple(b for b in chosen if (a, b) not in pairs.kept) for a, chosen in targets.items()}
 
     def run(cluster: Cluster, source: int) -> AgentRun:
-        return _run(cluster, pods[source], [pods[target] for target in targets[source]])
+        pod, peers = pods[source], [pods[target] for target in targets[source]]
+        clusters.probe_rate.wait(pod.region, (peer.region for peer in peers), PAIR_BYTES)
+        return _run(cluster, pod, peers)
 
     started = time.monotonic()
-    runs = clusters.each(range(len(pods)), lambda source: pods[source].region, run)
+    runs = clusters.each(range(len(pods)), lambda source: pods[source].region, run, limit=MAX_ACTIVE_AGENTS)
     seconds = time.monotonic() - started
     probes: list[Probe] = []
     for source, result in runs:

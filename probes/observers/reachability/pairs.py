@@ -1,23 +1,22 @@
 """Run agent operations over node pairs, within a share of the traffic limit."""
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.reachability.performance import affordable_pairs
-from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.facts import Gap, NodePair
+from meshproof.model.formatting import grouped
 from meshproof.probes.messages import Response, Target
 from meshproof.probes.runtime.agent_client import run_probe
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import Measurement
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
-
-PACKET_BYTES = 120
-"""A small packet with its tunnel headers."""
+from meshproof.probes.runtime.traffic import TrafficLimit
 
 SHARES = {
     "throughput": 0.54,
@@ -34,7 +33,6 @@ SHARES = {
 QUEUE_DRAIN_S = 1.0
 """The pause before a delay is measured again, so that both measurements do not meet the same burst of traffic."""
 
-NODES_PER_LANE = 16
 Results = Sequence[Response]
 
 
@@ -46,6 +44,7 @@ class PairProber:
         pods = (*first_on_each_node(probe_set), *probe_set.on_hosts())
         self._pods = {((pod.region, pod.node), pod.on_host): pod for pod in pods}
         self.measurements = clusters.measurements
+        self.transfer_rate = clusters.transfer_rate
         self.generation = probe_set.generation
         self.gaps = list(probe_set.gaps)
         self._spent = Counter[str]()
@@ -95,39 +94,27 @@ class PairProber:
         operations: Callable[[ProbePod, list[NodePair]], list[Operation[object]]],
         within: timedelta,
         *,
-        in_turn: bool = False,
+        size: float,
+        limit: TrafficLimit | None = None,
     ) -> list[tuple[list[NodePair], Results]]:
         """Send each source one request for its pairs, and return (pairs, results) for those that succeeded.
 
-        With `in_turn`, one in `NODES_PER_LANE` of a region's sources is active at a time, so that they hardly compete.
+        Each pair sends up to `size` bytes, for which its source waits at the `limit`, by default that of probes.
         """
-        by_source: defaultdict[ProbePod, list[NodePair]] = defaultdict(list)
-        for pair in pairs:
-            by_source[self.pod(pair.source, on_host=pair.on_host)].append(pair)
-        lanes: list[list[ProbePod]] = []
-        for region in self._clusters.regions:
-            sources = [pod for pod in by_source if pod.region == region]
-            count = min(MAX_CONCURRENT_EXECS, 1 + len(sources) // NODES_PER_LANE) if in_turn else len(sources)
-            lanes += filter(None, (sources[index::count] for index in range(count)))
+        by_source = grouped((self.pod(pair.source, on_host=pair.on_host), pair) for pair in pairs)
+        limit = limit or self._clusters.probe_rate
 
-        def run_lane(cluster: Cluster, lane: list[ProbePod]) -> list[Results | ProbeError]:
-            results: list[Results | ProbeError] = []
-            for pod in lane:
-                try:
-                    results.append(run_probe(cluster, pod, operations(pod, by_source[pod]), within=within).operations)
-                except ProbeError as error:
-                    results.append(error)
-            return results
+        def send(cluster: Cluster, pod: ProbePod) -> Results:
+            limit.wait(pod.region, (pair.target[0] for pair in by_source[pod]), size)
+            return run_probe(cluster, pod, operations(pod, list(by_source[pod])), within=within).operations
 
         done = []
-        for lane, outcome in self._clusters.each(lanes, lambda lane: lane[0].region, run_lane):
-            for pod, results in zip(lane, outcome if isinstance(outcome, list) else [outcome] * len(lane), strict=True):
-                if isinstance(results, ProbeError):
-                    self.gaps.append(
-                        Gap.of(pod.region, f"{purpose} from node {pod.node}", results, (purpose,), node=pod.node)
-                    )
-                else:
-                    done.append((by_source[pod], results))
+        for pod, results in self._clusters.each_agent(by_source, send):
+            if isinstance(results, ProbeError):
+                what = f"{purpose} from node {pod.node}"
+                self.gaps.append(Gap.of(pod.region, what, results, (purpose,), node=pod.node))
+            else:
+                done.append((list(by_source[pod]), results))
         return done
 
     def failed(self, purpose: str, pair: NodePair, results: Results) -> bool:

@@ -1,5 +1,6 @@
 """Measure latency and throughput between the pods of every node and, as a baseline, between nodes."""
 
+import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -7,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from statistics import median
 
-from meshproof.analysis.reachability.performance import delayed_pairs, throughput_limits
+from meshproof.analysis.reachability.performance import delayed_pairs, group_by_regions, throughput_limits
 from meshproof.model.changes import Dependency
 from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.facts import (
@@ -20,21 +21,25 @@ from meshproof.model.facts import (
     TcpEnd,
     ThroughputSample,
 )
+from meshproof.model.formatting import grouped
 from meshproof.model.network_use import NetworkUse
 from meshproof.model.plan import Budgets
 from meshproof.model.statistics import percentile
 from meshproof.probes.messages import BatchSpec, TransferRound
 from meshproof.probes.observers.observer import Phase, observer
-from meshproof.probes.observers.reachability.pairs import PACKET_BYTES, QUEUE_DRAIN_S, PairProber
+from meshproof.probes.observers.reachability.pairs import QUEUE_DRAIN_S, PairProber
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import first_try_rtts
-from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.clusters import MAX_ACTIVE_AGENTS, Clusters
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 TIMEOUT_S = 2.0
 HANDSHAKES = 16
 """RTT samples for each node pair and direction."""
+
+HANDSHAKES_BYTES = HANDSHAKES * 6 * PACKET_BYTES
 
 MAX_ROUNDS = 8
 """The maximum number of transfers for a pair that is too slow."""
@@ -56,6 +61,9 @@ NEAR_RTT_US = 5000
 FIRST_MARGIN = 2
 """The factor by which a first transfer must exceed its limit."""
 
+NODES_PER_SOURCE, MAX_FIRST_SOURCES = 16, 8
+"""One in so many of a region's nodes sends at first, up to that number. So few hardly compete on any link."""
+
 OVERHEAD = 1.1
 """Bytes on the wire for each byte of a transfer."""
 
@@ -75,19 +83,18 @@ Rtts = Mapping[NodePair, Sequence[int]]
 def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerformance:
     """Measure node pairs that cover every node, and compare a few of each region pair with the host network.
 
-    Latency is never measured during a transfer. The sources of a region take turns with their transfers, so that they
-    do not compete for bandwidth, and send only to reachable targets.
+    Latency is never measured during a transfer. Transfers go only to reachable targets, and from no more sources at
+    once than the links carry without slowing them down.
     """
     prober, budgets = PairProber(clusters, probe_set), clusters.fleet.plan.budgets
-    handshake_bytes = HANDSHAKES * 6 * PACKET_BYTES
-    planned = prober.plan("latency", handshake_bytes)
+    planned = prober.plan("latency", HANDSHAKES_BYTES)
     compared = _compared_pairs(planned)
     baseline = [pair for pairs in compared.values() for pair in pairs]
     hosts = prober.between_hosts(baseline)
     rtts = _round_trips(prober, [*planned, *hosts], "tcp")
     suspects = suspected_delays(budgets, rtts, compared.values())
     repeated = _measure_again(prober, rtts, suspects)
-    prober.spend("throughput repeats", len(repeated) * handshake_bytes)
+    prober.spend("throughput repeats", len(repeated) * HANDSHAKES_BYTES)
     rtts = combine_rounds(rtts, repeated, suspects)
     delayed = delayed_pairs(budgets, [sample for sample in rtts if not sample.pair.on_host])[:MAX_HOST_PAIRS]
     rtts += _round_trips(prober, prober.between_hosts(pair for pair in delayed if pair not in baseline), "tcp")
@@ -95,12 +102,13 @@ def observe_performance(clusters: Clusters, probe_set: ProbeSet) -> PathPerforma
     # Firewalls often admit only the tunnel and ICMP between nodes.
     pings = _round_trips(prober, [pair for pair in (*baseline, *hosts) if not handshakes.get(pair)], "icmp")
     round_trips = handshakes | {sample.pair: sample.microseconds for sample in pings}
-    transfers = Transfers(prober, {pair: min(values, default=None) for pair, values in handshakes.items()})
+    lowest_rtts = {pair: min(values, default=None) for pair, values in handshakes.items()}
+    transfers = Transfers(prober, budgets.throughput, lowest_rtts)
     last_pairs = [pairs[-1] for pairs in compared.values()]
     samples, throughputs = _measure_throughput(transfers, last_pairs, budgets, clusters.database_condition())
     errors = {pair: gap.error for gap in prober.gaps for pair in (*baseline, *hosts) if gap.region == pair.source[0]}
     summaries = (summarize(pairs, round_trips, throughputs, errors | transfers.errors) for pairs in compared.values())
-    sent = (len(rtts) + len(repeated)) * handshake_bytes + round(transfers.sent * OVERHEAD)
+    sent = (len(rtts) + len(repeated)) * HANDSHAKES_BYTES + round(transfers.sent * OVERHEAD)
     # The region pairs do not depend on the nodes that lack a probe pod.
     gaps = [replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps]
     absent = set(clusters.regions) - {region for region, _ in prober.nodes()}
@@ -222,22 +230,64 @@ def _round_trips(prober: PairProber, planned: list[NodePair], kind: str) -> list
     live = [pair for pair in planned if not prober.is_dead(pair)]
     samples = [
         RttSample(pair, first_try_rtts(batch))
-        for pairs, results in prober.run("latency", live, operations, AGENT_TIMEOUT)
+        for pairs, results in prober.run("latency", live, operations, AGENT_TIMEOUT, size=HANDSHAKES_BYTES)
         if not prober.failed("latency", pairs[0], results)
         for pair, batch in zip(pairs, ops.probe.result(results[0])["batches"], strict=True)
     ]
     return samples + [RttSample(pair, ()) for pair in planned if prober.is_dead(pair)]
 
 
+class SourceGroups:
+    """Divides node pairs into groups that have some sources of every region, each with all its pairs."""
+
+    def __init__(self, pairs: Iterable[NodePair]) -> None:
+        by_source = grouped((pair.source, pair) for pair in pairs)
+        self._waiting = grouped((region, own) for (region, _), own in by_source.items())
+        self._first_sizes = {
+            region: min(MAX_FIRST_SOURCES, 1 + len(sources) // NODES_PER_SOURCE)
+            for region, sources in self._waiting.items()
+        }
+        self._sizes = self._first_sizes
+
+    def take(self) -> list[NodePair]:
+        """Return the next group; nothing after the last."""
+        group = [pair for region, size in self._sizes.items() for own in self._waiting[region][:size] for pair in own]
+        self._waiting = {region: self._waiting[region][size:] for region, size in self._sizes.items()}
+        return group
+
+    def resize(self, *, grow: bool) -> None:
+        """Double or halve the sources of the next group. It never has fewer than the first."""
+        wanted = {region: size * 2 if grow else size // 2 for region, size in self._sizes.items()}
+        self._sizes = {
+            region: max(self._first_sizes[region], min(size, MAX_ACTIVE_AGENTS)) for region, size in wanted.items()
+        }
+
+
+def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair, int | None], floor: float) -> bool:
+    """Return whether twice as many transfers would still reach `floor` bytes per second between any two regions.
+
+    The median decides, so one slow node does not. Slow start is taken out at the pair's RTT without transfers, `rtts`
+    in microseconds, because a full queue also lengthens the RTT that a transfer sees.
+    """
+
+    def rate(sample: ThroughputSample) -> float:
+        return replace(sample, rtt=min(sample.rtt, (rtts.get(sample.pair) or math.inf) / 1e6)).rate_with(0)
+
+    by_regions = group_by_regions((sample.pair, rate(sample)) for sample in samples)
+    return bool(by_regions) and all(median(rates) >= 2 * floor for rates in by_regions.values())
+
+
 @dataclass
 class Transfers:
     """Runs transfers. Keeps the bytes `sent` and, by pair, the last error and the bytes `compared` and `changed`.
 
+    `floor` is the budget of a connection, in bytes per second.
     `rtts` has the lowest RTT in microseconds, which extends the time limit by slow start; None skips a pair. Nodes
     send with the `mss` that pods have between the same regions: larger segments would shorten slow start.
     """
 
     prober: PairProber
+    floor: float
     rtts: dict[NodePair, int | None]
     sent: int = 0
     errors: dict[NodePair, str] = field(default_factory=dict)
@@ -248,8 +298,23 @@ class Transfers:
     def run(
         self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
     ) -> dict[NodePair, ThroughputSample]:
-        """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second."""
+        """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second.
 
+        The sources send in groups. A group has twice the size of the last if that was fast, and otherwise half. The
+        groups of repeats stay small, because their results are final.
+        """
+        # Each region starts with the next one, so that two sources rarely send to one node at once.
+        planned = sorted((p for p in goals if self.rtts.get(p, 1)), key=lambda p: (p.target < p.source, p.target))
+        sources, samples = SourceGroups(planned), {}
+        while group := sources.take():
+            measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds)
+            sources.resize(grow=not any(goals.values()) and links_have_room(measured.values(), self.rtts, self.floor))
+            samples |= measured
+        return samples
+
+    def _send(
+        self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
+    ) -> dict[NodePair, ThroughputSample]:
         def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
             return [
                 ops.transfer(
@@ -263,10 +328,9 @@ class Transfers:
                 for pair in pairs
             ]
 
-        samples = {}
-        # Each region starts with the next one, so that two sources rarely send to one node at once.
-        planned = sorted((p for p in goals if self.rtts.get(p, 1)), key=lambda p: (p.target < p.source, p.target))
-        for pairs, results in self.prober.run(purpose, planned, operations, AGENT_TIMEOUT, in_turn=True):
+        samples, limit = {}, self.prober.transfer_rate
+        most = size * OVERHEAD * (MAX_ROUNDS if any(goals.values()) else 1)
+        for pairs, results in self.prober.run(purpose, goals, operations, AGENT_TIMEOUT, size=most, limit=limit):
             for pair, result in zip(pairs, results, strict=True):
                 if "error" in result:
                     self.errors[pair] = result["error"]

@@ -187,7 +187,7 @@ def _probe_from_nodes(
         _NodeResult(gaps=(Gap.of_node(pod.region, pod.node, "the underlay", result),))
         if isinstance(result, ProbeError)
         else result
-        for pod, result in clusters.each(pods, lambda pod: pod.region, probe_node)
+        for pod, result in clusters.each_agent(pods, probe_node)
     ]
 
 

@@ -57,7 +57,7 @@ def _read_counters(clusters: Clusters, pods: Sequence[ProbePod]) -> dict[NodeKey
         (response,) = run_probe(cluster, pod, [ops.read(files=["/proc/net/netstat"])], within=AGENT_TIMEOUT).operations
         return None if "error" in response else parse_counter(ops.read.result(response)["contents"][0] or "")
 
-    counts = clusters.each(pods, lambda pod: pod.region, read)
+    counts = clusters.each_agent(pods, read)
     return {(pod.region, pod.node): count for pod, count in counts if isinstance(count, int)}
 
 

@@ -46,7 +46,7 @@ def verifier(fleet):
 @pytest.fixture(autouse=True)
 def no_rate_limit(monkeypatch):
     """One client repeats the preflight check for every rule, which takes minutes at the rate of a run."""
-    monkeypatch.setattr(TokenBucket, "acquire", lambda _self: None)
+    monkeypatch.setattr(TokenBucket, "acquire", lambda *_: None)
 
 
 @pytest.fixture(scope="module")

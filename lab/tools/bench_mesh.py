@@ -1,0 +1,163 @@
+"""Run the README's commands against a large, distant mesh: whole runs with real agents, and `init` at 3 x 500."""
+
+import json
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from meshproof.lab.tools.bench_checkout import CURRENT, GATE_EXIT_CODES, WITH_PEAK, BenchError, Checkout, Timing
+from meshproof.lab.tools.large_mesh import network, servers
+from meshproof.lab.tools.large_mesh.kubelet import EXEC_LOG, FIRST_HOST
+from meshproof.lab.tools.large_mesh.objects import REGIONS
+
+RUN_NODES = (20, 40)
+INIT_NODES = 500
+
+_REGION, _NODE = REGIONS[1], 2
+_ADDRESS, _BLOCK = _REGION.pod_address(_NODE, FIRST_HOST), f"{_REGION.pod_address(_NODE, 0)}/24"
+FAULTS = {
+    "broken": (
+        f"nft add rule ip mesh faults ip daddr {_BLOCK} ip saddr != {_REGION.pod_cidr} drop",
+        "nft flush chain ip mesh faults",
+    ),
+    "throttled": (
+        f"tc qdisc add dev {network.device_of(_ADDRESS)} root tbf rate 4mbit burst 16kb latency 400ms",
+        f"tc qdisc del dev {network.device_of(_ADDRESS)} root",
+    ),
+}
+"""The commands that plant and heal each fault of one node: no packets from other regions, or 4 Mbit/s of ingress."""
+
+# The shell is the first process of the namespace, and so reaps the agents' daemons.
+_UNSHARE = ("unshare", "--net", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c", '"$@"; exit', "sh")
+
+Sample = dict[str, float]
+
+
+@dataclass(frozen=True)
+class MeshRun:
+    """A whole run: its costs, its compliance.json, and the number of execs into each pod."""
+
+    timing: Timing
+    report: dict[str, Any]
+    execs: Counter[str]
+
+    @property
+    def verdicts(self) -> dict[str, str]:
+        """By requirement."""
+        return {row["id"]: row["verdict"] for row in self.report["requirements"]}
+
+    @property
+    def causes(self) -> list[dict[str, Any]]:
+        """The root causes."""
+        return [cause for cause in (self.report["root_cause"], *self.report["other_causes"]) if cause]
+
+    def sample(self) -> Sample:
+        """Return its metrics, without their prefix."""
+        tests = (test for row in self.report["requirements"] for test in row["tests"])
+        return {
+            "s": self.timing.wall_s,
+            "exit": self.report["run"]["exit"],
+            "cpu_s": self.timing.cpu_s,
+            "machine_cpu_s": self.timing.machine_cpu_s,
+            "mb": self.timing.peak_mb,
+            "traffic_mb": self.report["run"]["probe_bytes"] / 1e6,
+            "examined": sum(test["examined"] or 0 for test in tests),
+            "uploads": self.execs.total() / len(self.execs),
+        }
+
+
+@dataclass(frozen=True)
+class LargeMesh:
+    """A running mesh. `pid` is a process in the network namespace of its router."""
+
+    folder: Path
+    pid: int
+
+    def command(self, *argv: str, tree: Checkout = CURRENT, accept: Sequence[int] = (0,)) -> Timing:
+        """Run a command on the router. Raises as `Checkout.run`."""
+        return tree.run("nsenter", f"--target={self.pid}", "--net", *argv, accept=accept)
+
+    def meshproof(self, tree: Checkout, kubeconfig: str, *arguments: str, accept: Sequence[int] = (0,)) -> Timing:
+        """Run a tree's command with one of the folder's kubeconfigs."""
+        program = "env", f"KUBECONFIG={self.folder / kubeconfig}", tree.python, "-c", WITH_PEAK, "meshproof"
+        return self.command(*program, *arguments, tree=tree, accept=accept)
+
+    def init(self, tree: Checkout) -> Timing:
+        """Write the environment file."""
+        self._environment.unlink(missing_ok=True)
+        contexts = (f"--context={region.name}" for region in REGIONS)
+        return self.meshproof(tree, servers.KUBECONFIG, "init", *contexts, "-o", str(self._environment))
+
+    def prepare(self, tree: Checkout) -> None:
+        """Write a tree's environment file, and grant its verifier the default tier."""
+        self.init(tree)
+        verifier, environment = self.folder / "verifier.kubeconfig", str(self._environment)
+        verifier.unlink(missing_ok=True)
+        self.meshproof(tree, servers.KUBECONFIG, "rbac", environment, "--apply")
+        self.meshproof(tree, servers.KUBECONFIG, "kubeconfig", environment, "-o", str(verifier))
+
+    def run(self, tree: Checkout) -> MeshRun:
+        """Run all checks, after `prepare`. Raises BenchError if there is no report."""
+        reports, execs = Path(tempfile.mkdtemp(prefix="reports-", dir=self.folder)), self.folder / EXEC_LOG
+        execs.write_text("")
+        arguments = "run", str(self._environment), "--reports", str(reports)
+        timing = self.meshproof(tree, "verifier.kubeconfig", *arguments, accept=GATE_EXIT_CODES)
+        report = reports / "latest/compliance.json"
+        if not report.exists():
+            raise BenchError(f"the run in {tree.root} wrote no report:\n{timing.output[-2000:]}")
+        return MeshRun(timing, json.loads(report.read_text()), Counter(execs.read_text().split()))
+
+    @contextmanager
+    def fault(self, name: str) -> Iterator[None]:
+        """Plant one of `FAULTS`."""
+        plant, heal = FAULTS[name]
+        self.command(*plant.split())
+        try:
+            yield
+        finally:
+            self.command(*heal.split())
+
+    def dropped_packets(self) -> int:
+        """Return how many packets between regions the relay has lost, which is a fault of the benchmark."""
+        (link,) = json.loads(self.command("ip", "-json", "-stats", "link", "show", network.DEVICE).output)
+        return link["stats64"]["tx"]["dropped"]
+
+    @property
+    def _environment(self) -> Path:
+        return self.folder / "prod.yaml"
+
+
+@contextmanager
+def large_mesh(nodes: int) -> Iterator[LargeMesh]:
+    """Start a mesh with that many nodes in each of three regions. Raises BenchError if it does not start."""
+    argv = [*_UNSHARE, "env", f"PYTHONPATH={CURRENT.root}", sys.executable, "-m", servers.__name__, str(nodes)]
+    with (
+        tempfile.TemporaryDirectory(prefix="meshproof-bench-") as folder,
+        Path(folder, "servers.log").open("w+") as log,
+        subprocess.Popen(argv, cwd=folder, stdout=subprocess.PIPE, stderr=log, text=True) as process,
+    ):
+        try:
+            if process.stdout.readline().strip() != servers.READY:
+                raise BenchError(f"the mesh did not start:\n{Path(log.name).read_text()[-2000:]}")
+            yield LargeMesh(Path(folder), process.pid)
+        finally:
+            process.kill()
+
+
+def measure_faults(mesh: LargeMesh) -> Sample:
+    """Run the working tree with each fault. Raises BenchError unless its node is the only cause."""
+    sample, node = {}, _REGION.node_name(_NODE)
+    for name in FAULTS:
+        with mesh.fault(name):
+            run = mesh.run(CURRENT)
+        places = [cause["where"] for cause in run.causes]
+        if run.report["run"]["exit"] != 1 or len(places) != 1 or node not in places[0]:
+            raise BenchError(f"the {name} node {node} is not the only cause:\n{run.timing.output[-5000:]}")
+        sample[f"mesh_{name}_s"] = run.timing.wall_s
+    return sample
