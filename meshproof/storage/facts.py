@@ -1,9 +1,10 @@
 """The facts/ folder of a run or recording: one JSON file per family of facts, and one per outage."""
 
+import hashlib
 import json
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from meshproof.logs import ignore_errors
 from meshproof.model.errors import RequirementInconclusive, gap_reason
@@ -25,6 +26,9 @@ RECORDED = ("*.json", "*.json.gz", "*.failed")
 _COMPRESSED = ("reachability", "enforcement", OUTAGE_PREFIX)
 """These have one row per probe or database operation. The others are small, and stay readable in a browser."""
 
+_parsed: dict[tuple[str, object], tuple[bytes, object]] = {}
+"""By file name and type, the digest and the result of the last content. A time stamp can miss a quick replacement."""
+
 
 def facts_file(folder: Path, name: str) -> Path:
     """Return the path of a family ("routing") or an outage ("outage-two-regions"). A recording compresses all."""
@@ -43,8 +47,17 @@ def write_facts(path: Path, facts: object) -> None:
 
 
 def read_facts(path: Path, kind: type[F]) -> F:
-    """Read a family or an outage. Raises OSError, or ValueError if the content is invalid."""
-    return from_json(kind, read_bytes(path))
+    """Read a family or an outage. It is parsed again only if it has changed, so callers share the result.
+
+    Raises OSError, or ValueError if the content is invalid.
+    """
+    content = read_bytes(path)
+    digest = hashlib.sha256(content).digest()
+    known, facts = _parsed.get((path.name, kind), (b"", None))
+    if known != digest:
+        facts = from_json(kind, content)
+        _parsed[path.name, kind] = digest, facts
+    return cast(F, facts)
 
 
 def read_outages(folder: Path) -> tuple[Outage, ...]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
 from dataclasses import fields, replace
 from ipaddress import IPv4Address
 
@@ -90,6 +91,18 @@ def test_a_compressed_file_has_one_json_object_per_probe(matrix_file):
         ("tcp", "open"),
         ("udp", "dropped"),
     ]
+
+
+def test_a_file_is_parsed_once(matrix_file):
+    assert read_facts(matrix_file, ReachabilityMatrix) is read_facts(matrix_file, ReachabilityMatrix)
+
+
+def test_a_replacement_with_the_same_size_and_time_is_parsed(tmp_path):
+    path = facts_file(tmp_path, "gap")
+    for region in ("east", "west"):
+        write_facts(path, Gap(region, "exec", "failed"))
+        os.utime(path, (0, 0))
+        assert read_facts(path, Gap).region == region
 
 
 def test_the_gzip_header_has_no_file_name_or_timestamp(matrix_file):
