@@ -1,7 +1,9 @@
 """IP utilities: address parsing, longest-prefix match and CIDR overlap detection."""
 
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address
+from itertools import accumulate
 from typing import Any, Generic, TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -34,6 +36,26 @@ def overlaps(cidrs: Iterable[IPv4Network], *others: IPv4Network) -> bool:
 def cluster_ipv4(spec: Mapping[str, Any]) -> IPv4Address | None:
     """Return the IPv4 ClusterIP in a Service's `spec`, even if its primary family is IPv6; None if it has none."""
     return next(filter(None, map(parse_ipv4, [spec.get("clusterIP"), *(spec.get("clusterIPs") or ())])), None)
+
+
+class CidrIndex:
+    """Many CIDRs, for many tests of overlap. Each takes logarithmic time."""
+
+    def __init__(self, cidrs: Iterable[IPv4Network]) -> None:
+        ranges = sorted(map(_bounds, cidrs))
+        self._firsts = [first for first, _ in ranges]
+        self._highest_lasts = list(accumulate((last for _, last in ranges), max))
+
+    def overlaps(self, cidr: IPv4Network) -> bool:
+        """Return whether one of the CIDRs shares an address with this one."""
+        first, last = _bounds(cidr)
+        count = bisect_right(self._firsts, last)
+        return count > 0 and self._highest_lasts[count - 1] >= first
+
+
+def _bounds(cidr: IPv4Network) -> tuple[int, int]:
+    first = int(cidr.network_address)
+    return first, first + (1 << ADDRESS_BITS - cidr.prefixlen) - 1
 
 
 class PrefixTable(Generic[T]):

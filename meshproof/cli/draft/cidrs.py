@@ -10,7 +10,7 @@ from meshproof.cli.draft.document import estimated, observed
 from meshproof.cli.draft.survey import REGION_LABEL, Survey
 from meshproof.kube.errors import ApiError
 from meshproof.logs import ignore_errors
-from meshproof.model.cidr import ADDRESS_BITS, cluster_ipv4, covers, overlaps
+from meshproof.model.cidr import ADDRESS_BITS, CidrIndex, cluster_ipv4, covers, overlaps
 from meshproof.model.plan import Cni
 from meshproof.model.setup import SetupStep
 from meshproof.probes.observers.inventory import read_node
@@ -47,7 +47,8 @@ def has_ipv6_pods(survey: Survey) -> bool:
 
 def pod_addresses(survey: Survey) -> list[IPv4Network]:
     """Return the IPv4 addresses in use on the pod network."""
-    return ipv4_cidrs(ipv4_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
+    addresses = (ipv4_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
+    return [IPv4Network(number) for number in sorted({int(address) for address in addresses if address})]
 
 
 def read_addresses(survey: Survey) -> None:
@@ -67,12 +68,13 @@ def read_node_blocks(survey: Survey) -> None:
     """Record the Nodes' pod CIDRs or, if most pods do not use them, the addresses that the VPC allocated."""
     blocks = ipv4_cidrs(cidr for node in survey.nodes for cidr in node["spec"].get("podCIDRs") or ())
     addresses = pod_addresses(survey)
-    if 2 * sum(covers(blocks, address) for address in addresses) >= len(addresses):
+    if 2 * sum(map(CidrIndex(blocks).overlaps, addresses)) >= len(addresses):
         record_blocks(survey, blocks, "the Nodes' spec.podCIDRs")
         if sizes := {block.prefixlen for block in blocks if block.prefixlen != survey.region["block_size"].value}:
             survey.region["other_block_sizes"] = observed(sorted(sizes), "the Nodes' spec.podCIDRs")
     elif survey.nodes:
-        shared = overlaps((each.supernet(new_prefix=PREFIX_LENGTHS[0]) for each in addresses), *survey.used[NODES])
+        vpcs = {node.supernet(new_prefix=PREFIX_LENGTHS[0]) for node in survey.used[NODES]}
+        shared = any(map(CidrIndex(vpcs).overlaps, addresses))
         record_blocks(survey, addresses + (survey.used[NODES] if shared else []), "pods have addresses of the VPC")
 
 
@@ -82,18 +84,19 @@ def record_blocks(survey: Survey, blocks: list[IPv4Network], source: str) -> Non
         survey.used[PODS] = blocks
         survey.region["block_size"] = observed(mode(block.prefixlen for block in blocks), source)
         flag = survey.cidr_flag("cluster-cidr")
-        if all(covers(ipv4_cidrs(flag), block) for block in blocks):
+        cidrs = ipv4_cidrs(flag)
+        if all(covers(cidrs, block) for block in blocks):
             record_cidrs(survey, PODS, flag, "--cluster-cidr")
 
 
 def omit_remote_pools(surveys: Sequence[Survey]) -> None:
     """Leave out of the pod CIDR an unused pool that has another cluster's addresses. A run reports that pool."""
+    pods = {survey.context: pod_addresses(survey) for survey in surveys}
     for survey, other in permutations(surveys, 2):
         if PODS not in survey.region:
             continue
-        local = pod_addresses(survey)
-        remote = [*pod_addresses(other), *other.used.get(SERVICES, ()), *_node_addresses(other)]
-        unused = [cidr for cidr in survey.used[PODS] if not overlaps(local, cidr)]
+        remote = [*pods[other.context], *other.used.get(SERVICES, ()), *_node_addresses(other)]
+        unused = [cidr for cidr in survey.used[PODS] if not overlaps(pods[survey.context], cidr)]
         foreign = [cidr for cidr in unused if overlaps(remote, cidr)]
         own = [cidr for cidr in survey.used[PODS] if cidr not in foreign]
         if own:
@@ -163,7 +166,8 @@ def _has_native_pod_addresses(survey: Survey) -> bool:
 
 
 def _has_pods_in_node_subnet(survey: Survey) -> bool:
-    return _allocates_per_pod(survey) and overlaps(survey.used.get(PODS, ()), *_node_addresses(survey))
+    nodes = CidrIndex(_node_addresses(survey))
+    return _allocates_per_pod(survey) and any(map(nodes.overlaps, survey.used.get(PODS, ())))
 
 
 def _share_node_subnet(survey: Survey, other: Survey) -> bool:
@@ -200,11 +204,12 @@ def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Ne
 
 def _widen(used: Iterable[IPv4Network], foreign: Sequence[IPv4Network]) -> list[IPv4Network]:
     cidrs: list[IPv4Network] = []
+    taken = CidrIndex(foreign)
     for part in used:
-        if not covers(cidrs, part):
+        if not covers(reversed(cidrs), part):  # the parts ascend, so the last CIDR is the likeliest
             wider = [part.supernet(new_prefix=min(length, part.prefixlen)) for length in PREFIX_LENGTHS]
             # If all overlap, so do the real CIDRs, and validation reports it.
-            cidrs.append(next((cidr for cidr in wider if not overlaps(foreign, cidr)), wider[0]))
+            cidrs.append(next((cidr for cidr in wider if not taken.overlaps(cidr)), wider[0]))
     return list(collapse_addresses(cidrs))
 
 

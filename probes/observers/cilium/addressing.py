@@ -1,5 +1,6 @@
 """Read Cilium's IPAM mode and cluster pool from cilium-config, and the nodes' allocations from CiliumNode objects."""
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network
 
@@ -101,7 +102,7 @@ def read_blocks(
 
     A block is unconfirmed if cilium-operator reports an IPAM error for its node, such as exhaustion or a conflict.
     """
-    used = {address for endpoint in endpoints for address in _endpoint_addresses(endpoint)}
+    used = sorted(address for endpoint in endpoints for address in _endpoint_addresses(endpoint) if address)
     blocks: list[IpamBlock] = []
     for node in nodes:
         spec, status = node.get("spec") or {}, node.get("status") or {}
@@ -114,7 +115,7 @@ def read_blocks(
             if ":" in text:
                 continue
             cidr = IPv4Network(text)
-            candidates = used & {cidr.network_address} if cidr.num_addresses == 1 else used
+            candidates = used[bisect_left(used, cidr[0]) : bisect_right(used, cidr[-1])]
             inside = {address for address in (*node_addresses, *candidates) if address is not None and address in cidr}
             blocks.append(IpamBlock(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside)), pool))
     return tuple(blocks)

@@ -8,7 +8,7 @@ from itertools import combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshproof.model.cidr import PrefixTable, find_overlaps
+from meshproof.model.cidr import CidrIndex, PrefixTable, find_overlaps
 from meshproof.model.facts import Addressing, IpamBlock
 from meshproof.suites.routing.test_convergence import find_free_block
 from tests.topologies import aws_calico
@@ -19,6 +19,11 @@ networks = st.builds(
     st.integers(0, 255),
     st.integers(8, 32),
 )
+
+
+@given(st.lists(networks, max_size=30), networks)
+def test_index_equals_brute_force(cidrs, prefix):
+    assert CidrIndex(cidrs).overlaps(prefix) == any(map(prefix.overlaps, cidrs))
 
 
 @given(st.lists(networks, max_size=30), networks)
