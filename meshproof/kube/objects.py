@@ -22,27 +22,31 @@ def is_ready(resource: KubeObject) -> bool:
     return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
 
 
-def _fields(*whole: str, **partly: Mapping[str, Any]) -> dict[str, Any]:
+def field_mask(*whole: str, **partly: Mapping[str, Any]) -> dict[str, Any]:
+    """Name the fields of an object that `summarize` keeps whole, and those to which it applies another mask."""
     return {**dict.fromkeys(whole), **partly}
 
 
-_CONTAINER = _fields("name", "ports", "resources", "restartPolicy")
-_POD_SUMMARY = _fields(
-    metadata=_fields(
+MULTUS_ANNOTATIONS = (
+    "k8s.v1.cni.cncf.io/networks",
+    "k8s.v1.cni.cncf.io/network-status",
+    "v1.multus-cni.io/default-network",
+)
+_CONTAINER = field_mask("name", "ports", "resources", "restartPolicy")
+_POD_SUMMARY = field_mask(
+    metadata=field_mask(
         *("namespace", "name", "uid", "labels", "ownerReferences", "creationTimestamp", "deletionTimestamp"),
-        annotations=_fields(
-            "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status", "v1.multus-cni.io/default-network"
-        ),
+        annotations=field_mask(*MULTUS_ANNOTATIONS),
     ),
-    spec=_fields(
+    spec=field_mask(
         *("nodeName", "serviceAccountName", "hostname", "subdomain", "overhead", "resources"),
         containers=_CONTAINER,
         initContainers=_CONTAINER,
     ),
-    status=_fields(
+    status=field_mask(
         *("phase", "reason", "podIP", "podIPs"),
-        conditions=_fields("type", "status", "reason"),
-        containerStatuses=_fields("name", "ready", "restartCount", state=_fields(waiting=_fields("reason"))),
+        conditions=field_mask("type", "status", "reason"),
+        containerStatuses=field_mask("name", "ready", "restartCount", state=field_mask(waiting=field_mask("reason"))),
     ),
 )
 
@@ -75,7 +79,12 @@ def reduce_pod(pod: KubeObject, namespaces: Collection[str]) -> KubeObject:
     """`trim` a pod that `is_kept_whole`. Of another, keep its identity, addresses, ports, requests and readiness."""
     if is_kept_whole(pod, namespaces):
         return trim(pod)
-    summary: KubeObject = _project(pod, _POD_SUMMARY)
+    return summarize(pod, _POD_SUMMARY)
+
+
+def summarize(item: KubeObject, mask: Mapping[str, Any]) -> KubeObject:
+    """Return the fields in a `field_mask` of metadata, spec and status. Summaries share values: do not modify them."""
+    summary: KubeObject = _project(item, mask)
     for section in summary.values():
         for key, value in section.items():
             if not isinstance(value, str):

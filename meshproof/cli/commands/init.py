@@ -1,5 +1,6 @@
 """`meshproof init`: draft an environment file from running clusters."""
 
+import gc
 import os
 import shlex
 from collections.abc import Sequence
@@ -67,6 +68,7 @@ def init(
     kubeconfig = kubeconfig.expanduser().absolute() if kubeconfig else None
     handles = _handles(str(kubeconfig or default_kubeconfig()), contexts)
     _check_clusters(handles)
+    gc.set_threshold(50_000)  # at the default, each page of pods causes many collections that find nothing
     with ExitStack() as stack:
         clusters = [stack.enter_context(closing(Cluster(handle))) for handle in handles]
         name = dns_label(output.stem) or "meshproof"

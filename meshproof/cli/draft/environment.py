@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import cast
 
 from meshproof.analysis.cni_state import ETCD_ROLE
 from meshproof.cli.draft.bgp import relate_bgp
@@ -23,6 +24,7 @@ from meshproof.cli.draft.database import database_section, locality_region, poli
 from meshproof.cli.draft.dns import read_dns, relate_dns
 from meshproof.cli.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
 from meshproof.cli.draft.flows import PolicyDraft, fit_flows
+from meshproof.cli.draft.lists import CachingCluster
 from meshproof.cli.draft.survey import K3S_ARGUMENTS, REGION_LABEL, Survey, SurveyedClusters
 from meshproof.cli.draft.unsupported import describe_unsupported, published_domains
 from meshproof.concurrency import map_concurrently
@@ -115,7 +117,7 @@ def draft_environment(
     Raises:
         ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
     """
-    surveys = _survey_all(clusters, databases)
+    surveys = _survey_all([cast(Cluster, CachingCluster(each.region, each)) for each in clusters], databases)
     _require_one_cni(surveys)
     omit_remote_pools(surveys)
     estimate_cidrs(surveys)

@@ -105,10 +105,19 @@ def _list_policies(survey: Survey, namespace: str) -> Iterator[KubeObject]:
     for version, plural, kind in _KINDS:
         if version.partition("/")[0] not in served:
             continue
-        scope = f"namespaces/{namespace}/" if kind in _NAMESPACED else ""
         with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
-            for item in survey.cluster.items(f"/apis/{version}/{scope}{plural}"):
+            for item in _list_kind(survey, version, plural, namespace if kind in _NAMESPACED else ""):
                 yield with_stored_metadata(item) | {"apiVersion": version, "kind": kind}
+
+
+def _list_kind(survey: Survey, version: str, plural: str, namespace: str) -> list[KubeObject]:
+    """Prefer the list of all namespaces, because `read_policies` needs it too. A cluster-wide kind has no namespace."""
+    if not namespace:
+        return survey.cluster.items(f"/apis/{version}/{plural}")
+    with suppress_status(HTTPStatus.FORBIDDEN):
+        items = survey.cluster.items(f"/apis/{version}/{plural}")
+        return [item for item in items if item["metadata"]["namespace"] == namespace]
+    return survey.cluster.items(f"/apis/{version}/namespaces/{namespace}/{plural}")
 
 
 def _list_labels(survey: Survey, collection: str) -> Iterator[tuple[str, dict[str, str]]]:

@@ -3,13 +3,14 @@
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from ipaddress import IPv4Network
 from typing import cast
 
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.cli.draft.document import Entries
+from meshproof.cli.draft.lists import CachingCluster
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import command_of
@@ -32,6 +33,7 @@ class Survey:
     """A cluster's objects and the entries derived from them. `cluster.region` is the name of its context.
 
     Attributes:
+        cluster: a `CachingCluster`, so most `pods` have only some of their fields.
         region: its item of `regions`; `cni`, `dns` and `database` are merged with those of the other clusters.
         used: by the key of a CIDR in `region`, the addresses and blocks that the CIDR must contain.
         members: the database's pods.
@@ -82,10 +84,10 @@ class Survey:
         with self.reading("nodes"):
             self.nodes = list_nodes(self.cluster)
         with self.reading("pods"):
-            pods = self.cluster.items("/api/v1/pods")
+            pods = self.cluster.items(PODS)
             self.pods = [pod for pod in pods if pod.get("status", {}).get("phase") not in TERMINAL_PHASES]
         with self.reading("Services"):
-            self.services = self.cluster.items("/api/v1/services")
+            self.services = self.cluster.items(SERVICES)
 
     def labelled(self, label: str) -> list[KubeObject]:
         """Return the pods with a label, "key=value"."""
@@ -118,23 +120,9 @@ class SurveyedClusters(Clusters):
         self._surveys = regions
 
     def cluster(self, region: str) -> ObservedCluster:
-        """Return the survey's client, which does not list the pods and Services again."""
-        return cast(ObservedCluster, _SurveyedCluster(region, self._surveys[region]))
-
-
-@dataclass(frozen=True, eq=False)
-class _SurveyedCluster:
-    region: str
-    survey: Survey
-
-    def items(self, path: str, **query: str) -> list[KubeObject]:
-        listed = {PODS: self.survey.pods, SERVICES: self.survey.services}
-        if listed.get(path) and not query:
-            return listed[path]
-        return self.survey.cluster.items(path, **query)
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self.survey.cluster, name)
+        """Return the survey's client, which lists nothing again."""
+        client = cast(CachingCluster, self._surveys[region].cluster)
+        return cast(ObservedCluster, replace(client, region=region))
 
 
 def labels_of(item: KubeObject) -> dict[str, str]:

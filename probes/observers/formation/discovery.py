@@ -10,6 +10,7 @@ from meshproof.analysis.parsers.cockroach import PROGRAM, STARTS, StartCommand, 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
     STATEFUL_SET,
+    STATELESS_CONTROLLERS,
     certificate_folder,
     command_of,
     controller_of,
@@ -19,6 +20,7 @@ from meshproof.kube.database import (
 )
 from meshproof.kube.errors import suppress_status
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import DatabasePlan, Engine
 
 
@@ -29,13 +31,15 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
     """
     services, pods = cluster.items("/api/v1/services"), cluster.items("/api/v1/pods")
     subdomains = {(pod["metadata"]["namespace"], pod["spec"].get("subdomain")) for pod in pods}
+    by_namespace = grouped((pod["metadata"]["namespace"], pod) for pod in pods)
     for service in services:
         metadata = service["metadata"]
         # CoreDNS also publishes the names of pods under a Service that has a ClusterIP.
         if service["spec"].get("clusterIP") != "None" and (metadata["namespace"], metadata["name"]) not in subdomains:
             continue
         plan = DatabasePlan(namespaces=((cluster.region, metadata["namespace"]),), service=metadata["name"])
-        members = select_database_pods(cluster, plan, [pod for pod in pods if service_selects(service, pod)])
+        selected = [pod for pod in by_namespace[metadata["namespace"]] if service_selects(service, pod)]
+        members = select_database_pods(cluster, plan, selected)
         if not members or not (engine := _engine(container := database_container(members[0]["spec"], plan))):
             continue
         plan = replace(
@@ -48,6 +52,11 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
             operator=_operator(pods, metadata["namespace"]) if _has_operator(cluster, members[0]) else None,
         )
         yield replace(plan, public_service=_public_service(services, members[0], plan))
+
+
+def runs_database(pod: KubeObject) -> bool:
+    """Return whether a pod can be a node of CockroachDB or Patroni, by its controller and its containers."""
+    return controller_of(pod)[0] not in STATELESS_CONTROLLERS and any(map(_engine, pod["spec"]["containers"]))
 
 
 def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:

@@ -7,6 +7,7 @@ import re
 from types import SimpleNamespace
 
 from meshproof.kube.errors import ApiError
+from meshproof.kube.objects import ObjectList
 
 
 def merged(old, patch):
@@ -140,6 +141,9 @@ class DraftCluster(FakeCluster):
             pod["status"] |= {"podIP": address, "podIPs": [{"ip": address}]}
         self._add("Namespace", "", "kube-system", {})
         self._add("ServiceCIDR", "", "kubernetes", {"spec": {"cidrs": [str(region.service_cidr)]}})
+
+    def list_pages(self, path, transform, **query):
+        return ObjectList([transform(copy.deepcopy(item)) for item in self.items(path, **query)], "1")
 
     def get(self, path, **query):
         return {"groups": []} if path == "/apis" else super().get(path, **query)

@@ -1,5 +1,6 @@
 """`meshproof init` on constructed clusters: managed networks, CNI variants, databases and errors."""
 
+import copy
 import json
 from functools import partial
 from pathlib import Path
@@ -10,6 +11,7 @@ import yaml
 from meshproof.cli.draft.document import comment, observed, render
 from meshproof.cli.main import main
 from meshproof.kube.errors import ApiError
+from meshproof.kube.objects import ObjectList
 from meshproof.model.plan import PolicyPlan
 from meshproof.provision.addons import policy as addon
 from tests.topologies import vary
@@ -60,6 +62,9 @@ class FakeCluster:
             if labels.items() <= item["metadata"]["labels"].items()
             and (scope != "namespaces" or item["metadata"]["namespace"] == namespace)
         ]
+
+    def list_pages(self, path, transform, **query):
+        return ObjectList([transform(copy.deepcopy(item)) for item in self.items(path, **query)], "1")
 
     def get(self, path):
         if path == "/apis":
