@@ -23,16 +23,16 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NoReturn
 
-from meshproof.lab.tools import bench_broken
+from meshproof.lab.tools import bench_down, bench_mesh
 from meshproof.lab.tools.bench_checkout import (
     CURRENT,
+    WITH_PEAK,
     BenchError,
     Checkout,
     Timing,
     export_baseline,
     pods_created,
 )
-from meshproof.lab.tools.bench_relay import delayed_environment
 from meshproof.lab.tools.bench_tenants import ApiDouble, add_tenants, tenant_objects
 from meshproof.provision.lab_options import AWS_CALICO, MESH_PROFILES
 
@@ -49,23 +49,27 @@ METRICS = {
     "suites_pods": "pods created, as counted by the API servers",
     "suites_requests": "API requests of the runner, with watches and execs",
     "suites_probes": "targets, queries and scanned ports",
-    "remote_s": "the same with an 80 ms round trip to the API servers",
-    "remote_cpu_s": "CPU time of the runner",
-    "remote_machine_cpu_s": "CPU time of the machine",
-    "remote_traffic_mb": "probe traffic",
-    "remote_pods": "pods created",
-    "remote_requests": "API requests of the runner",
-    "remote_probes": "targets, queries and scanned ports",
-    "default_s": "`meshproof run` with the file from `init` and the verifier's token, on a healthy lab",
     **{
-        f"{fault}_{unit}": metric
-        for fault, summary in {"withheld": "a node rejects a route", "spread": "BGP spreads unreachable routes"}.items()
+        f"mesh{nodes}_{unit}": metric
+        for nodes in bench_mesh.RUN_NODES
         for unit, metric in {
-            "s": f"the same while {summary}",
-            "growth": "that time divided by the healthy run's",
-            "first_s": "the time until it prints a violation with its place",
+            "s": f"a whole default run at 3 x {nodes} nodes, 80 ms from the API servers and 60 ms between regions",
+            "exit": "its exit code",
+            "cpu_s": "CPU time of the runner",
+            "machine_cpu_s": "CPU time of the machine, with all agents and the relays",
+            "mb": "peak memory of the runner",
+            "traffic_mb": "probe traffic",
+            "examined": "the pairs, nodes and objects that its checks examined",
+            "uploads": "copies of the agent for each pod",
         }.items()
     },
+    "faults_broken_s": "the run at 3 x 40 while other regions do not reach one node, which is the only cause",
+    "faults_throttled_s": "the same while one node receives 4 Mbit/s",
+    "init_s": f"`meshproof init` at 3 x {SCALE_NODES} nodes with 30,000 pods, 80 ms from the API servers",
+    "init_cpu_s": "its CPU time",
+    "init_mb": "its peak memory",
+    "serial_requests": f"requests to the agents of 3 x {SCALE_NODES} nodes that wait for each other",
+    "serial_all_requests": "all those requests",
     "down_healthy_s": "`meshproof run` with the file from `init` and the verifier's token, on a healthy lab",
     "down_healthy_share": "its median divided by the baseline's",
     "down_kubelet_s": "the same run while the kubelet of a database node hangs",
@@ -129,12 +133,6 @@ WARM_UP = ("DB-FORM-001",)
 
 FAILED = ("violated", "inconclusive")
 
-# Read VmHWM in the child, because ru_maxrss includes the parent's memory from before the exec.
-_WITH_PEAK = (
-    "import atexit, runpy, sys; atexit.register(lambda: print(open('/proc/self/status').read()));"
-    "runpy.run_module(sys.argv.pop(1), run_name='__main__')"
-)
-
 Samples = dict[str, list[float]]
 Measurements = Iterator[tuple[Samples, Mapping[str, float]]]
 """For each tree, its samples so far and the values to add to them."""
@@ -149,7 +147,7 @@ class Bench:
         baseline: the commit or checkout to compare with, or "".
         commit: its abbreviated hash, once it has been measured.
         lab: the name of a running lab to use instead of new ones, or "".
-        runs: the samples that `down` takes in its one call.
+        runs: the samples that each of `SHARED_SETUP` takes.
     """
 
     profile: str
@@ -176,13 +174,12 @@ class Bench:
             checkout.run_suites(environment, WARM_UP)
             yield name, environment
 
-    def suites(self, name: str) -> Measurements:
+    def suites(self) -> Measurements:
         """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
-        connect = delayed_environment if name == "remote" else nullcontext
         verdicts = []
         for checkout, samples in self._trees():
-            with self._lab(checkout) as (_, direct), connect(direct) as environment:
-                admin_kubeconfig = direct.with_name("kubeconfig")
+            with self._lab(checkout) as (_, environment):
+                admin_kubeconfig = environment.with_name("kubeconfig")
                 earlier_pods = pods_created(admin_kubeconfig)
                 run = checkout.run_suites(environment)
                 pods = pods_created(admin_kubeconfig) - earlier_pods
@@ -196,23 +193,54 @@ class Bench:
                 "requests": run.counts["requests"],
                 "probes": run.counts["probes"],
             }
-            yield samples, {f"{name}_{unit}": value for unit, value in sample.items()}
+            yield samples, {f"suites_{unit}": value for unit, value in sample.items()}
         self.verdict_changes |= changed_verdicts(verdicts[0], verdicts[-1])
 
-    def broken(self) -> Measurements:
-        """Time runs at the default tier, with and without dead paths."""
+    def mesh(self, nodes: int) -> Measurements:
+        """Time whole runs on a large, distant mesh. All samples share it."""
+        trees, verdicts = list(self._trees()), []
+        with bench_mesh.large_mesh(nodes) as mesh:
+            for checkout, samples in trees * self.runs:
+                mesh.prepare(checkout)
+                run = mesh.run(checkout)
+                print(f"mesh{nodes}: {checkout.commit or 'working tree'}: {run.sample()}", file=sys.stderr)
+                verdicts.append(run.verdicts)
+                yield samples, {f"mesh{nodes}_{unit}": value for unit, value in run.sample().items()}
+            if dropped := mesh.dropped_packets():
+                raise BenchError(f"the relay between the regions dropped {dropped} packets; use an idle host")
+        for each in verdicts:
+            self.verdict_changes |= changed_verdicts(verdicts[0], each)
+
+    def faults(self) -> Measurements:
+        """Time runs on the larger of those meshes while one node has a fault."""
+        with bench_mesh.large_mesh(max(bench_mesh.RUN_NODES)) as mesh:
+            mesh.prepare(CURRENT)
+            yield self.after, bench_mesh.measure_faults(mesh)
+
+    def init(self) -> Measurements:
+        """Draft the environment file of a mesh that is too large for agents. All samples share it."""
+        trees = list(self._trees())
+        with bench_mesh.large_mesh(SCALE_NODES) as mesh:
+            for checkout, samples in trees * self.runs:
+                timing = mesh.init(checkout)
+                yield samples, {"init_s": timing.wall_s, "init_cpu_s": timing.cpu_s, "init_mb": timing.peak_mb}
+
+    def serial(self) -> Measurements:
+        """Count the requests that wait for each other, with the observers of each tree and a double of the agents."""
+        script = (CURRENT.root / "tests/unit/probes/serial_requests.py").read_text()
         for checkout, samples in self._trees():
-            with self._lab(checkout) as (lab, _):
-                yield samples, bench_broken.measure(checkout, lab)
+            counts = json.loads(checkout.run(checkout.python, "-c", script, str(SCALE_NODES)).output)
+            print(f"serial: {checkout.commit or 'working tree'}: {counts}", file=sys.stderr)
+            yield samples, {"serial_requests": sum(counts["serial"].values()), "serial_all_requests": counts["all"]}
 
     def down(self) -> Measurements:
         """Time runs at the default tier while a node or a region is down. All samples share one lab."""
         trees = dict(self._trees())
         with self._lab(CURRENT) as (lab, _):
-            for checkout, sample in bench_broken.measure_down(list(trees), lab, self.runs):
+            for checkout, sample in bench_down.measure_down(list(trees), lab, self.runs):
                 print(f"down: {checkout.commit or 'working tree'}: {sample}", file=sys.stderr)
                 yield trees[checkout], sample
-        yield self.after, bench_broken.down_ratios(self.before, self.after)
+        yield self.after, bench_down.down_ratios(self.before, self.after)
 
     def events(self) -> Measurements:
         """Count the probes that are sent again while the lab changes. Both trees get the same seeds."""
@@ -228,7 +256,7 @@ class Bench:
         for cni, profile in SCALE_PROFILES.items():
             areas = (*NETWORK_AREAS, "NET-POL") if profile == AWS_CALICO else NETWORK_AREAS
             with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
-                run = partial(CURRENT.run, CURRENT.python, "-c", _WITH_PEAK)
+                run = partial(CURRENT.run, CURRENT.python, "-c", WITH_PEAK, "-m")
                 half, whole = (
                     run("tests.unit.analysis.large_world", profile, str(nodes), f"{scratch}/{nodes}")
                     for nodes in (SCALE_NODES // 2, SCALE_NODES)
@@ -245,7 +273,7 @@ class Bench:
             probes = int(whole.output.split()[0])
             sample = {
                 "s": whole.wall_s + replay.wall_s,
-                "mb": max(map(_peak_mb, (whole, replay))),
+                "mb": max(whole.peak_mb, replay.peak_mb),
                 "probes": probes,
                 "growth": probes / int(half.output.split()[0]),
             }
@@ -253,13 +281,13 @@ class Bench:
 
     def gather(self) -> Measurements:
         """Run the observers of the routing tables against replayed responses of a large mesh, and write the facts."""
-        run = partial(CURRENT.run, CURRENT.python, "-c", _WITH_PEAK, "tests.unit.probes.replayed_mesh")
+        run = partial(CURRENT.run, CURRENT.python, "-c", WITH_PEAK, "-m", "tests.unit.probes.replayed_mesh")
         for cni, profile in SCALE_PROFILES.items():
             timings = [run(profile, str(nodes)) for nodes in (SCALE_NODES // 2, SCALE_NODES)]
             half, whole = (json.loads(timing.output.splitlines()[0]) for timing in timings)
             sample = {
                 "s": timings[1].wall_s,
-                "mb": _peak_mb(timings[1]),
+                "mb": timings[1].peak_mb,
                 "requests": whole["requests"],
                 "requests_growth": whole["requests"] / half["requests"],
                 "sent_mb": whole["bytes"] / 1e6,
@@ -311,9 +339,11 @@ class Bench:
 
 
 BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
-    "suites": partial(Bench.suites, name="suites"),
-    "remote": partial(Bench.suites, name="remote"),
-    "broken": Bench.broken,
+    "suites": Bench.suites,
+    **{f"mesh{nodes}": partial(Bench.mesh, nodes=nodes) for nodes in bench_mesh.RUN_NODES},
+    "faults": Bench.faults,
+    "init": Bench.init,
+    "serial": Bench.serial,
     "down": Bench.down,
     "events": Bench.events,
     "scale": Bench.scale,
@@ -327,15 +357,18 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
     "kubeadm": Bench.kubeadm,
 }
 
+SHARED_SETUP = ("mesh20", "mesh40", "init", "down")
+"""These take all their samples in one call."""
+
 
 def _gather_among_tenants(checkout: Checkout, *, pods: int) -> dict[str, float]:
     # The recording's pod CIDRs are too small. Outside them, the inventory keeps every pod, which is the worst case.
     api = ApiDouble(tenant_objects(pods, iter(IPv4Network("100.64.0.0/10"))))
     script = (CURRENT.root / "tests/unit/probes/gather_snapshot.py").read_text()
     with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch, api.serving(Path(scratch, "kubeconfig")):
-        timing = checkout.run(checkout.python, "-c", script, RECORDING, f"{scratch}/kubeconfig")
+        timing = checkout.run(checkout.python, "-c", WITH_PEAK, "-c", script, RECORDING, f"{scratch}/kubeconfig")
     return {
-        "tenants_mb": _peak_mb(timing),
+        "tenants_mb": timing.peak_mb,
         "tenants_requests": len(api.requests),
         "tenants_received_mb": sum(size for *_, size in api.requests) / 1e6,
     }
@@ -396,7 +429,7 @@ def with_earlier_results(data: dict[str, Any], path: Path) -> dict[str, Any]:
     earlier = json.loads(path.read_text()) if path.exists() else data
     origin = {"earlier_run": f"{earlier['profile']}, {earlier['machine']['cpu']}"}
     rows = {key: origin | row for key, row in earlier["metrics"].items()} | data["metrics"]
-    of_suites = data if {"suites_s", "remote_s"} & data["metrics"].keys() else earlier
+    of_suites = data if {"suites_s", "mesh20_s", "mesh40_s"} & data["metrics"].keys() else earlier
     metrics = {key: rows[key] for key in METRICS if key in rows}
     return data | {"metrics": metrics, "verdict_changes": of_suites["verdict_changes"]}
 
@@ -420,10 +453,6 @@ def as_markdown(data: Mapping[str, Any]) -> str:
         changes = (f"{name} ({new})" if old == new else f"{name} ({old}, now {new})" for name, (old, new) in verdicts)
         lines.append(f"\nVerdicts that failed or differ from the baseline: {'; '.join(changes)}.")
     return "\n".join(lines) + "\n"
-
-
-def _peak_mb(timing: Timing) -> float:
-    return int(timing.output.rpartition("VmHWM:")[2].split()[0]) / 1000
 
 
 def _rounded(value: float) -> float:
@@ -458,7 +487,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
     bench, complete = Bench(options.profile, baseline=options.baseline, lab=options.lab, runs=options.runs), True
     for name in options.only:
-        calls = 1 if name == "down" else options.runs
+        calls = 1 if name in SHARED_SETUP else options.runs
         try:
             for run in range(1, calls + 1):
                 print(f"{name}: run {run} of {calls}", file=sys.stderr)

@@ -30,10 +30,10 @@ COMMAND_TIMEOUT = timedelta(minutes=30)
 CLEANUP_TIMEOUT = timedelta(seconds=30)
 
 WITH_PEAK = (
-    "import atexit, runpy, sys; atexit.register(lambda: print(open('/proc/self/status').read()));"
-    "runpy.run_module(sys.argv.pop(1), run_name='__main__')"
+    "import resource, subprocess, sys; code = subprocess.call([sys.executable, *sys.argv[1:]]);"
+    "print('\\npeak kB:', resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss); sys.exit(code)"
 )
-"""A script that runs a module and prints its VmHWM. ru_maxrss includes the parent's memory from before the exec."""
+"""Runs Python with its arguments, and prints the peak memory. That includes the parent's, so this one is small."""
 
 
 class BenchError(Exception):
@@ -57,7 +57,7 @@ class Timing:
     @property
     def peak_mb(self) -> float:
         """The peak memory of a command that ran under `WITH_PEAK`."""
-        return int(self.output.rpartition("VmHWM:")[2].split()[0]) / 1000
+        return int(self.output.rpartition("peak kB:")[2].split()[0]) / 1000
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,6 @@ from meshproof.lab.tools.large_mesh.kubelet import EXEC_LOG, FIRST_HOST
 from meshproof.lab.tools.large_mesh.objects import REGIONS
 
 RUN_NODES = (20, 40)
-INIT_NODES = 500
 
 _REGION, _NODE = REGIONS[1], 2
 _ADDRESS, _BLOCK = _REGION.pod_address(_NODE, FIRST_HOST), f"{_REGION.pod_address(_NODE, 0)}/24"
@@ -85,7 +84,7 @@ class LargeMesh:
 
     def meshproof(self, tree: Checkout, kubeconfig: str, *arguments: str, accept: Sequence[int] = (0,)) -> Timing:
         """Run a tree's command with one of the folder's kubeconfigs."""
-        program = "env", f"KUBECONFIG={self.folder / kubeconfig}", tree.python, "-c", WITH_PEAK, "meshproof"
+        program = "env", f"KUBECONFIG={self.folder / kubeconfig}", tree.python, "-c", WITH_PEAK, "-m", "meshproof"
         return self.command(*program, *arguments, tree=tree, accept=accept)
 
     def init(self, tree: Checkout) -> Timing:
@@ -159,5 +158,5 @@ def measure_faults(mesh: LargeMesh) -> Sample:
         places = [cause["where"] for cause in run.causes]
         if run.report["run"]["exit"] != 1 or len(places) != 1 or node not in places[0]:
             raise BenchError(f"the {name} node {node} is not the only cause:\n{run.timing.output[-5000:]}")
-        sample[f"mesh_{name}_s"] = run.timing.wall_s
+        sample[f"faults_{name}_s"] = run.timing.wall_s
     return sample

@@ -85,11 +85,14 @@ class Kubelet:
         return running_status(spec, address, self._region.node_address(node), f"{datetime.now(UTC):%FT%TZ}")
 
     def _stop(self, key: tuple[str, str]) -> None:
-        namespace = network.namespace_of(self._addresses.pop(key)).stat().st_ino
+        address = self._addresses.pop(key)
+        namespace = network.namespace_of(address).stat().st_ino
         for pid in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - only the names are needed
             with suppress(OSError):
                 if os.readlink(f"/proc/{pid}/ns/net") == f"net:[{namespace}]":  # noqa: PTH115 - not a path
                     os.kill(int(pid), signal.SIGKILL)
+        if not address.endswith(f".{FIRST_HOST}"):  # the next run needs that one again
+            network.delete_pod(address)
 
     async def _exec(self, request: web.Request) -> web.WebSocketResponse:
         address = self._addresses.get((request.match_info["namespace"], request.match_info["pod"]))

@@ -21,7 +21,7 @@ from meshproof.lab.tools.large_mesh.objects import HOST, REGIONS
 ROUND_TRIP_S = 0.06
 DEVICE = "wan"
 
-_TICK_S = 0.001
+_TICK_S = 0.002
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _IFF_TUN_NO_PI_VNET_HDR, _TUN_F_CSUM_TSO4 = 0x5001, 0x03
 _MAX_PACKET = (1 << 16) + 10
@@ -97,6 +97,11 @@ def add_pod(address: str) -> None:
         f"route add default via {HOST} dev eth0 onlink",
         enter=enter,
     )
+
+
+def delete_pod(address: str) -> None:
+    """Delete the namespace of a pod address, and with it the route."""
+    _ip(f"link delete {device_of(address)}", f"netns delete {address}")
 
 
 def add_service(address: str, backends: Sequence[str]) -> None:

@@ -1,6 +1,7 @@
 """Measure the path MTU (PMTU) between pods and between nodes of different regions, and run bulk TCP transfers."""
 
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from ipaddress import IPv4Address
@@ -63,7 +64,7 @@ class TransferSpec:
 # It lets `loss` go first, for which the port scans wait.
 @observer("mtu", after=["loss"], network=NetworkUse.BULK, cross_region=True, depends_on=Dependency.DATABASE)
 def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
-    """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
+    """Run the PMTU searches, and one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))
     sample = choose_sample(
         ((pod.region, pod.node) for pod in groups[0]), clusters.fleet.full_mesh_limit, clusters.run_id
@@ -75,16 +76,24 @@ def observe_mtu(clusters: Clusters, probe_set: ProbeSet) -> Mtu:
     probed = {source.region for source in groups[0]}
     gaps = [Gap(region, "path MTU", "no running probe pod") for region in clusters.regions if region not in probed]
     gaps += (replace(gap, parts=("paths",)) for gap in probe_set.gaps)
-    paths = _search_paths(clusters, pairs, gaps)
     # A region's last node is usually not a route reflector.
-    pods = {pod.region: pod for pod in first_on_each_node(probe_set)}.values()
-    condition = clusters.database_condition()
-    if condition.degraded:
-        gaps.append(condition.withheld("bulk transfers", "transfers"))
-    specs = [TransferSpec(a, b, is_short=condition.degraded) for a in pods for b in pods if a.region != b.region]
-    transfers = [] if condition.explained else _run_transfers(clusters, specs)
+    ends = list({pod.region: pod for pod in first_on_each_node(probe_set)}.values())
+    # A transfer can teach its nodes a lower PMTU, which their searches must not find in place of the route's MTU.
+    nodes = {pod.node_key for pod in ends}
+    paths = _search_paths(clusters, [pair for pair in pairs if pair[0].node_key in nodes], gaps)
+    with ThreadPoolExecutor(max_workers=1, thread_name_prefix="mtu") as pool:
+        others = pool.submit(_search_paths, clusters, [pair for pair in pairs if pair[0].node_key not in nodes], gaps)
+        transfers, withheld = _transfer_between(clusters, ends)
+        paths += others.result()
     database_pods, unmeasured = observe_database_pods(clusters, probe_set)
-    return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
+    return Mtu(tuple(paths), tuple(transfers), (*gaps, *withheld, *unmeasured), database_pods)
+
+
+def _transfer_between(clusters: Clusters, pods: Sequence[ProbePod]) -> tuple[list[BulkTransfer], list[Gap]]:
+    condition = clusters.database_condition()
+    withheld = [condition.withheld("bulk transfers", "transfers")] if condition.degraded else []
+    specs = [TransferSpec(a, b, is_short=condition.degraded) for a in pods for b in pods if a.region != b.region]
+    return [] if condition.explained else _run_transfers(clusters, specs), withheld
 
 
 def _search_paths(clusters: Clusters, pairs: Sequence[tuple[ProbePod, ProbePod]], gaps: list[Gap]) -> list[PathMtu]:

@@ -6,6 +6,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from meshproof.analysis.reachability.performance import plan_pairs
+from meshproof.concurrency import map_concurrently
 from meshproof.model.changes import Dependency
 from meshproof.model.facts import HeartbeatSample, IdleConnections, IdleSample, NodePair
 from meshproof.model.facts.quality import HEARTBEAT_INTERVAL_S
@@ -39,8 +40,7 @@ def open_idle_connections(clusters: Clusters, probe_set: ProbeSet) -> float:
     left to `observe_idle`.
     """
     prober = PairProber(clusters, probe_set)
-    _beat(prober, check=False)
-    held = _hold(prober, check=False)
+    held, _ = _hold_and_beat(prober, check=False)
     return min((0.0 if "error" in state else ops.hold_idle.result(state)["age"] for _, (state,) in held), default=0.0)
 
 
@@ -50,19 +50,24 @@ def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
     if soak := clusters.fleet.plan.soak:
         time.sleep(max(0.0, soak.total_seconds() - open_idle_connections(clusters, probe_set)))
     prober = PairProber(clusters, probe_set)
+    held, heartbeats = _hold_and_beat(prober, check=True)
     samples = [
         IdleSample(pair, result["idle"], result["survived"], result["reset"], result["control"])
-        for pairs, results in _hold(prober, check=True)
+        for pairs, results in held
         if not prober.failed("idle connections", pairs[0], results)
         for pair, result in zip(pairs, ops.check_idle.result(results[1])["targets"] or (), strict=True)
     ]
     beats = tuple(
         HeartbeatSample(pair, result["sent"], result["answered"], tuple((at, lost) for at, lost in result["blackouts"]))
-        for pairs, results in _beat(prober, check=True)
+        for pairs, results in heartbeats
         if not prober.failed("heartbeat", pairs[0], results)
         for pair, result in zip(pairs, ops.check_heartbeat.result(results[0])["targets"], strict=True)
     )
     return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(each.sent for each in beats))
+
+
+def _hold_and_beat(prober: PairProber, *, check: bool) -> list[list[tuple[list[NodePair], Results]]]:
+    return [results for _, results in map_concurrently(lambda send: send(prober, check=check), (_hold, _beat))]
 
 
 def _beat(prober: PairProber, *, check: bool) -> list[tuple[list[NodePair], Results]]:

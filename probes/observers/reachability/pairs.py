@@ -105,7 +105,7 @@ class PairProber:
         limit = limit or self._clusters.probe_rate
 
         def send(cluster: Cluster, pod: ProbePod) -> Results:
-            limit.wait(pod.region, (pair.target[0] for pair in by_source[pod]), size)
+            limit.wait(pod.region, [pair.target[0] for pair in by_source[pod]], size)
             return run_probe(cluster, pod, operations(pod, list(by_source[pod])), within=within).operations
 
         done = []

@@ -47,6 +47,9 @@ MAX_ROUNDS = 8
 MAX_PASSES = 3
 """Repeats raise the median of a pair's peers, and with it the limit that the pair has to meet."""
 
+MAX_REPEATED_PEERS = 16
+"""For each pair of regions. Among thousands of round trips one is usually late, which must not repeat them all."""
+
 MAX_HOST_PAIRS = 4
 """The node pairs that are measured in the host network too: of each region pair, and of those that are slow."""
 
@@ -60,6 +63,9 @@ NEAR_RTT_US = 5000
 
 FIRST_MARGIN = 2
 """The factor by which a first transfer must exceed its limit."""
+
+MAX_RETRIED_SHARE = 0.1
+"""Of the first transfers. If more are slow, that is no chance. So few fit the share of the repeats."""
 
 NODES_PER_SOURCE, MAX_FIRST_SOURCES = 16, 8
 """One in so many of a region's nodes sends at first, up to that number. So few hardly compete on any link."""
@@ -146,13 +152,21 @@ def suspected_delays(
 
 
 def _measure_again(prober: PairProber, rtts: Sequence[RttSample], suspects: set[NodePair]) -> Rtts:
-    """Measure all pairs between the regions of the suspects, whose limits follow from their peers and their nodes."""
+    """Measure the suspects and other pairs between their regions, since limits follow from peers and nodes."""
     if not suspects:
         return {}
     time.sleep(QUEUE_DRAIN_S)
-    regions = {pair.regions for pair in suspects}
-    pairs = [sample.pair for sample in rtts if sample.microseconds and sample.pair.regions in regions]
+    pairs = with_peers(suspects, [sample.pair for sample in rtts if sample.microseconds])
     return {sample.pair: sample.microseconds for sample in _round_trips(prober, pairs, "tcp")}
+
+
+def with_peers(suspects: set[NodePair], pairs: Sequence[NodePair]) -> list[NodePair]:
+    """Select the suspects among the pairs and, between their regions, those of nodes and `MAX_REPEATED_PEERS` more."""
+    regions = {pair.regions for pair in suspects}
+    related = [pair for pair in pairs if pair.regions in regions]
+    others = grouped((pair.regions, pair) for pair in related if not pair.on_host and pair not in suspects)
+    omitted = {pair for peers in others.values() for pair in peers[:-MAX_REPEATED_PEERS]}
+    return [pair for pair in related if pair not in omitted]
 
 
 def combine_rounds(first: Iterable[RttSample], second: Rtts, suspects: set[NodePair]) -> list[RttSample]:
@@ -255,26 +269,24 @@ class SourceGroups:
         self._waiting = {region: self._waiting[region][size:] for region, size in self._sizes.items()}
         return group
 
-    def resize(self, *, grow: bool) -> None:
-        """Double or halve the sources of the next group. It never has fewer than the first."""
-        wanted = {region: size * 2 if grow else size // 2 for region, size in self._sizes.items()}
-        self._sizes = {
-            region: max(self._first_sizes[region], min(size, MAX_ACTIVE_AGENTS)) for region, size in wanted.items()
-        }
+    def resize(self, factor: float) -> None:
+        """Multiply the sources of the next group. It never has fewer than the first."""
+        wanted = {region: int(min(size * factor, MAX_ACTIVE_AGENTS)) for region, size in self._sizes.items()}
+        self._sizes = {region: max(self._first_sizes[region], size) for region, size in wanted.items()}
 
 
 def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair, int | None], floor: float) -> bool:
-    """Return whether twice as many transfers would still reach `floor` bytes per second between any two regions.
+    """Return whether twice as many transfers would still reach `floor` bytes per second.
 
-    The median decides, so one slow node does not. Slow start is taken out at the pair's RTT without transfers, `rtts`
-    in microseconds, because a full queue also lengthens the RTT that a transfer sees.
+    The slowest pair of regions decides, by its median, so one slow node does not. Slow start is taken out at the RTT
+    without transfers, `rtts` in microseconds, because a full queue also lengthens the RTT that a transfer sees.
     """
 
     def rate(sample: ThroughputSample) -> float:
         return replace(sample, rtt=min(sample.rtt, (rtts.get(sample.pair) or math.inf) / 1e6)).rate_with(0)
 
     by_regions = group_by_regions((sample.pair, rate(sample)) for sample in samples)
-    return bool(by_regions) and all(median(rates) >= 2 * floor for rates in by_regions.values())
+    return min(map(median, by_regions.values()), default=0) >= 2 * floor
 
 
 @dataclass
@@ -300,15 +312,15 @@ class Transfers:
     ) -> dict[NodePair, ThroughputSample]:
         """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second.
 
-        The sources send in groups. A group has twice the size of the last if that was fast, and otherwise half. The
-        groups of repeats stay small, because their results are final.
+        The sources send in groups. These grow while the links have room, except for repeats, whose results are final.
         """
         # Each region starts with the next one, so that two sources rarely send to one node at once.
         planned = sorted((p for p in goals if self.rtts.get(p, 1)), key=lambda p: (p.target < p.source, p.target))
         sources, samples = SourceGroups(planned), {}
         while group := sources.take():
             measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds)
-            sources.resize(grow=not any(goals.values()) and links_have_room(measured.values(), self.rtts, self.floor))
+            if not any(goals.values()):
+                sources.resize(2 if links_have_room(measured.values(), self.rtts, self.floor) else 0.5)
             samples |= measured
         return samples
 
@@ -396,12 +408,36 @@ def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: floa
     return {pair: each for pair, each in samples.items() if replace(pair, on_host=False) not in large} | hosts | pods
 
 
+def _well_above_limit(budgets: Budgets, first: Mapping[NodePair, ThroughputSample]) -> set[NodePair]:
+    limits = throughput_limits(budgets, first.values())
+    return {pair for pair, sample in first.items() if sample.rate_with(0) >= FIRST_MARGIN * limits[pair]}
+
+
+def _first_transfers(
+    transfers: Transfers, budgets: Budgets, planned: Sequence[NodePair]
+) -> dict[NodePair, ThroughputSample]:
+    """Send a small transfer for each pair, and another for a few slow ones.
+
+    Among hundreds, some meet a busy node. Without a second try, all their peers would need the larger size.
+    """
+
+    def run(pairs: Iterable[NodePair]) -> dict[NodePair, ThroughputSample]:
+        return transfers.run("throughput", dict.fromkeys(pairs, 0), FIRST_NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
+
+    first = run(planned)
+    fast = _well_above_limit(budgets, first)
+    slow = [pair for pair in first if pair not in fast]
+    if len(slow) > len(first) * MAX_RETRIED_SHARE:
+        return first
+    transfers.prober.spend("throughput repeats", round(len(slow) * FIRST_NODE_TRANSFER_BYTES * OVERHEAD))
+    return first | run(slow)
+
+
 def undecided_pairs(
     budgets: Budgets, planned: Sequence[NodePair], first: Mapping[NodePair, ThroughputSample]
 ) -> list[NodePair]:
     """Return the pairs whose first transfer, or that of a peer, failed or is not well above its limit."""
-    limits = throughput_limits(budgets, first.values())
-    fast = {pair for pair, sample in first.items() if sample.rate_with(0) >= FIRST_MARGIN * limits[pair]}
+    fast = _well_above_limit(budgets, first)
     undecided = {pair.regions for pair in planned if pair not in fast}
     return [pair for pair in planned if pair.regions in undecided]
 
@@ -422,7 +458,7 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
         return transfers.run("throughput", goals, NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
 
     planned = prober.plan("throughput", cost + FIRST_NODE_TRANSFER_BYTES * OVERHEAD)
-    first = transfers.run("throughput", dict.fromkeys(planned, 0), FIRST_NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
+    first = _first_transfers(transfers, budgets, planned)
     undecided = dict.fromkeys(undecided_pairs(budgets, planned, first), 0.0)
     samples = {pair: sample for pair, sample in first.items() if pair not in undecided} | run(undecided)
     floor, goals = budgets.throughput, dict[NodePair, float]()

@@ -36,4 +36,3 @@ def gather(recording, kubeconfig):
 
 if __name__ == "__main__":
     gather(*sys.argv[1:])
-    sys.stdout.write(Path("/proc/self/status").read_text())

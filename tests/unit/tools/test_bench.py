@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from pkgutil import resolve_name
 
 import pytest
-import yaml
 
 from meshproof.lab.tools import bench
-from meshproof.lab.tools.bench_broken import down_ratios
 from meshproof.lab.tools.bench_checkout import BenchError, count_pod_creations, export_baseline
-from meshproof.lab.tools.bench_relay import delayed_environment
+from meshproof.lab.tools.bench_down import down_ratios
+from meshproof.lab.tools.bench_relay import start_relay
 from tests.unit.probes.request_counter import WRAPPERS
 
 
@@ -80,20 +81,21 @@ def test_missing_baseline_is_explained(tmp_path: Path, monkeypatch: pytest.Monke
     assert not list(tmp_path.iterdir())
 
 
-def test_relay_forwards_both_directions_and_end_of_stream(tmp_path: Path) -> None:
-    environment, kubeconfig = tmp_path / "environment.yaml", tmp_path / "kubeconfig"
-    environment.write_text(f"kubeconfig: {kubeconfig}")
+def test_relay_forwards_both_directions_and_end_of_stream() -> None:
+    def exchange(server: socket.socket, port: int) -> None:
+        with socket.create_connection(("127.0.0.1", port)) as client, server.accept()[0] as peer:
+            for sender, receiver in ((client, peer), (peer, client)):
+                sender.sendall(b"data")
+                sender.shutdown(socket.SHUT_WR)
+                assert receiver.recv(5, socket.MSG_WAITALL) == b"data"
+
+    async def relay_to(server: socket.socket) -> None:
+        relay = await start_relay("127.0.0.1", 0, server.getsockname()[1], timedelta(milliseconds=2))
+        with closing(relay):
+            await asyncio.to_thread(exchange, server, relay.sockets[0].getsockname()[1])
+
     with socket.create_server(("127.0.0.1", 0)) as server:
-        kubeconfig.write_text(f"clusters: [cluster: {{server: 'https://127.0.0.1:{server.getsockname()[1]}'}}]")
-        with delayed_environment(environment, timedelta(milliseconds=2)) as delayed:
-            relayed = yaml.safe_load(Path(yaml.safe_load(delayed.read_text())["kubeconfig"]).read_text())
-            port = int(relayed["clusters"][0]["cluster"]["server"].rpartition(":")[2])
-            assert port != server.getsockname()[1]
-            with socket.create_connection(("127.0.0.1", port)) as client, server.accept()[0] as peer:
-                for sender, receiver in ((client, peer), (peer, client)):
-                    sender.sendall(b"data")
-                    sender.shutdown(socket.SHUT_WR)
-                    assert receiver.recv(5, socket.MSG_WAITALL) == b"data"
+        asyncio.run(relay_to(server))
 
 
 @pytest.mark.parametrize("arguments", [["--only", "suite"], ["--runs", "0"], ["--fast"], ["--profile", "gcp"]])

@@ -2,13 +2,18 @@
 
 import asyncio
 import sys
+import time
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import timedelta
-from threading import Event, Semaphore
+from queue import Queue
+from threading import Event, Semaphore, current_thread
+from types import SimpleNamespace
 
 import pytest
+from urllib3.util import wait_for_read
 
+from meshproof.kube import multiplex
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import DeadlineExceeded
 from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, AgentCrashed, run_agent
@@ -111,6 +116,33 @@ def test_timeout_retires_the_stream_but_spares_pending_requests(api, cluster, mo
         stop.set()
         assert watch.result().retries == 0
     assert len(api.execs) == 2
+
+
+@pytest.mark.parametrize(("replies", "execs"), [(True, 1), (False, 2)])
+def test_idle_stream_is_reused_while_its_keepalives_return(api, cluster, monkeypatch, replies, execs):
+    request(cluster)
+    (stream,) = cluster._streams.values()
+    elapsed = 0.0
+    monkeypatch.setattr("meshproof.kube.multiplex.time", SimpleNamespace(monotonic=lambda: time.monotonic() + elapsed))
+    monkeypatch.setattr("meshproof.kube.exec.time", multiplex.time)
+    if not replies:
+        monkeypatch.setattr(stream._stream, "write", lambda *_: None)
+    for _ in range(20):
+        elapsed += multiplex.KEEPALIVE_INTERVAL.total_seconds()
+        stream.keep_alive()
+        assert not replies or wait_for_read(stream._stream, WITHIN.total_seconds())
+    assert (request(cluster).retries, len(api.execs)) == (0, execs)
+
+
+def test_keepalives_start_with_the_first_stream_and_end_with_the_client(cluster, monkeypatch):
+    threads = Queue()
+    monkeypatch.setattr("meshproof.kube.cluster.KEEPALIVE_INTERVAL", timedelta(milliseconds=1))
+    monkeypatch.setattr(multiplex.MultiplexedStream, "keep_alive", lambda _: threads.put(current_thread()))
+    request(cluster)
+    thread = threads.get(timeout=WITHIN.total_seconds())
+    cluster.close()
+    thread.join(WITHIN.total_seconds())
+    assert not thread.is_alive()
 
 
 def test_restarts_an_exited_agent(api, cluster):

@@ -20,7 +20,7 @@ def route(origin, address, _port):
 
 
 def test_host_network_database_is_not_compared_with_pods(monkeypatch):
-    def run(_purpose, pairs, operations, _within):
+    def run(_purpose, pairs, operations, _within, size):
         for pair in pairs:
             (request,) = operations(Mock(region=pair.source[0], node=pair.source[1]), [pair])
             yield [pair], [{"routes": [route(*lookup) for lookup in request["lookups"]]}]

@@ -1,4 +1,4 @@
-"""Time runs with a user's access on a Calico lab: healthy, with dead paths, and with something down."""
+"""Time runs with a user's access on a lab: healthy, and with something down."""
 
 import json
 import re
@@ -12,51 +12,29 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from meshproof.lab.faults import catalogue
 from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.model import Control, Fault, FaultError, PlantedFault
-from meshproof.lab.faults.steps.node import hang_process, ip_add, node_is_not_ready, node_location
+from meshproof.lab.faults.steps.node import hang_process, node_is_not_ready
 from meshproof.lab.faults.steps.region import PowerOff
 from meshproof.lab.tools.bench_checkout import BenchError, Checkout
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
 from meshproof.lab.tools.prove import await_database
-from meshproof.lab.topology import LabNode, LabTopology
+from meshproof.lab.topology import LabNode
 from meshproof.model.layer import Layer
 
 SETTLE_TIMEOUT = timedelta(minutes=5)
 """For a fault to take effect, and for the lab to recover, which may include the boot of a region."""
 
 _WITH_TIMES = '{ echo; "$@" 2>&1; } | while IFS= read -r line; do echo "$(date +%s.%N) $line"; done'
-_FIRST_VIOLATION = re.compile(r"^(\S+) (\S+ first violation: |Root cause)", re.M)
-
-
-def measure(checkout: Checkout, lab: str) -> dict[str, float]:
-    """Return the seconds of each run, their ratios to the healthy one, and when a violation was first printed.
-
-    Raises:
-        BenchError: the healthy run failed, a run with a fault did not, or the lab could not be changed.
-    """
-    control = LabControl(lab)
-    try:
-        with (
-            tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch,
-            default_access(control, Path(scratch), python=checkout.python, root=checkout.root) as access,
-        ):
-            healthy, _ = _run(checkout, access, Path(scratch, "healthy"), exit_code=0)
-            sample = {"default_s": healthy}
-            for name, fault in _faults(control.topology).items():
-                with _planted(fault, control):
-                    seconds, first = _run(checkout, access, Path(scratch, name), exit_code=1)
-                sample |= {f"{name}_s": seconds, f"{name}_growth": seconds / healthy, f"{name}_first_s": first}
-            return sample
-    except (FaultError, ValueError) as error:
-        raise BenchError(str(error)) from error
 
 
 def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tuple[Checkout, dict[str, float]]]:
     """Yield `runs` samples of each tree, in turns: healthy, and with a hung kubelet. Each fault is planted once.
 
-    The last tree is the working tree. Only it also runs with a region powered off. Raises as `measure`.
+    The last tree is the working tree. Only it also runs with a region powered off.
+
+    Raises:
+        BenchError: a run had another exit code than expected, or the lab could not be changed.
     """
     control, current = LabControl(lab), trees[-1]
     region = control.topology.regions[0]
@@ -131,24 +109,6 @@ def _reset_transition_time(control: LabControl, node: LabNode) -> None:
     control.patch(node.region, path, {"status": {"conditions": [each | now for each in conditions]}})
 
 
-def _faults(lab: LabTopology) -> dict[str, Fault]:
-    known = {fault.name: fault for fault in catalogue(lab)}
-    if "route-withheld-from-one-node" not in known:
-        raise BenchError("this benchmark needs the profile aws-calico")
-    # Both halves of the block, because a new probe pod can get an address in either.
-    halves = list(lab.regions[-1].nodes[-1].block.subnets())
-    reflector, other = node_location(lab.regions[0].nodes[0]), node_location(lab.regions[1].nodes[-1])
-    spread = Fault(
-        name="unreachable-routes-spread",
-        summary="a reflector has more specific, unreachable routes for a remote block, and BGP spreads them",
-        layer=Layer.FIB,
-        requirement="NET-POD-002",
-        steps=tuple(ip_add(reflector, "route", f"unreachable {half}") for half in halves),
-        confirm=lambda control: all(str(half) in control.run(other, ["ip", "route"]).out for half in halves),
-    )
-    return {"withheld": known["route-withheld-from-one-node"], "spread": spread}
-
-
 @contextmanager
 def _planted(fault: Fault, control: LabControl) -> Iterator[None]:
     planted = PlantedFault(fault, control)
@@ -168,7 +128,7 @@ def _run(
     reports: Path,
     *,
     exit_code: int,
-    cause: re.Pattern[str] = _FIRST_VIOLATION,
+    cause: re.Pattern[str],
 ) -> tuple[float, float]:
     """Return the seconds until the end of the README's command, and until it printed the `cause`."""
     command = (checkout.python, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
