@@ -18,12 +18,15 @@ class TokenBucket:
         self._updated = time.monotonic()
         self._lock = threading.Lock()
 
-    def acquire(self, units: float = 1) -> None:
-        """Wait until that many requests or bytes may be sent. Callers are served in order."""
+    def acquire(self) -> None:
+        """Wait until one unit may be sent. Callers are served in order."""
+        if delay := self.reserve(1):
+            time.sleep(delay)
+
+    def reserve(self, units: float) -> float:
+        """Take that many requests or bytes, and return the seconds after which they may be sent."""
         with self._lock:
             now = max(time.monotonic(), self._updated)
             self._tokens = min(self._burst, self._tokens + (now - self._updated) * self._rate) - units
             self._updated = now
-            delay = -self._tokens / self._rate
-        if delay > 0:
-            time.sleep(delay)
+            return max(0.0, -self._tokens / self._rate)

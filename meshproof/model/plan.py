@@ -185,10 +185,13 @@ class Budgets(Section):
     )
     written_defaults: Annotated[tuple[str, ...], NotInSchema] = derived(default=(), stored=True)
     """The keys that the file sets to their default value."""
+    scaled_defaults: Annotated[tuple[str, ...], NotInSchema] = derived(default=(), stored=True)
+    """The keys whose default a lab has scaled for its host."""
 
     def declares(self, key: str) -> bool:
         """Return whether a limit is the user's, rather than a default of ours."""
-        return key in self.written_defaults or getattr(self, key) != getattr(Budgets, key)
+        is_default = key in self.scaled_defaults or getattr(self, key) == getattr(Budgets, key)
+        return key in self.written_defaults or not is_default
 
     @property
     def throughput(self) -> int:

@@ -11,15 +11,14 @@ from itertools import cycle
 
 from meshproof.analysis.diagnosis.partition import NOT_ATTEMPTED, NodePaths
 from meshproof.analysis.dns.zones import DEFINITIVE_RCODES
-from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.rate_limit import TokenBucket
 from meshproof.model.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
 from meshproof.model.formatting import grouped
 from meshproof.probes.messages import BatchResult, BatchSpec, ProbeResult
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import column, run_operation
-from meshproof.probes.runtime.clusters import MAX_ACTIVE_AGENTS, Clusters
+from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
@@ -30,9 +29,6 @@ SYN_LOST = "connected only after a second, with a retransmitted SYN"
 FLOWS = {SampleKind.RESOLVER: 16, SampleKind.SERVER: 4, SampleKind.UPSTREAM: 4, SampleKind.DATABASE: 4}
 REQUESTS = 6
 """A flow sends this many in turn, so as not to overflow a server's receive buffer, and ends at its first failure."""
-
-NODES_PER_SECOND = 25
-"""Of one region, whose nodes share their servers."""
 
 QUERY_FORMS = {"A": ("A", False), "A with EDNS": ("A", True), "AAAA": ("AAAA", True)}
 """The record type and the use of EDNS, which the UDP queries of a flow take in turn: as libc, then as Go."""
@@ -64,19 +60,18 @@ def sample_services(
         passed=lambda sample: not sample.failures,
     )
     by_node = grouped((path.sample.source, path) for path in batch.pending)
-    senders = [pod for pod in pods if (pod.region, pod.node) in by_node]
-    to_database = any(path.sample.kind is SampleKind.DATABASE for path in batch.pending)
-    limit = MAX_CONCURRENT_EXECS if to_database else MAX_ACTIVE_AGENTS
-    turns = {pod.region: TokenBucket(NODES_PER_SECOND, burst=MAX_CONCURRENT_EXECS) for pod in senders}
 
     def run(cluster: Cluster, pod: ProbePod) -> list[ServiceSample]:
-        turns[pod.region].acquire()
         within = timedelta(seconds=2 * REQUESTS * TIMEOUT_S)
         return sample_paths(partial(run_operation, cluster, pod, within=within), by_node[pod.region, pod.node])
 
     samples = list(batch.kept.values())
     gaps = list(dict.fromkeys(_not_sampled(path.sample) for path in planned.get(False, ())))
-    for pod, result in clusters.each(senders, lambda pod: pod.region, run, limit=limit):
+    senders = [pod for pod in pods if pod.node_key in by_node]
+    to_database = any(path.sample.kind is SampleKind.DATABASE for path in batch.pending)
+    # The database gets only as many clients at once as `each` allows.
+    results = clusters.each(senders, lambda pod: pod.region, run) if to_database else clusters.each_client(senders, run)
+    for pod, result in results:
         if isinstance(result, ProbeError):
             gaps.append(Gap.of(pod.region, f"samples from node {pod.node}", result, ("samples",), node=pod.node))
         else:

@@ -17,6 +17,7 @@ from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.absence import ObservedCluster
 from meshproof.kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from meshproof.kube.errors import ClusterUnreachable, ProbeError
+from meshproof.kube.rate_limit import TokenBucket
 from meshproof.logs import ignore_errors
 from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.facts import CloudNetworks, Gap, Policies, ReachabilityMatrix
@@ -31,6 +32,9 @@ R = TypeVar("R")
 
 MAX_ACTIVE_AGENTS = 64
 """Per cluster and observer. A request to a running agent is no API request, and mostly waits for the network."""
+
+CLIENTS_PER_SECOND = 25
+"""The nodes of a region that begin to probe the same servers, such as CoreDNS or a route reflector."""
 
 
 def raise_open_file_limit() -> None:
@@ -94,11 +98,11 @@ class Clusters:
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.pod_ip_lock: Callable[[], AbstractContextManager[object]] = nullcontext
         self.bulk_traffic: Callable[[], AbstractContextManager[object]] = nullcontext
-        self.probe_rate = TrafficLimit(PROBE_RATE)
-        self.transfer_rate = TrafficLimit(TRANSFER_RATE)
         self._clients: dict[str, ObservedCluster] = {}
         self._lock = threading.Lock()
         self._cancelled = threading.Event()
+        self.probe_rate = TrafficLimit(PROBE_RATE, self._cancelled.wait)
+        self.transfer_rate = TrafficLimit(TRANSFER_RATE, self._cancelled.wait)
 
     def with_measurements(self, measurements: MeasurementCache) -> Self:
         """Return the same clients for the observer of one family. Other users, such as outages, get no kept result."""
@@ -182,8 +186,20 @@ class Clusters:
     def each_agent(
         self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
     ) -> list[tuple[ProbePod, R | ProbeError]]:
-        """Like `each`, for a task that only uses the pod's agent and loads no shared server, such as the database."""
+        """Like `each`, for a task that only uses the pod's agent and loads no shared server."""
         return self.each(pods, lambda pod: pod.region, task, limit=MAX_ACTIVE_AGENTS)
+
+    def each_client(
+        self, pods: Iterable[ProbePod], task: Callable[[Cluster, ProbePod], R]
+    ) -> list[tuple[ProbePod, R | ProbeError]]:
+        """Like `each_agent`, for a task that loads shared servers. The tasks start at `CLIENTS_PER_SECOND`."""
+        turns = {region: TokenBucket(CLIENTS_PER_SECOND, burst=MAX_CONCURRENT_EXECS) for region in self.regions}
+
+        def in_turn(cluster: Cluster, pod: ProbePod) -> R:
+            turns[pod.region].acquire()
+            return task(cluster, pod)
+
+        return self.each_agent(pods, in_turn)
 
     def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, as `each` does."""

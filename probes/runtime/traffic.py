@@ -1,12 +1,11 @@
 """Limit the rate of a run's traffic from one region to another, whatever the number of nodes that send it."""
 
 import threading
-from collections import defaultdict
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from meshproof.kube.rate_limit import TokenBucket
-from meshproof.model.formatting import grouped
 
 TRANSFER_RATE = 12_500_000
 """Bytes per second of TCP transfers: 100 Mbit/s."""
@@ -22,15 +21,20 @@ PACKET_BYTES = 120
 
 
 class TrafficLimit:
-    """A token bucket of `rate` bytes per second for each ordered pair of regions. Thread-safe."""
+    """A token bucket of `rate` bytes per second for each ordered pair of regions. Thread-safe.
 
-    def __init__(self, rate: float) -> None:
+    `sleep` waits for some seconds, or until the run is cancelled.
+    """
+
+    def __init__(self, rate: float, sleep: Callable[[float], object]) -> None:
+        self._sleep = sleep
         self._buckets = defaultdict[tuple[str, str], TokenBucket](partial(TokenBucket, rate, rate * BURST_S))
         self._lock = threading.Lock()
 
     def wait(self, source: str, targets: Iterable[str], size: float) -> None:
         """Wait until a node of the region `source` may send `size` bytes to each target, given by its region."""
-        for target, sizes in grouped((target, size) for target in targets if target != source).items():
-            with self._lock:
-                bucket = self._buckets[source, target]
-            bucket.acquire(sum(sizes))
+        counts = Counter(target for target in targets if target != source)
+        with self._lock:
+            delays = [self._buckets[source, target].reserve(count * size) for target, count in counts.items()]
+        if any(delays):
+            self._sleep(max(delays))

@@ -82,7 +82,7 @@ class LabProvider:
         access = database_access(lab.folder.pki) if topology.database else None
         restarts_cni = topology.cni is not Cni.NATIVE and "cni" in environment.shared_disruption
         return Fleet(
-            plan=environment.plan(),
+            plan=replace(environment.plan(), budgets=with_scaled_defaults(topology, environment.budgets)),
             provider=self.name,
             clusters=tuple(
                 ClusterHandle(
@@ -235,10 +235,21 @@ def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple
 
 def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, str], ...]:
     """Return an entry of `Fleet.stand_ins` that names those of a run's budgets which the lab scaled, if any."""
-    scaled, unscaled = topology.budgets, replace(topology, slowdown=1.0).budgets
-    names = [key for key in keys(Budgets) if getattr(budgets, key) == getattr(scaled, key) != getattr(unscaled, key)]
+    names = _scaled_keys(topology, budgets)
     text = f"scaled by {topology.slowdown:g} for this host's speed: {', '.join(names)}"
     return ((SCALED_BUDGETS, text),) if names else ()
+
+
+def with_scaled_defaults(topology: LabTopology, budgets: Budgets) -> Budgets:
+    """Mark the defaults that the lab scaled. As declared limits, they would fail the gate only on a slow host."""
+    unscaled = replace(topology, slowdown=1.0).budgets
+    defaults = tuple(key for key in _scaled_keys(topology, budgets) if not unscaled.declares(key))
+    return replace(budgets, scaled_defaults=defaults)
+
+
+def _scaled_keys(topology: LabTopology, budgets: Budgets) -> list[str]:
+    scaled, unscaled = topology.budgets, replace(topology, slowdown=1.0).budgets
+    return [key for key in keys(Budgets) if getattr(budgets, key) == getattr(scaled, key) != getattr(unscaled, key)]
 
 
 def _capabilities(profile: Profile, topology: LabTopology, environment: Environment) -> frozenset[Capability]:

@@ -256,6 +256,6 @@ def test_blocked_probes_are_not_sent(monkeypatch):
     pods = tuple(ProbePod(end.region, node, "a", node, False, end.address) for end in PODS for node in "xy")
     fleet = Fleet(plan_for("eks", underlay={"probe_traffic": False}), "attach", (), frozenset())
     mesh = Clusters(fleet, "run")
-    monkeypatch.setattr(mesh, "each", lambda items, *_: [(item, ProbeError("not run")) for item in items])
+    monkeypatch.setattr(mesh, "each", lambda items, *_, **_options: [(item, ProbeError("not run")) for item in items])
     matrix = observe_reachability(mesh, ProbeSet("run", "a", "", pods))
     assert {(probe.source, probe.target) for probe in matrix.probes} == {(0, 1), (1, 0), (2, 3), (3, 2)}

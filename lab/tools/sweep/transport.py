@@ -215,6 +215,6 @@ def _skip_sleep(patch: pytest.MonkeyPatch) -> None:
     """Let `time.sleep` advance the calling thread's monotonic clock instead of waiting."""
     slept: Counter[int] = Counter()
     monotonic = time.monotonic
-    patch.setattr(TokenBucket, "acquire", lambda *_: None)  # it would keep a time that is in the future
+    patch.setattr(TokenBucket, "reserve", lambda *_: 0)  # it would keep a time that is in the future
     patch.setattr(time, "sleep", lambda seconds: slept.update({threading.get_ident(): seconds}))
     patch.setattr(time, "monotonic", lambda: monotonic() + slept[threading.get_ident()])

@@ -64,7 +64,7 @@ NEAR_RTT_US = 5000
 FIRST_MARGIN = 2
 """The factor by which a first transfer must exceed its limit."""
 
-MAX_RETRIED_SHARE = 0.1
+MAX_RETRIED_SHARE = 0.2
 """Of the first transfers. If more are slow, that is no chance. So few fit the share of the repeats."""
 
 NODES_PER_SOURCE, MAX_FIRST_SOURCES = 16, 8
@@ -257,36 +257,51 @@ class SourceGroups:
     def __init__(self, pairs: Iterable[NodePair]) -> None:
         by_source = grouped((pair.source, pair) for pair in pairs)
         self._waiting = grouped((region, own) for (region, _), own in by_source.items())
+        self._before = self._waiting
         self._first_sizes = {
             region: min(MAX_FIRST_SOURCES, 1 + len(sources) // NODES_PER_SOURCE)
             for region, sources in self._waiting.items()
         }
-        self._sizes = self._first_sizes
+        self._factor, self._max_factor = 1, MAX_ACTIVE_AGENTS // max(self._first_sizes.values(), default=1)
 
     def take(self) -> list[NodePair]:
         """Return the next group; nothing after the last."""
-        group = [pair for region, size in self._sizes.items() for own in self._waiting[region][:size] for pair in own]
-        self._waiting = {region: self._waiting[region][size:] for region, size in self._sizes.items()}
-        return group
+        sizes = {region: size * self._factor for region, size in self._first_sizes.items()}
+        self._before = self._waiting
+        self._waiting = {region: self._before[region][size:] for region, size in sizes.items()}
+        return [pair for region, size in sizes.items() for own in self._before[region][:size] for pair in own]
 
-    def resize(self, factor: float) -> None:
-        """Multiply the sources of the next group. It never has fewer than the first."""
-        wanted = {region: int(min(size * factor, MAX_ACTIVE_AGENTS)) for region, size in self._sizes.items()}
-        self._sizes = {region: max(self._first_sizes[region], size) for region, size in wanted.items()}
+    @property
+    def has_grown(self) -> bool:
+        """Whether the last group had more sources of a region than the first."""
+        taken = {region: len(self._before[region]) - len(self._waiting[region]) for region in self._first_sizes}
+        return any(taken[region] > size for region, size in self._first_sizes.items())
+
+    def grow(self) -> None:
+        """Double the size of the groups, up to their maximum."""
+        self._factor = min(2 * self._factor, self._max_factor)
+
+    def shrink(self) -> None:
+        """Halve the size of the groups, and make that their maximum."""
+        self._factor = self._max_factor = max(1, self._factor // 2)
+
+    def put_back(self) -> None:
+        """Let the sources of the last group wait again."""
+        self._waiting = self._before
 
 
 def links_have_room(samples: Iterable[ThroughputSample], rtts: Mapping[NodePair, int | None], floor: float) -> bool:
-    """Return whether twice as many transfers would still reach `floor` bytes per second.
+    """Return whether concurrent transfers have exceeded `floor` bytes per second by `FIRST_MARGIN`.
 
-    The slowest pair of regions decides, by its median, so one slow node does not. Slow start is taken out at the RTT
-    without transfers, `rtts` in microseconds, because a full queue also lengthens the RTT that a transfer sees.
+    The slowest pair of regions decides, by its lower quartile, so one slow node does not. Slow start is taken out at
+    the RTT without transfers, `rtts` in microseconds, because a full queue also lengthens the RTT that a transfer sees.
     """
 
     def rate(sample: ThroughputSample) -> float:
         return replace(sample, rtt=min(sample.rtt, (rtts.get(sample.pair) or math.inf) / 1e6)).rate_with(0)
 
     by_regions = group_by_regions((sample.pair, rate(sample)) for sample in samples)
-    return min(map(median, by_regions.values()), default=0) >= 2 * floor
+    return min((percentile(rates, 25) for rates in by_regions.values()), default=0) >= FIRST_MARGIN * floor
 
 
 @dataclass
@@ -307,22 +322,40 @@ class Transfers:
     compared: Counter[NodePair] = field(default_factory=Counter)
     changed: Counter[NodePair] = field(default_factory=Counter)
 
+    def connects(self, pair: NodePair) -> bool:
+        """Return False if no handshake of the pair has succeeded."""
+        return bool(self.rtts.get(pair, 1))
+
     def run(
         self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
     ) -> dict[NodePair, ThroughputSample]:
         """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second.
 
         The sources send in groups. These grow while the links have room, except for repeats, whose results are final.
+        A group that has grown too large may have slowed itself down, so its sources send again in smaller ones.
         """
         # Each region starts with the next one, so that two sources rarely send to one node at once.
-        planned = sorted((p for p in goals if self.rtts.get(p, 1)), key=lambda p: (p.target < p.source, p.target))
+        planned = sorted(filter(self.connects, goals), key=lambda p: (p.target < p.source, p.target))
         sources, samples = SourceGroups(planned), {}
         while group := sources.take():
             measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds)
-            if not any(goals.values()):
-                sources.resize(2 if links_have_room(measured.values(), self.rtts, self.floor) else 0.5)
             samples |= measured
+            if any(goals.values()):
+                continue
+            if links_have_room(measured.values(), self.rtts, self.floor):
+                sources.grow()
+            elif sources.has_grown:
+                sources.shrink()
+                if self._pay_for(len(group), size):
+                    sources.put_back()
         return samples
+
+    def _pay_for(self, count: int, size: int) -> bool:
+        """Take further transfers from the traffic limit, or return False if they do not fit."""
+        if self.prober.affordable("throughput", size * OVERHEAD) < count:
+            return False
+        self.prober.spend("throughput", round(count * size * OVERHEAD))
+        return True
 
     def _send(
         self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
@@ -457,9 +490,12 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
     def run(goals: dict[NodePair, float]) -> dict[NodePair, ThroughputSample]:
         return transfers.run("throughput", goals, NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
 
-    planned = prober.plan("throughput", cost + FIRST_NODE_TRANSFER_BYTES * OVERHEAD)
+    both_sizes = cost + FIRST_NODE_TRANSFER_BYTES * OVERHEAD
+    planned = prober.plan("throughput", both_sizes)
+    prober.spend("throughput", round(len(planned) * both_sizes))
     first = _first_transfers(transfers, budgets, planned)
-    undecided = dict.fromkeys(undecided_pairs(budgets, planned, first), 0.0)
+    connected = [pair for pair in planned if transfers.connects(pair)]
+    undecided = dict.fromkeys(undecided_pairs(budgets, connected, first), 0.0)
     samples = {pair: sample for pair, sample in first.items() if pair not in undecided} | run(undecided)
     floor, goals = budgets.throughput, dict[NodePair, float]()
     repeated: dict[NodePair, ThroughputSample] = {}

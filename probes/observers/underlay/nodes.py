@@ -51,6 +51,7 @@ from meshproof.probes.runtime.clocks import estimate_clock_offset
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+from meshproof.probes.runtime.traffic import PACKET_BYTES
 from meshproof.probes.runtime.vantage_point import (
     SshFailed,
     connect_from_runner,
@@ -178,6 +179,8 @@ def _probe_from_nodes(
         if not pod.on_host:  # to keep pods from the other ports is common hardening, and to try them raises alerts
             specs = [spec for spec in specs if spec.role is PortRole.MESH_CONTROL_PLANE]
         targets = traced.get((pod.region, pod.node), []) if pod.on_host else []
+        peers = [*(spec.target for spec in specs), *targets]
+        clusters.probe_rate.wait(pod.region, (peer.region for peer in peers), MAX_HOPS * PACKET_BYTES)
         agent_run = run_probe(
             cluster, pod, _operations(specs, targets, clusters.fleet.plan.budgets.clock_offset), within=AGENT_TIMEOUT
         )
@@ -187,7 +190,7 @@ def _probe_from_nodes(
         _NodeResult(gaps=(Gap.of_node(pod.region, pod.node, "the underlay", result),))
         if isinstance(result, ProbeError)
         else result
-        for pod, result in clusters.each_agent(pods, probe_node)
+        for pod, result in clusters.each_client(pods, probe_node)
     ]
 
 

@@ -17,7 +17,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from meshproof.kube.exec import ExecResult
 from meshproof.kube.retries import RequestPolicy
@@ -98,13 +98,14 @@ class AgentDouble:
 
 
 class HealthyMesh(Clusters):
-    """Three regions with a probe pod on every node."""
+    """Three regions with a probe pod on every node. Its limits of traffic only record their calls."""
 
     def __init__(self, nodes):
         world = LargeMesh("aws-calico", nodes, 0)
         handles = tuple(ClusterHandle(region.name, "unused", region.name) for region in world.plan.regions)
         super().__init__(Fleet(world.plan, "double", handles, frozenset()), "run")
         pods = tuple(replace(pod, tcp_port=1, udp_port=2, sink_port=3) for pod in world.pods)
+        self.probe_rate, self.transfer_rate = Mock(), Mock()
         self.probe_set = ProbeSet("run", "meshproof", "", pods)
 
     def cluster(self, region):

@@ -11,9 +11,10 @@ from meshproof.lab.network.fabric import IPIP_PEERING_RATE
 from meshproof.lab.runtime import speed
 from meshproof.lab.topology import aws_calico, azure_cilium, topology_from_spec
 from meshproof.model.plan import Budgets
+from meshproof.model.section import keys
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.provider import resolve_environment
-from meshproof.provision.providers.lab import LabProvider, scaling_note
+from meshproof.provision.providers.lab import LabProvider, scaling_note, with_scaled_defaults
 
 SLOW = replace(aws_calico("slow"), slowdown=2.5)
 FACTORS = [1.0, 1.5, 2.5, speed.MAX_SLOWDOWN]
@@ -88,6 +89,12 @@ def test_a_kept_lab_runs_with_the_budgets_of_the_file(monkeypatch, tmp_path):
     monkeypatch.setattr(LabProvider, "_launch", Mock(return_value=Mock(folder=Mock(environment=file))))
     monkeypatch.setattr("meshproof.provision.providers.lab.detach", Mock())
     assert LabProvider().persist(replace(environment, budgets=written), progress=Mock()).budgets == written
+
+
+def test_a_slow_host_declares_no_further_budget():
+    fast, slow = aws_calico("fast").budgets, with_scaled_defaults(SLOW, SLOW.budgets)
+    assert [key for key in keys(Budgets) if slow.declares(key) != fast.declares(key)] == []
+    assert with_scaled_defaults(SLOW, Budgets(jitter=ms(7))).declares("jitter")
 
 
 def test_the_note_names_the_factor_and_only_the_scaled_budgets():

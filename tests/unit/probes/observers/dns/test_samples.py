@@ -166,7 +166,7 @@ def test_only_samples_that_may_take_a_dead_path_are_left_out():
         for name, each in by_region.items()
     }
     here, there = ((name, by_region[name].servers[0].node) for name in (HERE, THERE))
-    clusters = Mock(measurements=MeasurementCache(), dead_paths={(here, there)}, each=lambda *_, limit: [])
+    clusters = Mock(measurements=MeasurementCache(), dead_paths={(here, there)}, each_client=lambda *_: [])
     paths = list(service_paths(LAB.plan, by_region, NODES))
     left_out = [path.sample for path in paths if (here, there) in path.node_paths]
     assert {(each.source[0], each.kind, each.zone) for each in left_out} == {

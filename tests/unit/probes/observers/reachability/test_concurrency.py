@@ -2,9 +2,9 @@
 
 from collections import Counter
 from dataclasses import replace
+from random import Random
 from threading import Barrier
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
@@ -28,12 +28,6 @@ def pairs_of(*sizes):
     return plan_pairs((region, str(n)) for region, size in zip("abc", sizes, strict=False) for n in range(size))
 
 
-def unpaced_mesh(nodes):
-    mesh = HealthyMesh(nodes)
-    mesh.probe_rate, mesh.transfer_rate = Mock(), Mock()
-    return mesh
-
-
 def paced_bytes(limit):
     """Return the bytes that the nodes have waited for, within regions too."""
     return sum(len(call.args[1]) * call.args[2] for call in limit.wait.call_args_list)
@@ -41,7 +35,7 @@ def paced_bytes(limit):
 
 @pytest.mark.parametrize("observe", [observe_reachability, observe_loss])
 def test_no_node_waits_for_the_result_of_another(observe):
-    mesh = unpaced_mesh(12)
+    mesh = HealthyMesh(12)
     everyone, respond = Barrier(36, timeout=30), mesh.respond
     mesh.respond = lambda *request: (everyone.wait(), respond(*request))[1]
     assert not observe(mesh, mesh.probe_set).gaps
@@ -51,35 +45,53 @@ def test_no_node_waits_for_the_result_of_another(observe):
 @pytest.mark.parametrize("nodes", [20, 500])
 def test_rate_between_two_regions_does_not_depend_on_the_nodes(monkeypatch, nodes):
     delays = []
-    monkeypatch.setattr(rate_limit, "time", SimpleNamespace(monotonic=lambda: sum(delays), sleep=delays.append))
-    limit = TrafficLimit(rate=1000)
+    monkeypatch.setattr(rate_limit, "time", SimpleNamespace(monotonic=lambda: sum(delays)))
+    limit = TrafficLimit(1000, delays.append)
     for _ in range(nodes):
         limit.wait("a", "aabbcc", 100)
     assert nodes * 200 / (sum(delays) + BURST_S) == pytest.approx(1000)
 
 
 def test_traffic_within_a_region_and_the_opposite_direction_do_not_wait(monkeypatch):
-    monkeypatch.setattr(rate_limit, "time", SimpleNamespace(monotonic=lambda: 0, sleep=pytest.fail))
-    limit = TrafficLimit(rate=1000)
+    monkeypatch.setattr(rate_limit, "time", SimpleNamespace(monotonic=lambda: 0))
+    limit = TrafficLimit(1000, pytest.fail)
     for source, target, size in (("a", "a", 10**9), ("a", "b", 500), ("b", "a", 500)):
         limit.wait(source, [target], size)
 
 
 @pytest.mark.parametrize(
-    ("nodes", "factors", "sizes"),
+    ("nodes", "has_room", "sizes"),
     [
-        pytest.param(2, [2, 2], [1, 1], id="a lab"),
-        pytest.param(40, [2] * 4, [3, 6, 12, 19], id="room on the links"),
-        pytest.param(40, [2, 2, 0.5, 0.5, 0.5], [3, 6, 12, 6, 3], id="a narrow link"),
-        pytest.param(500, [2] * 5, [8, 16, 32, 64, 64], id="the most"),
+        pytest.param(2, [True] * 2, [1, 1], id="a lab"),
+        pytest.param(40, [True] * 4, [3, 6, 12, 19], id="room on the links"),
+        pytest.param(40, [True, True, False, True, True], [3, 6, 12, 6, 6], id="a narrow link"),
+        pytest.param(500, [True] * 5, [8, 16, 32, 64, 64], id="the most"),
     ],
 )
-def test_groups_of_sources_follow_the_links(nodes, factors, sizes):
+def test_groups_of_sources_follow_the_links(nodes, has_room, sizes):
     groups, taken = SourceGroups(pairs_of(nodes, nodes)), []
-    for factor in factors:
+    for each in has_room:
         taken.append(len({pair.source for pair in groups.take() if pair.source[0] == "a"}))
-        groups.resize(factor)
+        groups.grow() if each else groups.shrink()
     assert taken == sizes
+
+
+@pytest.mark.parametrize(("mbps", "most_mb"), [(40, 600), (64, 600), (90, 200), (150, 210), (1000, 160)])
+def test_transfers_that_share_a_narrow_link_meet_the_budget(monkeypatch, mbps, most_mb):
+    noise, sent = Random(1), []
+
+    def send(_self, _purpose, goals, size, _seconds):
+        sources = Counter(regions for regions, _ in {(pair.regions, pair.source) for pair in goals})
+        shares = {pair: mbps * 125_000 / sources[pair.regions] * noise.uniform(0.8, 1.2) for pair in goals}
+        sent.append(size * len(goals))
+        local = {pair: 1e8 for pair in goals if len(set(pair.regions)) == 1}
+        return {pair: read_transfer(pair, [transfer_round(size, rate)]) for pair, rate in (shares | local).items()}
+
+    monkeypatch.setattr(performance.Transfers, "_send", send)
+    mesh = HealthyMesh(40)
+    facts = performance.observe_performance(mesh, mesh.probe_set)
+    assert checks.test_throughput_of_every_node(mesh.fleet.plan, facts).outcome is Outcome.MET
+    assert sum(sent) <= most_mb * 1e6
 
 
 def test_every_pair_of_unequal_regions_is_in_one_group():
@@ -96,7 +108,7 @@ def test_every_pair_of_unequal_regions_is_in_one_group():
     ],
 )
 def test_links_have_room(is_slow, has_room):
-    bandwidths = {pair: FLOOR * (1.5 if is_slow(pair) else 10) for pair in pairs_of(4, 4, 4)}
+    bandwidths = {pair: FLOOR * (1.5 if is_slow(pair) else 10) for pair in pairs_of(8, 8, 8)}
     samples = [read_transfer(pair, [transfer_round(SMALL, bandwidth)]) for pair, bandwidth in bandwidths.items()]
     assert links_have_room(samples, {}, FLOOR) is has_room
 
@@ -125,7 +137,7 @@ def measure(mesh, is_slow):
 
 
 def test_one_slow_node_stands_out_among_concurrent_transfers():
-    mesh = unpaced_mesh(20)
+    mesh = HealthyMesh(20)
     slow = mesh.probe_set.pods[27]
     facts, _ = measure(mesh, lambda target, _nth: target == slow.identity)
     verdict = checks.test_throughput_of_every_node(mesh.fleet.plan, facts)
@@ -134,11 +146,17 @@ def test_one_slow_node_stands_out_among_concurrent_transfers():
 
 
 def test_node_that_is_busy_once_causes_no_larger_transfers():
-    mesh = unpaced_mesh(20)
+    mesh = HealthyMesh(20)
     facts, sizes = measure(mesh, lambda target, nth: target == mesh.probe_set.pods[27].identity and nth == 1)
     assert checks.test_throughput_of_every_node(mesh.fleet.plan, facts).outcome is Outcome.MET
     assert sizes == {SMALL: 610}
     assert paced_bytes(mesh.transfer_rate) >= 610 * SMALL
+
+
+def test_unreachable_node_causes_no_larger_transfers():
+    mesh = HealthyMesh(20)
+    mesh.dead_paths = frozenset((pod.node_key, mesh.probe_set.pods[27].node_key) for pod in mesh.probe_set.pods)
+    assert measure(mesh, lambda *_: False)[1] == {SMALL: 590}
 
 
 def test_late_round_trip_repeats_its_pair_and_a_few_peers():
