@@ -156,7 +156,7 @@ def measure_faults(mesh: LargeMesh) -> Sample:
         with mesh.fault(name):
             run = mesh.run(CURRENT)
         places = [cause["where"] for cause in run.causes]
-        if run.report["run"]["exit"] != 1 or len(places) != 1 or node not in places[0]:
+        if run.report["run"]["exit"] != 1 or len(places) != 1 or not all(node in place for place in places[0]):
             raise BenchError(f"the {name} node {node} is not the only cause:\n{run.timing.output[-5000:]}")
         sample[f"faults_{name}_s"] = run.timing.wall_s
     return sample

@@ -21,7 +21,7 @@ from meshproof.lab.tools.large_mesh.objects import HOST, REGIONS
 ROUND_TRIP_S = 0.06
 DEVICE = "wan"
 
-_TICK_S = 0.002
+_TICK_S = 0.001
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _IFF_TUN_NO_PI_VNET_HDR, _TUN_F_CSUM_TSO4 = 0x5001, 0x03
 _MAX_PACKET = (1 << 16) + 10
