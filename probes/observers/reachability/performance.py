@@ -256,7 +256,7 @@ class SourceGroups:
 
     def __init__(self, pairs: Iterable[NodePair]) -> None:
         by_source = grouped((pair.source, pair) for pair in pairs)
-        self._waiting = grouped((region, own) for (region, _), own in by_source.items())
+        self._waiting = dict(grouped((region, own) for (region, _), own in by_source.items()))
         self._before = self._waiting
         self._first_sizes = {
             region: min(MAX_FIRST_SOURCES, 1 + len(sources) // NODES_PER_SOURCE)
@@ -336,7 +336,8 @@ class Transfers:
         """
         # Each region starts with the next one, so that two sources rarely send to one node at once.
         planned = sorted(filter(self.connects, goals), key=lambda p: (p.target < p.source, p.target))
-        sources, samples = SourceGroups(planned), {}
+        sources = SourceGroups(planned)
+        samples: dict[NodePair, ThroughputSample] = {}
         while group := sources.take():
             measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds)
             samples |= measured
