@@ -226,19 +226,7 @@ def test_nodes_have_learned_remote_service_cidrs(
     required = [(node, other) for node in ribs for other in plan.others(node[0])]
     missing = [(node, other.name) for node, other in required if not ribs[node].covers(other.service_cidr)]
     settings = RouteSettings(inventory, addressing, configuration, routing)
-    violations = []
-    for nodes, names in group_by_location(missing):
-        for region in map(plan.region, names):
-            setting = settings.withholding(nodes, region.service_cidr, region.name)
-            identity, correction = configuration.identity(region.name), None
-            if identity and region.service_cidr not in identity.advertised_service_cidrs:
-                setting, correction = unadvertised_services(region, identity), correct_service_cidrs(plan, identity)
-            target = f"{region.service_cidr}, service CIDR of " + RegionRef(region.name)
-            subject = PathRef(describe_nodes(nodes, inventory), target)
-            expected = f"a route to a node of {region.name}"
-            violations.append(
-                Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting, correction=correction)
-            )
+    violations = list(_unlearned_service_cidrs(plan, inventory, configuration, settings, missing))
     return conclude(
         expected="every node has learned a route to the service CIDR of each other cluster",
         examined=len(required),
@@ -250,3 +238,23 @@ def test_nodes_have_learned_remote_service_cidrs(
             *missing_node_gaps(routing.sampled(planned_nodes(plan, inventory)), ribs, "the RIB", routing.gaps),
         ],
     )
+
+
+def _unlearned_service_cidrs(
+    plan: Plan,
+    inventory: Inventory,
+    configuration: MeshConfiguration,
+    settings: RouteSettings,
+    missing: Sequence[tuple[NodeKey, str]],
+) -> Iterator[Finding]:
+    """Report the nodes that lack a region's service CIDR, with the setting that withholds or does not advertise it."""
+    for nodes, names in group_by_location(missing):
+        for region in map(plan.region, names):
+            setting = settings.withholding(nodes, region.service_cidr, region.name)
+            identity, correction = configuration.identity(region.name), None
+            if identity and region.service_cidr not in identity.advertised_service_cidrs:
+                setting, correction = unadvertised_services(region, identity), correct_service_cidrs(plan, identity)
+            target = f"{region.service_cidr}, service CIDR of " + RegionRef(region.name)
+            subject = PathRef(describe_nodes(nodes, inventory), target)
+            expected = f"a route to a node of {region.name}"
+            yield Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting, correction=correction)

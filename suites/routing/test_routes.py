@@ -35,9 +35,11 @@ from meshproof.model.facts import (
     FibRoute,
     Forwarding,
     Inventory,
+    IpamBlock,
     MeshConfiguration,
     Node,
     RibRoute,
+    RouteTable,
     Routing,
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings, missing_node_gaps, node_gap
@@ -92,53 +94,56 @@ def test_nodes_have_routes_to_all_remote_blocks(
     if plan.vpc_routes_pods:
         return check_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing, configuration)
-    # WireGuard routes have no next hop, and "not the owner" proves nothing unless all nodes and blocks are known.
-    has_owners = not ((plan.cni is Cni.CALICO_BGP and plan.encrypted) or inventory.gaps or addressing.gaps)
-    routes = _BlockRoutes()
-    for nodes, block, covering, more_specific in fib.block_routes():
-        routes.examined += len(nodes)
-        if covering is None and not block.vacated:
-            setting = fib.missing_route_setting(nodes, block.cidr, block.region)
-            routes.missing += product(
-                nodes, [(block, _Problem("no route", setting=setting, remedy=MISSING_ROUTE_REMEDY))]
-            )
-        for route in filter(None, (covering, *more_specific)):
-            if route.kind != "unicast":
-                routes.missing += product(nodes, [(block, _Problem(_describe_kind(route), kind=route.kind))])
-                continue
-            all_bypass = routes.check_devices(fib, nodes, block, route)
-            endpoints = fib.next_hops(nodes[0], route)
-            routes.next_hops.update((route.prefix, hop or "the tunnel") for hop in endpoints or [None])
-            if has_owners and not all_bypass:
-                routes.check_next_hops(fib, nodes, block, route, endpoints, is_covering=route is covering)
+    routes = _check_block_routes(fib)
+    violations = [*_missing_routes(fib, routes), *_routes_outside_tunnel(fib, routes)]
+    if fib.knows_all_owners:
+        violations += [*_wrong_next_hops(fib, routes), *_unrouted_addresses(fib), *_stale_routes(fib)]
     return conclude(
         expected="every node routes each remote IPAM block to its owner, with the planned encapsulation",
         examined=routes.examined,
         what="routes from a node to a remote block",
         measured=format_groups(routes.next_hops, "via"),
-        violations=[
-            *fib.findings(routes.missing, "a unicast route", fib.missing_route_cause, fib.missing_route_layer),
-            *fib.findings(
-                routes.bypassing,
-                f"an output device of type {plan.encapsulation.value}",
-                lambda *_: "a static route, or the source cluster does not use this encapsulation for the block",
-            ),
-            *fib.findings(routes.misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
-            *fib.findings(
-                fib.unrouted_addresses() if has_owners else (),
-                "a route to the node that hosts the address",
-                lambda *_: "the address is outside its node's blocks, and its /32 is not advertised or is filtered",
-                fib.missing_route_layer,
-            ),
-            *fib.findings(
-                fib.stale_routes() if has_owners else (),
-                "no route to an unallocated block",
-                lambda *_: "the route is stale",
-                fib.next_hop_layer,
-            ),
-        ],
-        gaps=[*fib.gaps, *fib.findings(routes.unknown, "the device and next hop to be observed", lambda *_: None)],
+        violations=violations,
+        gaps=[*fib.gaps, *fib.findings(routes.unknown, "the device and next hop to be observed")],
     )
+
+
+def _check_block_routes(fib: "_Fib") -> "_BlockRoutes":
+    """Examine the route that covers each remote block, and each more specific one."""
+    routes = _BlockRoutes()
+    for nodes, block, covering, more_specific in fib.block_routes():
+        routes.examined += len(nodes)
+        if covering is None and not block.vacated:
+            setting = fib.missing_route_setting(nodes, block.cidr, block.region)
+            problem = _Problem("no route", setting=setting, remedy=MISSING_ROUTE_REMEDY)
+            routes.missing += product(nodes, [(block, problem)])
+        for route in filter(None, (covering, *more_specific)):
+            routes.check_route(fib, nodes, block, route, is_covering=route is covering)
+    return routes
+
+
+def _missing_routes(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
+    return fib.findings(routes.missing, "a unicast route", fib.missing_route_cause, fib.missing_route_layer)
+
+
+def _routes_outside_tunnel(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
+    cause = "a static route, or the source cluster does not use this encapsulation for the block"
+    return fib.findings(routes.bypassing, f"an output device of type {fib.plan.encapsulation.value}", cause)
+
+
+def _wrong_next_hops(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
+    return fib.findings(routes.misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer)
+
+
+def _unrouted_addresses(fib: "_Fib") -> list[Finding]:
+    expected = "a route to the node that hosts the address"
+    cause = "the address is outside its node's blocks, and its /32 is not advertised or is filtered"
+    return fib.findings(fib.unrouted_addresses(), expected, cause, fib.missing_route_layer)
+
+
+def _stale_routes(fib: "_Fib") -> list[Finding]:
+    expected = "no route to an unallocated block"
+    return fib.findings(fib.stale_routes(), expected, "the route is stale", fib.next_hop_layer)
 
 
 @requirement("NET-ROUTE-011", needs=["node-probes"], refutes_without=["forwarding", "routing", "node-probes"])
@@ -157,23 +162,8 @@ def test_nodes_have_routes_to_remote_services(
         return check_node_routes(plan, inventory, forwarding, services=True)
     expected = "every cluster advertises its service CIDR, and every remote node has a route to it"
     advertised = {identity.region: identity.advertised_service_cidrs for identity in configuration.identities}
-    violations = []
-    unadvertised: dict[str, Setting | None] = {}
-    for region in plan.regions:
-        identity = configuration.identity(region.name)
-        if identity and region.service_cidr not in identity.advertised_service_cidrs:
-            is_calico = plan.cni is Cni.CALICO_BGP
-            unadvertised[region.name] = unadvertised_services(region, identity) if is_calico else None
-            violations.append(
-                Finding(
-                    ClusterRef(region.name),
-                    f"to advertise {region.service_cidr}",
-                    f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
-                    layer=Layer.RIB,
-                    setting=unadvertised[region.name],
-                    correction=correct_service_cidrs(plan, identity) if is_calico else None,
-                )
-            )
+    unadvertised = dict(_unadvertised_service_cidrs(plan, configuration, advertised))
+    settings = {region: finding.setting for region, finding in unadvertised.items()}
     fib = _Fib(plan, inventory, addressing, forwarding, routing, configuration)
     gaps = gap_findings([*inventory.gaps, *configuration.gaps])
     observed = []
@@ -182,16 +172,35 @@ def test_nodes_have_routes_to_remote_services(
             observed.append(node)
         else:
             gaps.append(node_gap(node, "routes", forwarding.gaps))
-    routes = _check_service_routes(fib, observed, advertised, unadvertised)
+    routes = _check_service_routes(fib, observed, advertised, settings)
     return conclude(
         expected=expected,
         examined=routes.examined,
         what="routes to remote service CIDRs",
         measured=format_groups(((name, cidr) for name, cidrs in advertised.items() for cidr in cidrs), "advertises"),
-        violations=violations + routes.violations + _local_service_routes(plan, inventory, forwarding),
+        violations=[*unadvertised.values(), *routes.violations, *_local_service_routes(plan, inventory, forwarding)],
         gaps=gaps + routes.gaps,
         reference_gaps=inventory.in_listed_regions(inventory.gaps),
     )
+
+
+def _unadvertised_service_cidrs(
+    plan: Plan, configuration: MeshConfiguration, advertised: Mapping[str, Sequence[IPv4Network]]
+) -> Iterator[tuple[str, Finding]]:
+    """Yield each region that does not advertise its service CIDR, with the finding."""
+    is_calico = plan.cni is Cni.CALICO_BGP
+    for region in plan.regions:
+        identity = configuration.identity(region.name)
+        if identity and region.service_cidr not in identity.advertised_service_cidrs:
+            finding = Finding(
+                ClusterRef(region.name),
+                f"to advertise {region.service_cidr}",
+                f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
+                layer=Layer.RIB,
+                setting=unadvertised_services(region, identity) if is_calico else None,
+                correction=correct_service_cidrs(plan, identity) if is_calico else None,
+            )
+            yield region.name, finding
 
 
 def _check_no_service_routes(
@@ -243,9 +252,7 @@ def _remote_service_routes(
         if route.kind != "unicast" or route.region not in planned or route.prefix == DEFAULT_ROUTE:
             continue
         for cidr, owners in cidrs.items():
-            inside = route.prefix.subnet_of(cidr)
-            covering = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
-            if (inside or covering) and owners != [route.region]:
+            if _diverts(route, cidr) and owners != [route.region]:
                 where = f"{route.prefix}, in the service CIDR of " + format_list(map(RegionRef, owners))
                 deviations += product(holders, [(where, _describe_service_route(route))])
     for affected, details in group_by_location(deviations):
@@ -254,8 +261,13 @@ def _remote_service_routes(
                 PathRef(describe_nodes(affected, inventory), target),
                 "no route: each node translates ClusterIPs locally",
                 description,
-                "the route can divert traffic for a local Service to another cluster",
+                cause="the route can divert traffic for a local Service to another cluster",
             )
+
+
+def _diverts(route: FibRoute, cidr: IPv4Network) -> bool:
+    """Return whether the route lies inside the CIDR, or covers it and uses a tunnel."""
+    return route.prefix.subnet_of(cidr) or (cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints))
 
 
 def _describe_service_route(route: FibRoute) -> str:
@@ -270,10 +282,7 @@ def _local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwardi
     deviations = [
         (node, (str(route.prefix), route.kind))
         for route, holders in distinct_rows(forwarding.routes)
-        if route.protocol in BGP_PROTOCOLS
-        and route.region in cidrs
-        and route.prefix != DEFAULT_ROUTE
-        and route.prefix.overlaps(cidrs[route.region])
+        if route.region in cidrs and _is_bgp_route_into(route, cidrs[route.region])
         for node in holders
     ]
     return [
@@ -281,11 +290,15 @@ def _local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwardi
             PathRef(describe_nodes(affected, inventory), prefix),
             "no route from BGP",
             f"{kind} route installed by the BGP daemon",
-            "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
+            cause="BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
         )
         for affected, details in group_by_location(deviations)
         for prefix, kind in details
     ]
+
+
+def _is_bgp_route_into(route: FibRoute, cidr: IPv4Network) -> bool:
+    return route.protocol in BGP_PROTOCOLS and route.prefix != DEFAULT_ROUTE and route.prefix.overlaps(cidr)
 
 
 @requirement("NET-ROUTE-016")
@@ -295,19 +308,9 @@ def test_only_planned_prefixes_are_exchanged(
     """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
     prefixes = _PlannedPrefixes(plan, inventory, addressing, configuration)
     as_numbers = {region.name: region.as_number for region in plan.regions}
-    deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
-    sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
     rib = distinct_rows(routing.routes)
     learned = [(route, nodes) for route, nodes in rib if route.from_bgp and route.region in as_numbers]
-    for route, holders in learned:
-        origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
-        if routing.from_node_status:
-            origin = None
-        reason = prefixes.validate(route, origin)
-        if reason and not prefixes.may_belong_to_unlisted_region(route.prefix):
-            deviations += product(holders, [(route.prefix, f"from AS {origin}, " if origin else "", reason)])
-            if route.learned_from:
-                sources[route.prefix].add(route.learned_from)
+    deviations, sources = _unplanned_prefixes(routing, learned, prefixes, as_numbers)
     reference_gaps = [*inventory.gaps, *addressing.gaps]
     if any(prefixes.is_external(prefix) for _, (prefix, _, _) in deviations):
         reference_gaps += configuration.gaps
@@ -317,20 +320,49 @@ def test_only_planned_prefixes_are_exchanged(
         expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
         examined=sum(len(holders) for _, holders in learned),
         what=f"routes learned by BGP{routing.sample_note}",
-        measured=format_values((route.prefix for route, _ in learned), "AS paths not read; prefixes")
-        if routing.from_node_status
-        else format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
+        measured=_describe_learned_prefixes(routing, [route for route, _ in learned]),
         violations=_unplanned_prefix_findings(inventory, routing, prefixes, deviations, sources),
         gaps=[*reference_gaps, *unread],
         reference_gaps=inventory.in_listed_regions(reference_gaps),
     )
 
 
+_PrefixDeviation = tuple[NodeKey, tuple[IPv4Network, str, str]]
+"""A node, with a prefix that it has learned, the description of its origin, and why it must not be advertised."""
+
+
+def _unplanned_prefixes(
+    routing: Routing,
+    learned: Iterable[tuple[RibRoute, Sequence[NodeKey]]],
+    prefixes: "_PlannedPrefixes",
+    as_numbers: Mapping[str, int | None],
+) -> tuple[list[_PrefixDeviation], Mapping[IPv4Network, set[IPv4Address]]]:
+    """Return the learned prefixes that must not be advertised, and the peers that advertise each."""
+    deviations: list[_PrefixDeviation] = []
+    sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
+    for route, holders in learned:
+        origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
+        if routing.from_node_status:
+            origin = None
+        reason = prefixes.validate(route, origin)
+        if reason and not prefixes.may_belong_to_unlisted_region(route.prefix):
+            deviations += product(holders, [(route.prefix, f"from AS {origin}, " if origin else "", reason)])
+            if route.learned_from:
+                sources[route.prefix].add(route.learned_from)
+    return deviations, sources
+
+
+def _describe_learned_prefixes(routing: Routing, learned: Sequence[RibRoute]) -> str:
+    if routing.from_node_status:
+        return format_values((route.prefix for route in learned), "AS paths not read; prefixes")
+    return format_groups((f"AS {route.as_path[-1]}", route.prefix) for route in learned if route.as_path)
+
+
 def _unplanned_prefix_findings(
     inventory: Inventory,
     routing: Routing,
     prefixes: "_PlannedPrefixes",
-    deviations: Iterable[tuple[NodeKey, tuple[IPv4Network, str, str]]],
+    deviations: Iterable[_PrefixDeviation],
     sources: Mapping[IPv4Network, set[IPv4Address]],
 ) -> Iterator[Finding]:
     """Yield one finding per prefix, origin and reason, naming the peers in `sources` that advertise the prefix."""
@@ -345,14 +377,24 @@ def _unplanned_prefix_findings(
             subject += Subject("", *prefixes.owners(prefix))  # it takes their traffic, so it explains failures there
             peers = format_list(names.get(source, str(source)) for source in sorted(sources.get(prefix, ())))
             observed = f"{reason}; {origin}learned from " + (peers or "an unknown peer")
-            if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
-                cause = _redistribution_cause(redistributed[prefix])
-                yield Finding(subject, "not advertised", observed, cause, Layer.FIB)
-            else:
-                cause = "an export filter is missing, or a node advertises a prefix that it does not own"
-                # A lost session can leave a planned prefix stale, but only a wrong service CIDR adds a foreign one.
-                symptom_of = "NET-ADDR-007" if prefixes.is_external(prefix) else ""
-                yield Finding(subject, "not advertised", observed, cause, symptom_of=symptom_of)
+            yield _unplanned_prefix(subject, observed, prefix, prefixes, redistributed)
+
+
+def _unplanned_prefix(
+    subject: str,
+    observed: str,
+    prefix: IPv4Network,
+    prefixes: "_PlannedPrefixes",
+    redistributed: Mapping[IPv4Network, Sequence[NodeKey]],
+) -> Finding:
+    """Attribute the prefix to a redistributed kernel route, or else to a missing export filter."""
+    if prefix in redistributed and prefix != DEFAULT_ROUTE:  # every node has one
+        cause = _redistribution_cause(redistributed[prefix])
+        return Finding(subject, "not advertised", observed, cause=cause, layer=Layer.FIB)
+    cause = "an export filter is missing, or a node advertises a prefix that it does not own"
+    # A lost session can leave a planned prefix stale, but only a wrong service CIDR adds a foreign one.
+    symptom_of = "NET-ADDR-007" if prefixes.is_external(prefix) else ""
+    return Finding(subject, "not advertised", observed, cause=cause, symptom_of=symptom_of)
 
 
 def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:
@@ -370,18 +412,11 @@ def _originators(routing: Routing, prefix: IPv4Network) -> set[NodeKey]:
 def test_best_paths_are_direct(plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing) -> Verdict:
     """Verify that best paths between directly peered clusters have no transit AS (NET-ROUTE-018)."""
     direct = _directly_peered_regions(inventory, routing)
-    owners = PrefixTable(
-        (block.cidr, block.region) for blocks in remote_blocks(plan, inventory, addressing).values() for block in blocks
-    )
     asns = {region.name: region.as_number for region in plan.regions}
-    services = {region.service_cidr: region.name for region in plan.regions}
     deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
     as_paths: Counter[tuple[int, ...]] = Counter()
-    for route, holders in distinct_rows(routing.routes):
-        if not (route.best and route.from_bgp):
-            continue
-        owner = next(iter(owners.exact(route.prefix)), services.get(route.prefix))
-        if owner is None or owner == route.region or (route.region, owner) not in direct:
+    for route, holders, owner in _best_remote_paths(plan, inventory, addressing, routing):
+        if (route.region, owner) not in direct:
             continue
         as_paths[route.as_path] += len(holders)
         direct_length = 0 if asns.get(route.region) == asns[owner] else 1
@@ -409,6 +444,22 @@ def _directly_peered_regions(inventory: Inventory, routing: Routing) -> set[tupl
             peer = regions[session.peer_address]
             direct |= {(session.region, peer), (peer, session.region)}
     return direct
+
+
+def _best_remote_paths(
+    plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing
+) -> Iterator[tuple[RibRoute, Sequence[NodeKey], str]]:
+    """Yield each best BGP path to a remote block or service CIDR, with its nodes and the region that owns it."""
+    owners = PrefixTable(
+        (block.cidr, block.region) for blocks in remote_blocks(plan, inventory, addressing).values() for block in blocks
+    )
+    services = {region.service_cidr: region.name for region in plan.regions}
+    for route, holders in distinct_rows(routing.routes):
+        if not (route.best and route.from_bgp):
+            continue
+        owner = next(iter(owners.exact(route.prefix)), services.get(route.prefix))
+        if owner is not None and owner != route.region:
+            yield route, holders, owner
 
 
 def _transit_path_findings(
@@ -474,6 +525,12 @@ class _Fib:
     _outside: dict[tuple[NodeKey, int, str], list[tuple[NodeKey, str, str | None]]] = field(default_factory=dict)
 
     @cached_property
+    def knows_all_owners(self) -> bool:
+        """WireGuard routes have no next hop, and "not the owner" proves nothing if a node or block is unknown."""
+        uses_wireguard = self.plan.cni is Cni.CALICO_BGP and self.plan.encrypted
+        return not (uses_wireguard or self.inventory.gaps or self.addressing.gaps)
+
+    @cached_property
     def hosts(self) -> dict[IPv4Address, Node]:
         """Nodes by InternalIP."""
         return {node.internal_ip: node for node in self.inventory.registered_nodes if node.internal_ip is not None}
@@ -520,6 +577,17 @@ class _Fib:
         if bypassing:
             return f"output device {format_list(bypassing)} (not the {self.plan.encapsulation.value} tunnel)"
         return None
+
+    def unexpected_next_hops(
+        self, block: RemoteBlock, route: FibRoute, endpoints: Sequence[IPv4Address | None]
+    ) -> list[IPv4Address]:
+        """Return the next hops that are not the owner. If the owner is unknown, one of them must be no node at all."""
+        # Calico IPAM can borrow an address from another node's block.
+        allowed = self.address_hosts.get(route.prefix) or block.endpoints
+        unexpected = [address for address in endpoints if address is not None and address not in allowed]
+        if block.endpoints or any(address not in self.hosts for address in unexpected):
+            return unexpected
+        return []
 
     def next_hops(self, node: NodeKey, route: FibRoute) -> Sequence[IPv4Address | None]:
         """Return a route's underlay next hops, with None for each unresolved one.
@@ -600,23 +668,27 @@ class _Fib:
 
     def unrouted_addresses(self) -> Iterator[_Deviation]:
         """Yield the borrowed addresses, as blocks, that follow another node's route."""
-        leaving = {pod.ip for pod in self.inventory.pods if pod.terminating}  # the address may already be released
-        leaving.update(*(each.addresses for each in self.inventory.other_pods if each.terminating))
-        borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
-        for region, (_, blocks) in self._remote.items():
-            for address, hosts in self.address_hosts.items():
-                lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
-                if lenders and address.network_address not in leaving:
-                    owners = tuple(sorted(self.hosts[host].name for host in hosts))
-                    borrowed[region].append(
-                        replace(lenders[0], cidr=address, owners=owners, endpoints=frozenset(hosts))
-                    )
+        borrowed = self._borrowed_addresses()
         for nodes in self._groups(self._routes):
             for each in borrowed[nodes[0][0]]:
                 route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
                 if text := self._unrouted_address(nodes[0], each, route):
                     setting = self.settings.withholding(nodes, each.cidr, each.region)
                     yield from product(nodes, [(each, _Problem(text, setting=setting, remedy=MISSING_ROUTE_REMEDY))])
+
+    def _borrowed_addresses(self) -> defaultdict[str, list[RemoteBlock]]:
+        """Return, by local region, the remote addresses that are hosted outside their block's node."""
+        leaving = _terminating_addresses(self.inventory)
+        borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
+        for region, (_, blocks) in self._remote.items():
+            for address, hosts in self.address_hosts.items():
+                lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
+                if lenders and address.network_address not in leaving:  # it may already be released
+                    owners = tuple(sorted(self.hosts[host].name for host in hosts))
+                    borrowed[region].append(
+                        replace(lenders[0], cidr=address, owners=owners, endpoints=frozenset(hosts))
+                    )
+        return borrowed
 
     def _unrouted_address(self, node: NodeKey, address: RemoteBlock, route: FibRoute | None) -> str:
         """Describe how a node's best route to a borrowed address is wrong; "" if it is not."""
@@ -635,15 +707,18 @@ class _Fib:
         unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
         for nodes in self._groups(self._routes):
             for route in self._routes[nodes[0]].unmatched:
-                if route.kind != "unicast" or route.prefix in unowned:
-                    continue
-                region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
-                hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
-                if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
-                    continue  # a pod keeps its address when the block loses its affinity
-                block = RemoteBlock(region, route.prefix, ("no node",), frozenset())
-                names = format_list(map(self.describe_host, hops)) or "unknown"
-                yield from product(nodes, [(block, _Problem(f"next hop {names}", remedy=STATIC_ROUTE_REMEDY))])
+                if route.kind == "unicast" and route.prefix not in unowned:
+                    yield from self._stale_route(nodes, route)
+
+    def _stale_route(self, nodes: Sequence[NodeKey], route: FibRoute) -> Iterator[_Deviation]:
+        """Yield a route that matches no block, unless it leads to the host of its address."""
+        region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
+        hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
+        if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
+            return  # a pod keeps its address when the block loses its affinity
+        block = RemoteBlock(region, route.prefix, ("no node",), frozenset())
+        names = format_list(map(self.describe_host, hops)) or "unknown"
+        yield from product(nodes, [(block, _Problem(f"next hop {names}", remedy=STATIC_ROUTE_REMEDY))])
 
     @property
     def gaps(self) -> list[Finding]:
@@ -678,41 +753,46 @@ class _Fib:
         self,
         deviations: Iterable[_Deviation],
         expected: str,
-        explain: _Explain,
-        locate: _Locate = lambda *_: None,
+        cause: _Explain | str | None = None,
+        locate: _Locate | None = None,
     ) -> list[Finding]:
         """Merge identical deviations across nodes and blocks into one finding each."""
         findings = []
         for nodes, details in group_by_location(deviations):
             groups = grouped(((block.region, problem), block) for block, problem in details)
             for (_, problem), blocks in groups.items():
-                alike = equivalent_nodes(nodes, self._routes, self._rib)
-                layers = {locate(group[0], block) for group in alike for block in blocks}
+                layer = self._common_layer(nodes, blocks, locate) if locate is not None else None
                 path = PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks))
                 findings.append(
                     Finding(
                         Subject(path, path, *(Destination(block.cidr) for block in blocks)),
                         expected,
                         problem.text,
-                        explain(nodes, blocks, problem),
-                        layers.pop() if len(layers) == 1 else None,
+                        cause=cause(nodes, blocks, problem) if callable(cause) else cause,
+                        layer=layer,
                         setting=problem.setting,
                         remedy=problem.remedy,
                     )
                 )
         return findings
 
+    def _common_layer(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], locate: _Locate) -> Layer | None:
+        """Return the layer of the fault, if it is the same for all nodes and blocks."""
+        alike = equivalent_nodes(nodes, self._routes, self._rib)
+        layers = {locate(group[0], block) for group in alike for block in blocks}
+        return layers.pop() if len(layers) == 1 else None
+
     def describe_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
         """Describe blocks of one cluster as "all N blocks of REGION", or individually with their owners."""
         region = blocks[0].region
-        all_cidrs = {
-            block.cidr for block in self.addressing.blocks if block.region == region and block.node is not None
-        }
-        if len(blocks) > 1 and {block.cidr for block in blocks} >= all_cidrs:
+        if len(blocks) > 1 and {block.cidr for block in blocks} >= self._owned_cidrs(region):
             cidrs = format_list(sorted(block.cidr for block in blocks))
             return f"all {len(blocks)} blocks of " + RegionRef(region) + f" ({cidrs})"
         text = format_list(f"{block.cidr} ({format_list(block.owners)})" for block in blocks)
         return Subject(text, *(NodeRef(block.region, owner) for block in blocks for owner in block.owners))
+
+    def _owned_cidrs(self, region: str) -> set[IPv4Network]:
+        return {block.cidr for block in self.addressing.blocks if block.region == region and block.node is not None}
 
     def describe_host(self, address: IPv4Address) -> str:
         """Format an underlay address with its node name."""
@@ -747,13 +827,8 @@ class _Fib:
         """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
         if problem.kind:
             return "the routing agent cannot resolve the route's next hop" if problem.kind == "unreachable" else None
-        ribs = [(group[0][0], self._learned[group[0]]) for group in equivalent_nodes(nodes, self._learned)]
-        learned = {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
-        uninstalled = {
-            pool.encapsulation
-            for pool in self._pools_without_bgp_routes
-            if any(region == pool.region and cidr.subnet_of(pool.cidr) for region, cidr in learned)
-        }
+        learned = self._learned_blocks(nodes, blocks)
+        uninstalled = self._uninstalled_encapsulations(learned)
         if Encapsulation.VXLAN.value in uninstalled:
             return (
                 "BIRD has learned the routes and does not install them: Calico leaves IPPools with vxlanMode to Felix, "
@@ -770,6 +845,19 @@ class _Fib:
         if not learned:
             return not_learned_cause(nodes, blocks, self._regions_with_route(blocks[0]))
         return "the routes are in BIRD's RIB but not in the FIB: check BIRD's kernel protocol and its export filter"
+
+    def _learned_blocks(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock]) -> set[tuple[str, IPv4Network]]:
+        """Return (local region, CIDR) for each of the blocks that one of the nodes has learned over BGP."""
+        ribs = [(group[0][0], self._learned[group[0]]) for group in equivalent_nodes(nodes, self._learned)]
+        return {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
+
+    def _uninstalled_encapsulations(self, learned: set[tuple[str, IPv4Network]]) -> set[str]:
+        """Return the encapsulations of the pools that contain a learned block, but have no kernel route from BGP."""
+        return {
+            pool.encapsulation
+            for pool in self._pools_without_bgp_routes
+            if any(region == pool.region and cidr.subnet_of(pool.cidr) for region, cidr in learned)
+        }
 
     def _regions_with_route(self, block: RemoteBlock) -> set[str]:
         """Return the other regions in which some node has a route to the block."""
@@ -817,6 +905,19 @@ class _BlockRoutes:
     next_hops: set[tuple[IPv4Network, IPv4Address | str]] = field(default_factory=set)
     examined: int = 0
 
+    def check_route(
+        self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute, *, is_covering: bool
+    ) -> None:
+        """Check a route's type, then its output devices, then its next hops."""
+        if route.kind != "unicast":
+            self.missing += product(nodes, [(block, _Problem(_describe_kind(route), kind=route.kind))])
+            return
+        all_bypass = self.check_devices(fib, nodes, block, route)
+        endpoints = fib.next_hops(nodes[0], route)
+        self.next_hops.update((route.prefix, hop or "the tunnel") for hop in endpoints or [None])
+        if fib.knows_all_owners and not all_bypass:
+            self.check_next_hops(fib, nodes, block, route, endpoints, is_covering=is_covering)
+
     def check_devices(self, fib: _Fib, nodes: Sequence[NodeKey], block: RemoteBlock, route: FibRoute) -> bool:
         """Record the output devices that are not the tunnel, and return whether all nodes bypass it."""
         outside = fib.devices_outside_tunnel(nodes, route, block.region)
@@ -840,10 +941,7 @@ class _BlockRoutes:
         is_covering: bool,
     ) -> None:
         """Record the next hops that are not the block's owner. A route either covers the block or is more specific."""
-        # Calico IPAM can borrow an address from another node's block.
-        allowed = fib.address_hosts.get(route.prefix) or block.endpoints
-        unexpected = [address for address in endpoints if address is not None and address not in allowed]
-        if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
+        if unexpected := fib.unexpected_next_hops(block, route, endpoints):
             qualifier = "" if is_covering else f"more specific route {route.prefix} has "
             text = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
             setting = fib.next_hop_setting(nodes[0], block, unexpected[0]) if is_covering else None
@@ -883,20 +981,31 @@ def _check_service_routes(
                     [key], other.service_cidr, other.name
                 )
                 deviations.append((key, (other.name, _Problem("no route", setting=setting))))
-    unknown = []
-    for key, other, route in routes:
-        if problem := fib.service_route_problem(key, route, other):
-            scope = f" for {route.prefix}" if route.prefix.prefixlen > other.service_cidr.prefixlen else ""
-            deviations.append((key, (other.name, _Problem(problem + scope))))
-        elif None in fib.next_hops(key, route):
-            unknown.append((key, route.prefix))
-    for nodes, prefixes in group_by_location(unknown):
-        expected = f"the next hop of {format_list(prefixes)} to be observed"
-        found.gaps.append(Finding(describe_nodes(nodes, fib.inventory), expected, "unknown"))
+    misdirected, found.gaps = _check_service_next_hops(fib, routes)
+    deviations += misdirected
     unlisted = fib.inventory.unlisted_regions
     deviations = [(key, (region, problem)) for key, (region, problem) in deviations if region not in unlisted]
     found.violations += _service_route_findings(fib, deviations, advertised)
     return found
+
+
+def _check_service_next_hops(
+    fib: _Fib, routes: Iterable[tuple[NodeKey, RegionPlan, FibRoute]]
+) -> tuple[list[tuple[NodeKey, tuple[str, _Problem]]], list[Finding]]:
+    """Return the routes that do not lead to their region, and gaps for those whose next hop is unknown."""
+    misdirected = []
+    unknown = []
+    for key, other, route in routes:
+        if problem := fib.service_route_problem(key, route, other):
+            scope = f" for {route.prefix}" if route.prefix.prefixlen > other.service_cidr.prefixlen else ""
+            misdirected.append((key, (other.name, _Problem(problem + scope))))
+        elif None in fib.next_hops(key, route):
+            unknown.append((key, route.prefix))
+    gaps = []
+    for nodes, prefixes in group_by_location(unknown):
+        expected = f"the next hop of {format_list(prefixes)} to be observed"
+        gaps.append(Finding(describe_nodes(nodes, fib.inventory), expected, "unknown"))
+    return misdirected, gaps
 
 
 def _service_route_findings(
@@ -969,8 +1078,12 @@ class _PlannedPrefixes:
             return False
         if not is_host:
             return prefix.prefixlen < min(region.block_sizes) and not self._owned.longest(prefix)
-        owners = {self._nodes.get((block.region, block.node or "")) for block in self._owned.longest(prefix)}
-        hosts = self._address_hosts.get(prefix) or owners
+        return self._leads_to_host(route)
+
+    def _leads_to_host(self, route: RibRoute) -> bool:
+        """Return whether a /32 leads to the node that hosts its address, or else to the owner of its block."""
+        owners = {self._nodes.get((block.region, block.node or "")) for block in self._owned.longest(route.prefix)}
+        hosts = self._address_hosts.get(route.prefix) or owners
         return bool(hosts) and (route.next_hop is None or route.next_hop in hosts)
 
     def _describe_unplanned(self, prefix: IPv4Network) -> str:
@@ -992,6 +1105,12 @@ class _PlannedPrefixes:
 
 def _lowest_metric(routes: Sequence[FibRoute]) -> FibRoute | None:
     return min(routes, key=lambda route: route.metric or 0, default=None)
+
+
+def _terminating_addresses(inventory: Inventory) -> set[IPv4Address | None]:
+    addresses = {pod.ip for pod in inventory.pods if pod.terminating}
+    addresses.update(*(each.addresses for each in inventory.other_pods if each.terminating))
+    return addresses
 
 
 def _describe_kind(route: FibRoute) -> str:
@@ -1022,13 +1141,7 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
     kind = "service" if services else "pod"
     tables = node_tables(forwarding.routes, list, remote_filter(plan))
     nodes = planned_nodes(plan, inventory)
-    required = [
-        ((node.region, node.name), cidr)
-        for node in nodes
-        if (node.region, node.name) in tables
-        for other in plan.others(node.region)
-        for cidr in ((other.service_cidr,) if services else other.pod_cidrs)
-    ]
+    required = list(_required_routes(plan, nodes, tables, services=services))
     problems = (
         (node, (cidr, problem))
         for node, cidr in required
@@ -1052,6 +1165,19 @@ def check_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
     )
 
 
+def _required_routes(
+    plan: Plan, nodes: Iterable[Node], observed: Container[NodeKey], *, services: bool
+) -> Iterator[tuple[NodeKey, IPv4Network]]:
+    """Yield each observed node with each remote pod or service CIDR."""
+    for node in nodes:
+        key = (node.region, node.name)
+        if key not in observed:
+            continue
+        for other in plan.others(node.region):
+            cidrs = (other.service_cidr,) if services else other.pod_cidrs
+            yield from product([key], cidrs)
+
+
 def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network, local: RegionPlan) -> Iterator[str]:
     """Describe the routes that keep all or part of `cidr` from reaching a gateway. A shared subnet needs none."""
     shared = overlaps((*local.node_cidrs, *local.pod_cidrs), cidr)
@@ -1060,12 +1186,19 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network, local: RegionPlan)
     if covering is None:
         yield "no route"
     for prefix, route in best.items():
-        if (prefix == covering or prefix.subnet_of(cidr)) and not any(gateway for gateway, _ in route.gateways):
-            devices = format_list(device for _, device in route.gateways)
-            if not devices:
-                yield f"{route.kind} {prefix}"
-            elif not shared:
-                yield f"{prefix} is on-link at {devices}"
+        if prefix == covering or prefix.subnet_of(cidr):
+            yield from _without_gateway(route, may_be_on_link=shared)
+
+
+def _without_gateway(route: FibRoute, *, may_be_on_link: bool) -> Iterator[str]:
+    """Describe the route if it discards packets, or is on-link where a gateway is needed."""
+    if any(gateway for gateway, _ in route.gateways):
+        return
+    devices = format_list(device for _, device in route.gateways)
+    if not devices:
+        yield f"{route.kind} {route.prefix}"
+    elif not may_be_on_link:
+        yield f"{route.prefix} is on-link at {devices}"
 
 
 @requirement(
@@ -1086,29 +1219,14 @@ def test_vpc_routes_pod_cidrs_to_nodes(
         *gap_findings([*inventory.gaps, *addressing.gaps]),
         *missing_region_gaps(plan, (block.region for block in addressing.blocks), "pod CIDRs"),
     ]
-    blocks = [
-        (table, pod_block)
-        for region, table in tables
-        if not region.allocates_per_pod
-        for pod_block in addressing.blocks
-        if pod_block.region == table.region
-    ]
+    blocks = list(_blocks_by_route_table(tables, addressing))
     for table, block in blocks:
-        address = addresses.get((block.region, block.node or ""))
+        owner = (block.region, block.node or "")
+        address = addresses.get(owner)
         if address is None:
-            gaps.append(
-                Finding("node " + NodeRef(block.region, block.node or ""), "an InternalIP", "none was observed")
-            )
-            continue
-        violations += (
-            Finding(
-                ObjectRef(block.region, f"route table {table.name}, {part}"),
-                f"a route to {block.node} ({address})",
-                describe_route(route) if route else "no route",
-            )
-            for part, route in longest_prefix_matches(table.routes, block.cidr)
-            if route is None or route.via not in (block.node, str(address))
-        )
+            gaps.append(Finding("node " + NodeRef(*owner), "an InternalIP", "none was observed"))
+        else:
+            violations += _wrong_vpc_routes(table, block, address)
     return conclude(
         expected=expected,
         examined=len(blocks),
@@ -1117,3 +1235,23 @@ def test_vpc_routes_pod_cidrs_to_nodes(
         violations=violations,
         gaps=gaps,
     )
+
+
+def _blocks_by_route_table(
+    tables: Iterable[tuple[RegionPlan, RouteTable]], addressing: Addressing
+) -> Iterator[tuple[RouteTable, IpamBlock]]:
+    """Yield each route table with each pod CIDR of its region, unless the VPC allocates the pod addresses."""
+    for region, table in tables:
+        if not region.allocates_per_pod:
+            yield from ((table, block) for block in addressing.blocks if block.region == table.region)
+
+
+def _wrong_vpc_routes(table: RouteTable, block: IpamBlock, address: IPv4Address) -> Iterator[Finding]:
+    """Report each part of a pod CIDR that the table does not route to its node."""
+    for part, route in longest_prefix_matches(table.routes, block.cidr):
+        if route is None or route.via not in (block.node, str(address)):
+            yield Finding(
+                ObjectRef(block.region, f"route table {table.name}, {part}"),
+                f"a route to {block.node} ({address})",
+                describe_route(route) if route else "no route",
+            )
