@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
-from itertools import permutations, product
+from itertools import chain, permutations, product
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.availability import down_finding
@@ -39,12 +39,12 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap
 from meshproof.model.facts.shared_rows import reporting_nodes
-from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize, qualify_name
+from meshproof.model.formatting import NodeKey, format_list, grouped, missing_region_gaps, pluralize, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
-from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, GapReason, Verdict, conclude
 from meshproof.suites import skips
 
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
@@ -92,44 +92,40 @@ def test_full_mesh_is_disabled(plan: Plan, configuration: MeshConfiguration, rou
 @requirement("NET-ROUTE-003", skip_if=[_FULL_MESH])
 def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
     """Verify that every cluster has a route reflector with a unique cluster id (NET-ROUTE-003)."""
-    ids = {(override.region, override.node): override.reflector_cluster_id for override in configuration.node_overrides}
-    violations: list[Finding] = []
+    ids = _cluster_ids(configuration)
+    found = Findings()
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
-    examined = 0
     peerings = Peerings(plan, inventory, configuration)
     for region in plan.regions:
         nodes = [node for node in inventory.counted_nodes if node.region == region.name]
-        reflector_nodes = [node for node in nodes if is_reflector(region, node)]
-        if nodes and not reflector_nodes:
-            violations.append(_no_reflector(region, len(nodes), peerings))
-        for node in reflector_nodes:
-            examined += 1
+        reflectors = [node for node in nodes if is_reflector(region, node)]
+        if nodes and not reflectors:
+            found.violations.append(_no_reflector(region, len(nodes), peerings))
+        for node in reflectors:
+            found.examined += 1
             cluster_id = ids.get((node.region, node.name))
-            subject = "reflector " + NodeRef(node.region, node.name)
-            if cluster_id is None:
-                violations.append(_no_cluster_id(subject, region, peerings))
-                continue
-            clusters_by_id[cluster_id].add(region.name)
-            if region.cluster_id is not None and cluster_id != region.cluster_id:
-                violations.append(Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}"))
-    warnings = []
-    for shared_id, clusters in sorted(clusters_by_id.items()):
-        names = format_list(map(RegionRef, sorted(clusters)))
-        if _share_an_as(clusters, configuration):
-            cause = "within one AS, a reflector drops routes that carry its own cluster id"
-            violations.append(Finding(names, "distinct route reflector cluster ids", f"share {shared_id}", cause))
-        elif len(clusters) > 1:
-            warnings.append(f"{names} share the cluster id {shared_id}, which is harmless as long as their ASNs differ")
+            found.violations += _wrong_cluster_id(node, cluster_id, region, peerings)
+            if cluster_id is not None:
+                clusters_by_id[cluster_id].add(region.name)
+    found.add(_check_shared_cluster_ids(clusters_by_id, configuration))
     return conclude(
         expected="every cluster has a route reflector with a cluster id that no other cluster of its AS uses",
-        warnings=warnings,
-        examined=examined,
+        warnings=found.warnings,
+        examined=found.examined,
         what="route reflectors",
-        measured=format_groups(((region, value) for (region, _), value in ids.items()), "cluster id"),
-        violations=violations,
+        measured=_describe_cluster_ids(ids),
+        violations=found.violations,
         gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
         reference_gaps=inventory.in_listed_regions(configuration.gaps),
     )
+
+
+def _cluster_ids(configuration: MeshConfiguration) -> dict[NodeKey, str | None]:
+    return {(each.region, each.node): each.reflector_cluster_id for each in configuration.node_overrides}
+
+
+def _describe_cluster_ids(ids: Mapping[NodeKey, str | None]) -> str:
+    return format_groups(((region, value) for (region, _), value in ids.items()), "cluster id")
 
 
 def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding:
@@ -146,6 +142,14 @@ def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding
     return replace(finding, remedy=remedy, correction=peerings.set_up_reflectors(region))
 
 
+def _wrong_cluster_id(node: Node, cluster_id: str | None, region: RegionPlan, peerings: Peerings) -> Iterator[Finding]:
+    subject = "reflector " + NodeRef(node.region, node.name)
+    if cluster_id is None:
+        yield _no_cluster_id(subject, region, peerings)
+    elif region.cluster_id is not None and cluster_id != region.cluster_id:
+        yield Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}")
+
+
 def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Finding:
     remedy = f"Annotate the route reflectors of {region.name} with a cluster id."
     if peerings.has_other_reflectors(region):
@@ -160,6 +164,21 @@ def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Find
     )
 
 
+def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configuration: MeshConfiguration) -> Findings:
+    found = Findings()
+    for shared_id, clusters in sorted(clusters_by_id.items()):
+        names = format_list(map(RegionRef, sorted(clusters)))
+        if _share_an_as(clusters, configuration):
+            cause = "within one AS, a reflector drops routes that carry its own cluster id"
+            expected = "distinct route reflector cluster ids"
+            found.violations.append(Finding(names, expected, f"share {shared_id}", cause=cause))
+        elif len(clusters) > 1:
+            found.warnings.append(
+                f"{names} share the cluster id {shared_id}, which is harmless as long as their ASNs differ"
+            )
+    return found
+
+
 def _share_an_as(clusters: set[str], configuration: MeshConfiguration) -> bool:
     """A shared cluster id matters only then: CLUSTER_LIST does not leave the AS (RFC 4456, section 8)."""
     asns = [identity.as_number for identity in configuration.identities if identity.region in clusters]
@@ -170,20 +189,9 @@ def _share_an_as(clusters: set[str], configuration: MeshConfiguration) -> bool:
 def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has at least two Ready route reflectors (NET-ROUTE-004)."""
     observed = [region for region in plan.regions if any(node.region == region.name for node in inventory.nodes)]
-    violations = []
+    violations: list[Finding] = []
     for region in observed:
-        ready = sum(node.ready for node in list_reflectors(plan, inventory, region.name))
-        required = max(RECOMMENDED_REFLECTORS, len(region.route_reflector_nodes))
-        if ready < required:
-            # The subjects differ so that a waiver for a single reflector does not cover a cluster with none.
-            violations.append(
-                Finding(
-                    "single route reflector of " + RegionRef(region.name) if ready == 1 else ClusterRef(region.name),
-                    pluralize(required, "Ready route reflector"),
-                    f"{pluralize(ready, 'route reflector')} Ready, expected {required}",
-                    "a cluster that loses its last reflector exchanges no routes",
-                )
-            )
+        violations += _too_few_reflectors(region, list_reflectors(plan, inventory, region.name))
     return conclude(
         expected=f"every cluster has at least {RECOMMENDED_REFLECTORS} Ready route reflectors",
         examined=len(observed),
@@ -194,6 +202,19 @@ def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
         violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
+
+
+def _too_few_reflectors(region: RegionPlan, reflectors: Iterable[Node]) -> Iterator[Finding]:
+    ready = sum(node.ready for node in reflectors)
+    required = max(RECOMMENDED_REFLECTORS, len(region.route_reflector_nodes))
+    if ready < required:
+        # The subjects differ so that a waiver for a single reflector does not cover a cluster with none.
+        yield Finding(
+            "single route reflector of " + RegionRef(region.name) if ready == 1 else ClusterRef(region.name),
+            pluralize(required, "Ready route reflector"),
+            f"{pluralize(ready, 'route reflector')} Ready, expected {required}",
+            cause="a cluster that loses its last reflector exchanges no routes",
+        )
 
 
 @requirement("NET-ROUTE-005", needs=["bgp"], skip_if=[skips.SINGLE_NODES])
@@ -208,13 +229,9 @@ def test_ibgp_sessions_are_established(
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for session in sessions:
-        # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
-        reverse = ExpectedSession(session.peer, session.node, session.peer_as)
-        ends = [end for end in (session, reverse) if index.is_observed(end.node)]
-        unobserved += routing.sampled(end.node for end in (session, reverse) if end not in ends)
-        errors = [fault for end in ends if (fault := index.check(end))]
-        # Report a failed session once, preferring the end that indicates a cause.
-        faults += sorted(errors, key=lambda fault: fault.cause is None)[:1]
+        errors, unread = _check_both_ends(index, session)
+        faults += errors
+        unobserved += unread
     return conclude(
         expected=expected,
         examined=len(sessions),
@@ -233,6 +250,17 @@ def test_ibgp_sessions_are_established(
     )
 
 
+def _check_both_ends(index: _SessionIndex, session: ExpectedSession) -> tuple[list[_SessionFault], list[Node]]:
+    """Return the fault of an iBGP session, if any, and the ends that should have been read but were not."""
+    # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
+    reverse = ExpectedSession(session.peer, session.node, session.peer_as)
+    ends = [end for end in (session, reverse) if index.is_observed(end.node)]
+    unread = index.routing.sampled(end.node for end in (session, reverse) if end not in ends)
+    errors = [fault for end in ends if (fault := index.check(end))]
+    # Report a failed session once, preferring the end that indicates a cause.
+    return sorted(errors, key=lambda fault: fault.cause is None)[:1], unread
+
+
 @requirement("NET-ROUTE-006", needs=["bgp"])
 def test_ebgp_sessions_are_established(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
@@ -243,20 +271,9 @@ def test_ebgp_sessions_are_established(
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for sessions in peerings:
-        unread = [node for each in sessions for node in (each.node, each.peer) if not index.is_observed(node)]
-        errors = {each: index.check(each) for each in sessions if index.is_observed(each.node)}
-        up = [each for each, error in errors.items() if error is None]
-        if not up and len(errors) == len(sessions):
-            faults += filter(None, errors.values())
-            continue
-        if up:
-            unread = routing.sampled(unread)
-        # One end stays Established until its hold timer expires, so the other must confirm it.
-        reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in up]
-        remote_errors = [index.check(each) for each in reverse if index.is_observed(each.node)]
-        if all(remote_errors):
-            unobserved += unread
-            faults += () if unread else filter(None, remote_errors)
+        errors, unread = _check_peering(plan, index, sessions)
+        faults += errors
+        unobserved += unread
     speaker = "cluster" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     return conclude(
         expected=f"every {speaker} has an Established BGP session with each remote cluster's ASN: "
@@ -274,13 +291,44 @@ def test_ebgp_sessions_are_established(
     )
 
 
+def _check_peering(
+    plan: Plan, index: _SessionIndex, sessions: Sequence[ExpectedSession]
+) -> tuple[list[_SessionFault], list[Node]]:
+    """Unless one session is Established at both ends, return the faults, or the unread nodes that could decide."""
+    errors = {each: index.check(each) for each in sessions if index.is_observed(each.node)}
+    up = [each for each, error in errors.items() if error is None]
+    if not up and len(errors) == len(sessions):
+        return list(filter(None, errors.values())), []
+    # One end stays Established until its hold timer expires, so the other must confirm it.
+    remote_errors = _check_remote_ends(plan, index, up)
+    if not all(remote_errors):
+        return [], []
+    unread = _unread_ends(index, sessions)
+    if up:
+        unread = index.routing.sampled(unread)
+    if unread:
+        return [], unread
+    return list(filter(None, remote_errors)), []
+
+
+def _check_remote_ends(
+    plan: Plan, index: _SessionIndex, sessions: Iterable[ExpectedSession]
+) -> list[_SessionFault | None]:
+    """Return the fault of each remote end that was read; None for one that is Established."""
+    reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in sessions]
+    return [index.check(each) for each in reverse if index.is_observed(each.node)]
+
+
+def _unread_ends(index: _SessionIndex, sessions: Iterable[ExpectedSession]) -> list[Node]:
+    return [node for each in sessions for node in (each.node, each.peer) if not index.is_observed(node)]
+
+
 def _connection_findings(
     plan: Plan, inventory: Inventory, index: _SessionIndex, faults: Iterable[_SessionFault]
 ) -> Iterator[Finding]:
     """Report the faulty sessions, then the pairs of clusters whose sessions are up but carry no routes."""
     by_pair = grouped(((each.node.region, each.peer.region), each) for each in dict.fromkeys(faults))
-    down = {pair for pair in by_pair if _has_no_session(plan, inventory, index, pair)}
-    down |= {(remote, local) for local, remote in down}
+    down = _pairs_without_session(plan, inventory, index, by_pair)
     filtered = {pair: via for pair, via in transit_only(plan, inventory, index.routing) if pair not in down}
     disconnected = down | filtered.keys()
     refutes = {pair: refuted_questions(plan, pair, disconnected) for pair in (*by_pair, *filtered)}
@@ -298,6 +346,14 @@ def _connection_findings(
         )
 
 
+def _pairs_without_session(
+    plan: Plan, inventory: Inventory, index: _SessionIndex, pairs: Iterable[RegionPair]
+) -> set[RegionPair]:
+    """Return those of the pairs of clusters between which every session is down, in both orders."""
+    down = {pair for pair in pairs if _has_no_session(plan, inventory, index, pair)}
+    return down | {(remote, local) for local, remote in down}
+
+
 def _has_no_session(plan: Plan, inventory: Inventory, index: _SessionIndex, pair: RegionPair) -> bool:
     nodes, peers = (list_border_nodes(plan, inventory, region) for region in pair)
     return all(index.is_down(node, peer) or index.is_down(peer, node) for node, peer in product(nodes, peers))
@@ -309,37 +365,29 @@ def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) ->
         nodes, peers = (list_border_nodes(plan, inventory, each.name) for each in (region, remote))
         groups = [[ExpectedSession(node, peer, remote.as_number) for peer in peers] for node in nodes]
         if plan.bgp is BgpTopology.FULL_MESH:
-            candidates = [session for group in groups for session in group]
-            groups = [
-                [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
-            ]
+            groups = [_configured_sessions(index, list(chain(*groups)))]
         else:
             groups = [group for node, group in zip(nodes, groups, strict=True) if index.routing.sampled([node])]
         yield from filter(None, groups)
+
+
+def _configured_sessions(index: _SessionIndex, candidates: list[ExpectedSession]) -> list[ExpectedSession]:
+    """Return the candidates that exist or were not read, or all of them if there is no such one."""
+    return [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
 
 
 @requirement("NET-ROUTE-007", needs=["bgp"])
 def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
     """Verify that cross-cluster BGPPeers point to current border nodes of all remote clusters (NET-ROUTE-007)."""
     owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
-    planned = {region.name for region in plan.regions}
     topology = Peerings(plan, inventory, configuration)
     border = {node for region in plan.regions for node in _possible_peers(topology, region)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
-    in_plan = [each for each in configuration.peerings if each.region in planned]
-    peerings = [each for each in in_plan if _is_cross_cluster(plan, each, owners)]
-    violations: list[Finding] = []
-    peered: set[tuple[str, str]] = set()
-    for peering in peerings:
-        owner = owners.get(peering.peer_ip) if peering.peer_ip else None
-        if owner and owner in border and owner.region != peering.region:
-            peered.add((peering.region, owner.region))
-        elif owner or not inventory.unreachable:  # the nodes of an unreachable cluster are unknown
-            violations.append(replace(_wrong_peer_ip(peering, owner, role), refutes=()))
-    observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
-    named = {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
-    disconnected = set(permutations(observed, 2)) - named
-    violations[:0] = _missing_peerings(topology, observed, peered, disconnected, role)
+    peerings = _cross_cluster_peerings(plan, configuration, owners)
+    peered, wrong_peer_ips = _check_peer_ips(inventory, peerings, owners, border, role)
+    observed = _observed_regions(inventory, configuration)
+    disconnected = set(permutations(observed, 2)) - _named_pairs(peerings, owners)
+    violations = [*_missing_peerings(topology, observed, peered, disconnected, role), *wrong_peer_ips]
     return conclude(
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=len(peerings),
@@ -358,6 +406,41 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
 def _possible_peers(topology: Peerings, region: RegionPlan) -> Sequence[Node]:
     """A BGPPeer is not wrong because its node has yet to become a route reflector; NET-ROUTE-003 reports that."""
     return list_border_nodes(topology.plan, topology.inventory, region.name) or topology.speakers(region)
+
+
+def _cross_cluster_peerings(
+    plan: Plan, configuration: MeshConfiguration, owners: Mapping[IPv4Address, Node]
+) -> list[BgpPeering]:
+    planned = {region.name for region in plan.regions}
+    return [each for each in configuration.peerings if each.region in planned and _is_cross_cluster(plan, each, owners)]
+
+
+def _check_peer_ips(
+    inventory: Inventory,
+    peerings: Iterable[BgpPeering],
+    owners: Mapping[IPv4Address, Node],
+    border: set[Node],
+    role: str,
+) -> tuple[set[RegionPair], list[Finding]]:
+    """Return the pairs of regions with a BGPPeer for a remote border node, and the findings for other BGPPeers."""
+    peered: set[RegionPair] = set()
+    violations = []
+    for peering in peerings:
+        owner = owners.get(peering.peer_ip) if peering.peer_ip else None
+        if owner and owner in border and owner.region != peering.region:
+            peered.add((peering.region, owner.region))
+        elif owner or not inventory.unreachable:  # the nodes of an unreachable cluster are unknown
+            violations.append(replace(_wrong_peer_ip(peering, owner, role), refutes=()))
+    return peered, violations
+
+
+def _observed_regions(inventory: Inventory, configuration: MeshConfiguration) -> set[str]:
+    return {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
+
+
+def _named_pairs(peerings: Iterable[BgpPeering], owners: Mapping[IPv4Address, Node]) -> set[RegionPair]:
+    """Return the pairs of regions of which the first has a BGPPeer for any node of the second."""
+    return {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
 
 
 def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Finding:
@@ -481,14 +564,12 @@ class _SessionIndex:
         remote = self._topology.configuration.identity(peer.region)
         if not wrong or (remote and remote.as_number != planned):  # the BGPPeer may be right, and the plan wrong
             return replace(fault, cause=cause, remedy=_WRONG_AS_REMEDY)
-        commands = tuple(
-            command for each in wrong for command in self._topology.patch_command(each, {"asNumber": planned})
-        )
+        commands = chain.from_iterable(self._topology.patch_command(each, {"asNumber": planned}) for each in wrong)
         return replace(
             fault,
             cause=cause,
             remedy=f"Set `asNumber: {planned}` in {where}.",
-            correction=Correction(SetupStep.AS_NUMBERS, commands),
+            correction=Correction(SetupStep.AS_NUMBERS, tuple(commands)),
         )
 
     def _missing(self, node: Node, peer: Node, expected: str) -> _SessionFault:

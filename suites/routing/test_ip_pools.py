@@ -69,29 +69,25 @@ def test_remote_cidrs_have_disabled_pools(plan: Plan, addressing: Addressing) ->
         local = pools[region.name]
         if not local:
             continue
-        disabled = [pool for pool in local if pool.disabled and not pool.load_balancer]
+        disabled = _disabled_pools(local)
         remote_cidrs = _remote_cidrs(plan, region)
         unplanned = _unplanned_pools(region, disabled, list(remote_cidrs))
         for cidr, (kind, other) in remote_cidrs.items():
             found.examined += 1
             subject = RegionRef(region.name) + f": pool for {cidr}, the {kind} CIDR of " + RegionRef(other.name)
-            matching = [pool for pool in local if pool.cidr == cidr or (pool in disabled and pool.cidr.overlaps(cidr))]
-            if not covers(collapse_addresses(pool.cidr for pool in matching), cidr):
+            matching = _matching_pools(cidr, local, disabled)
+            if not _pools_cover(matching, cidr):
                 spec = remote_pool_spec(cidr, *_encapsulation(plan, other, addressing))
                 missing = _missing_pool(subject, f"{other.name}-{kind}s", spec, local, matching)
                 found.violations.append(_suspect_file(missing, f"{kind}_cidr") if unplanned else missing)
             for pool in matching:
-                deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=other)
-                spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, other, addressing))
-                if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
-                    deviations = (_with_pool_patch(each, pool, spec) for each in deviations)
-                found.violations += deviations
+                found.violations += _wrong_pool_settings(subject, plan, addressing, pool, cidr=cidr, owner=other)
         found.add(_check_extra_pools(plan, unplanned))
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
         examined=found.examined,
         what="IPPools for remote CIDRs",
-        measured=format_groups(((pool.region, pool.cidr) for pool in addressing.pools if pool.disabled), "disabled"),
+        measured=_describe_disabled_pools(addressing),
         violations=found.violations,
         gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
         warnings=found.warnings,
@@ -107,6 +103,36 @@ def _remote_cidrs(plan: Plan, region: RegionPlan) -> dict[IPv4Network, tuple[str
         if plan.services_routed:
             cidrs[other.service_cidr] = "service", other
     return cidrs
+
+
+def _disabled_pools(pools: Iterable[AddressPool]) -> list[AddressPool]:
+    return [pool for pool in pools if pool.disabled and not pool.load_balancer]
+
+
+def _matching_pools(
+    cidr: IPv4Network, local: Iterable[AddressPool], disabled: Sequence[AddressPool]
+) -> list[AddressPool]:
+    """Return the pools that have exactly this CIDR, or are disabled and overlap it."""
+    return [pool for pool in local if pool.cidr == cidr or (pool in disabled and pool.cidr.overlaps(cidr))]
+
+
+def _pools_cover(pools: Iterable[AddressPool], cidr: IPv4Network) -> bool:
+    return covers(collapse_addresses(pool.cidr for pool in pools), cidr)
+
+
+def _wrong_pool_settings(
+    subject: str, plan: Plan, addressing: Addressing, pool: AddressPool, *, cidr: IPv4Network, owner: RegionPlan
+) -> list[Finding]:
+    """Return the deviations of a pool for a remote CIDR, with a patch where that is safe."""
+    deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=owner)
+    spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, owner, addressing))
+    if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
+        return [_with_pool_patch(each, pool, spec) for each in deviations]
+    return list(deviations)
+
+
+def _describe_disabled_pools(addressing: Addressing) -> str:
+    return format_groups(((pool.region, pool.cidr) for pool in addressing.pools if pool.disabled), "disabled")
 
 
 def _missing_pool(
@@ -168,27 +194,33 @@ def _check_extra_pools(plan: Plan, unplanned: Sequence[AddressPool]) -> Findings
 @requirement("NET-ROUTE-014", skip_if=[_NO_POOLS, _NO_REMOTE_POOLS], refutes_without=["probe-traffic"])
 def test_only_local_pools_masquerade(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
-    pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
-    pools = [pool for pool in addressing.pools if pool.region in pod_cidrs and not pool.load_balancer]
+    planned = {region.name for region in plan.regions}
+    pools = [pool for pool in addressing.pools if pool.region in planned and not pool.load_balancer]
     return conclude(
         expected="only a cluster's own pool has natOutgoing, and remote pod CIDRs are exempt from it",
         examined=len(pools),
         what="IP pools",
         measured=format_values((pool.cidr for pool in pools if pool.nat_outgoing), "natOutgoing on"),
-        violations=[
-            Finding(
+        violations=[*_masquerading_foreign_pools(plan, pools), *_masqueraded_pod_cidrs(plan, addressing)],
+        gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
+    )
+
+
+def _masquerading_foreign_pools(plan: Plan, pools: Iterable[AddressPool]) -> Iterator[Finding]:
+    """Report the pools outside their cluster's pod CIDR that have natOutgoing."""
+    for pool in pools:
+        if (
+            pool.nat_outgoing
+            and not covers(plan.region(pool.region).pod_cidrs, pool.cidr)
+            and not _is_unused(plan, pool)
+        ):
+            yield Finding(
                 ObjectRef(pool.region, f"pool {pool.name}, {pool.cidr}"),
                 "natOutgoing: false outside the local pod CIDR",
                 "natOutgoing: true",
-                "traffic from the remote cluster can be masqueraded to a node IP",
+                cause="traffic from the remote cluster can be masqueraded to a node IP",
                 advisory=True,
             )
-            for pool in pools
-            if pool.nat_outgoing and not covers(pod_cidrs[pool.region], pool.cidr) and not _is_unused(plan, pool)
-        ]
-        + _masqueraded_pod_cidrs(plan, addressing),
-        gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
-    )
 
 
 def _is_unused(plan: Plan, pool: AddressPool) -> bool:
@@ -236,10 +268,7 @@ def test_traffic_between_clusters_is_not_masqueraded(
 
 def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reachability: ReachabilityMatrix) -> Findings:
     """Check each node's settings for each remote pod CIDR. Where they do not decide, a probe must have arrived."""
-    probed: set[tuple[NodeKey, str]] = set()
-    for source, region, _ in reachability.observed_sources:
-        sender = reachability.endpoints[source]
-        probed.add(((sender.region, sender.node), region))
+    probed = _probed_paths(reachability)
     planned = {region.name for region in plan.regions}
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     found = Findings()
@@ -248,8 +277,7 @@ def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reacha
             continue
         for other in plan.others(datapath.region):
             found.examined += 1
-            is_exempt = all(covers(datapath.not_masqueraded, cidr) for cidr in other.pod_cidrs)
-            if is_exempt or datapath.masquerades is False:
+            if _is_exempt_from_snat(datapath, other):
                 continue
             # Tunneled packets bypass masquerading, so they need no configured exemption.
             if datapath.masquerades and datapath.routing != "tunnel":
@@ -259,13 +287,29 @@ def _check_snat_exemptions(plan: Plan, nodes: Mapping[NodeKey, Datapath], reacha
             elif (key, other.name) not in probed:
                 path = PathRef(qualify_name(key), RegionRef(other.name))
                 found.gaps.append(Finding(path, "a source address", "no listener reported one"))
+    found.violations += _missing_snat_exemptions(deviations)
+    return found
+
+
+def _probed_paths(reachability: ReachabilityMatrix) -> set[tuple[NodeKey, str]]:
+    """Return each node with each region in which a listener saw its probe."""
+    probed: set[tuple[NodeKey, str]] = set()
+    for source, region, _ in reachability.observed_sources:
+        sender = reachability.endpoints[source]
+        probed.add(((sender.region, sender.node), region))
+    return probed
+
+
+def _is_exempt_from_snat(datapath: Datapath, remote: RegionPlan) -> bool:
+    is_listed = all(covers(datapath.not_masqueraded, cidr) for cidr in remote.pod_cidrs)
+    return is_listed or datapath.masquerades is False
+
+
+def _missing_snat_exemptions(deviations: Iterable[tuple[NodeKey, tuple[str, str]]]) -> Iterator[Finding]:
     for affected, details in group_by_location(deviations):
         for target, observed in details:
             path = PathRef(format_list(sorted(map(qualify_name, affected))), target)
-            found.violations.append(
-                Finding(path, "no SNAT", observed, "ipv4-native-routing-cidr is too narrow", advisory=True)
-            )
-    return found
+            yield Finding(path, "no SNAT", observed, cause="ipv4-native-routing-cidr is too narrow", advisory=True)
 
 
 def _translated_sources(reachability: ReachabilityMatrix) -> Iterator[Finding]:
@@ -310,9 +354,7 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
         expected=requirement,
         examined=len(observed_regions) + len(observed_nodes),
         what="tunnel source lists (Felix settings and node IP sets)",
-        measured=format_groups(
-            (i.region, cidr) for i in configuration.identities for cidr in i.accepted_tunnel_sources
-        ),
+        measured=_describe_tunnel_sources(configuration),
         violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
@@ -322,6 +364,11 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
             ),
         ],
     )
+
+
+def _describe_tunnel_sources(configuration: MeshConfiguration) -> str:
+    identities = configuration.identities
+    return format_groups((each.region, cidr) for each in identities for cidr in each.accepted_tunnel_sources)
 
 
 _SourceSets = dict[NodeKey, dict[str, list[IPv4Network]]]
