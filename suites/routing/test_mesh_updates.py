@@ -3,13 +3,13 @@
 With that access, `test_remote_clusters.py` and `test_sync.py` verify the same requirements on the agents' own state.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from meshproof import NodeRef, PathRef, requirement
 from meshproof.analysis.probed_routes import probe_gaps, probed_addresses
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.routing.mesh_updates import Explanation, MeshUpdates
-from meshproof.model.facts import Federation, Inventory, LoadBalancingTrial, ReachabilityMatrix
+from meshproof.model.facts import Federation, Inventory, LoadBalancingTrial, Node, ReachabilityMatrix
 from meshproof.model.facts.findings import describe_nodes, gap_findings, node_gap, remote_ref
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps
@@ -17,7 +17,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan, mesh_name
 from meshproof.model.setup import Correction
-from meshproof.model.verdict import Finding, GapReason, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, GapReason, Verdict, conclude
 from meshproof.suites import skips
 
 _PROBES_FAILED = "needs the tier node-access, because the probes failed"
@@ -34,33 +34,52 @@ def test_nodes_receive_updates_of_remote_clusters(
     A node lacks a cluster's backends only if all its connections succeed elsewhere: unreachable ones would fail some.
     """
     trials = federation.balance
-    lacking: list[tuple[NodeKey, str]] = []
-    undecided: list[tuple[NodeKey, str]] = []
-    for trial in trials:
-        for region in _unserved(plan, trial):
-            (undecided if trial.failed else lacking).append(((trial.region, trial.node), region))
-    mesh = MeshUpdates(fleet, inventory, federation)
-    paths = list(_paths(plan, inventory, lacking))
-    explanations = mesh.explain([(local, remote) for _, local, remote in paths])
-    reached = {(trial.region, region) for trial in trials for region in trial.direct}
-    violations: list[Finding] = []
+    lacking, undecided = _nodes_without_backends(plan, trials)
+    updates = _check_updates(plan, inventory, trials, lacking, MeshUpdates(fleet, inventory, federation))
     gaps = [_unsupported(path, _PROBES_FAILED) for path, _, _ in _paths(plan, inventory, undecided)]
-    for path, local, remote in paths:
-        why = explanations[local, remote]
-        if why.needs_control and not mesh.working and (local, remote) in reached:  # only global Services may be broken
-            gaps.append(_unsupported(path, _NOT_SHARED))
-        else:
-            violations.append(_without_updates(plan, path, why))
     unsampled = len(planned_nodes(plan, inventory)) - len(trials)
     return conclude(
         expected=f"every node receives the updates of all {len(plan.regions) - 1} remote clusters",
         examined=len(trials) * (len(plan.regions) - 1),
         what="updates from a remote cluster" + (f" (sampled: {unsampled} nodes not tested)" if unsampled > 0 else ""),
         measured=format_groups(((each.region, name) for each in trials for name, _ in each.served_by), "served by"),
-        violations=violations,
-        gaps=[*gaps, *gap_findings([*inventory.gaps, *federation.gaps_in("balance")])],
+        violations=updates.violations,
+        gaps=[*gaps, *updates.gaps, *gap_findings([*inventory.gaps, *federation.gaps_in("balance")])],
         reference_gaps=_service_gaps(plan, federation),
     )
+
+
+def _nodes_without_backends(
+    plan: Plan, trials: Sequence[LoadBalancingTrial]
+) -> tuple[list[tuple[NodeKey, str]], list[tuple[NodeKey, str]]]:
+    """Return (node, region that never served it): first where all connections succeeded, then where some failed."""
+    lacking: list[tuple[NodeKey, str]] = []
+    undecided: list[tuple[NodeKey, str]] = []
+    for trial in trials:
+        for region in _unserved(plan, trial):
+            (undecided if trial.failed else lacking).append(((trial.region, trial.node), region))
+    return lacking, undecided
+
+
+def _check_updates(
+    plan: Plan,
+    inventory: Inventory,
+    trials: Sequence[LoadBalancingTrial],
+    lacking: list[tuple[NodeKey, str]],
+    mesh: MeshUpdates,
+) -> Findings:
+    """Report the nodes that lack a cluster's backends, with the likely cause."""
+    paths = list(_paths(plan, inventory, lacking))
+    explanations = mesh.explain([(local, remote) for _, local, remote in paths])
+    reached = {(trial.region, region) for trial in trials for region in trial.direct}
+    found = Findings()
+    for path, local, remote in paths:
+        why = explanations[local, remote]
+        if why.needs_control and not mesh.working and (local, remote) in reached:  # only global Services may be broken
+            found.gaps.append(_unsupported(path, _NOT_SHARED))
+        else:
+            found.violations.append(_without_updates(plan, path, why))
+    return found
 
 
 def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:
@@ -107,19 +126,9 @@ def test_published_nodes_are_current_and_reached(
     fleet: Fleet, plan: Plan, inventory: Inventory, reachability: ReachabilityMatrix, federation: Federation
 ) -> Verdict:
     """Verify that each CiliumNode has its node's address, and that remote nodes reach its pods (NET-ROUTE-019)."""
-    published = {(each.region, each.name): each.addresses for each in federation.published_nodes}
     nodes = planned_nodes(plan, inventory)
-    violations: list[Finding] = []
-    gaps = gap_findings(inventory.gaps) + gap_findings(federation.gaps_naming("published_nodes"))
-    for node in nodes:
-        addresses = published.get((node.region, node.name))
-        if not (addresses and node.internal_ip):
-            gaps.append(node_gap(node, "the address in its CiliumNode", federation.gaps))
-        elif node.internal_ip not in addresses:
-            subject = "CiliumNode " + NodeRef(node.region, node.name)
-            cause = "the CiliumNode is stale, so all agents send this node's traffic to another address"
-            observed = f"address {format_list(addresses)}, but the Node has {node.internal_ip}"
-            violations.append(Finding(subject, f"address {node.internal_ip}", observed, cause, Layer.ADDRESSING))
+    published = _check_published_addresses(nodes, federation)
+    gaps = gap_findings(inventory.gaps) + gap_findings(federation.gaps_naming("published_nodes")) + published.gaps
     probed = probed_addresses(reachability)
     gaps += probe_gaps(plan, inventory, reachability, probed)
     failing = [node for node, results in probed.items() if results.failed - results.reached]
@@ -132,6 +141,27 @@ def test_published_nodes_are_current_and_reached(
         measured=format_groups(
             (each.region, address) for each in federation.published_nodes for address in each.addresses
         ),
-        violations=violations,
+        violations=published.violations,
         gaps=gaps,
     )
+
+
+def _check_published_addresses(nodes: Sequence[Node], federation: Federation) -> Findings:
+    """Compare the addresses in each CiliumNode with the InternalIP of its Node."""
+    published = {(each.region, each.name): each.addresses for each in federation.published_nodes}
+    found = Findings()
+    for node in nodes:
+        addresses = published.get((node.region, node.name))
+        if not (addresses and node.internal_ip):
+            found.gaps.append(node_gap(node, "the address in its CiliumNode", federation.gaps))
+        elif node.internal_ip not in addresses:
+            found.violations.append(
+                Finding(
+                    "CiliumNode " + NodeRef(node.region, node.name),
+                    f"address {node.internal_ip}",
+                    f"address {format_list(addresses)}, but the Node has {node.internal_ip}",
+                    cause="the CiliumNode is stale, so all agents send this node's traffic to another address",
+                    layer=Layer.ADDRESSING,
+                )
+            )
+    return found

@@ -134,36 +134,42 @@ def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Compon
     agents = {(item.region, item.node): item for item in components.components if item.node}
     nodes = planned_nodes(plan, inventory)
     known = [node for node in nodes if (node.region, node.name) in agents]
-    unhealthy = [
-        ((node.region, node.name), agents[node.region, node.name].message or "unhealthy")
-        for node in known
-        if agents[node.region, node.name].healthy is False
-    ]
     return conclude(
         expected="every Cilium agent is connected to its own cluster's control plane",
         examined=len(known),
         what="Cilium agents",
         measured=format_counts((region for (region, _), agent in agents.items() if agent.healthy), "healthy in"),
-        violations=[
-            Finding(
+        violations=_unhealthy_agents(inventory, known, agents),
+        gaps=[*gap_findings(inventory.gaps), *_agent_status_gaps(nodes, agents, components)],
+        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg status --verbose",
+    )
+
+
+def _unhealthy_agents(
+    inventory: Inventory, nodes: Sequence[Node], agents: Mapping[NodeKey, Component]
+) -> Iterator[Finding]:
+    unhealthy = []
+    for node in nodes:
+        key = (node.region, node.name)
+        if agents[key].healthy is False:
+            unhealthy.append((key, agents[key].message or "unhealthy"))
+    for affected, messages in group_by_location(unhealthy):
+        for message in messages:
+            yield Finding(
                 "agent on " + describe_nodes(affected, inventory),
                 "connected to its own cluster's control plane",
                 message,
-                "without its API server, an agent keeps its state but receives no updates",
+                cause="without its API server, an agent keeps its state but receives no updates",
             )
-            for affected, messages in group_by_location(unhealthy)
-            for message in messages
-        ],
-        gaps=[
-            *gap_findings(inventory.gaps),
-            *(
-                node_gap(node, "the agent's status", components.gaps)
-                for node in nodes
-                if (node.region, node.name) not in agents or agents[node.region, node.name].healthy is None
-            ),
-        ],
-        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg status --verbose",
-    )
+
+
+def _agent_status_gaps(
+    nodes: Sequence[Node], agents: Mapping[NodeKey, Component], components: Components
+) -> Iterator[Finding]:
+    for node in nodes:
+        agent = agents.get((node.region, node.name))
+        if agent is None or agent.healthy is None:
+            yield node_gap(node, "the agent's status", components.gaps)
 
 
 @requirement("NET-ROUTE-006", needs=["cilium", "cilium-agents"], supplementary=True)
@@ -184,16 +190,11 @@ def test_agents_are_connected_to_remote_clusters(plan: Plan, inventory: Inventor
             continue
         for remote in plan.others(node.region):
             examined += 1
-            link = connections.link(key, mesh_name(remote))
-            problem = _problem(link) or _id_mismatch(link, remote)
-            if link and link.cached and not problem:
-                link = connections.link((node.region, None), mesh_name(remote))
-                if link is None:
-                    unobserved_caches.add((node.region, mesh_name(remote)))
-                else:
-                    problem = _cache_problem(link, remote)
-            if problem:
-                failures.append(_ConnectionFailure(key, mesh_name(remote), problem, link))
+            failure, is_cache_unobserved = _check_connection(connections, key, remote)
+            if failure:
+                failures.append(failure)
+            if is_cache_unobserved:
+                unobserved_caches.add((node.region, mesh_name(remote)))
     return conclude(
         expected=f"every agent is connected to and synchronized with all {len(plan.regions) - 1} remote clusters",
         examined=examined,
@@ -216,6 +217,22 @@ class _ConnectionFailure(NamedTuple):
     remote: str
     problem: str
     link: RemoteCluster | None
+
+
+def _check_connection(
+    connections: "_AgentConnections", agent: NodeKey, remote: RegionPlan
+) -> tuple[_ConnectionFailure | None, bool]:
+    """Return the failure of an agent's connection or of the cache that it reads, and whether that is unobserved."""
+    name = mesh_name(remote)
+    link = connections.link(agent, name)
+    problem = _problem(link) or _id_mismatch(link, remote)
+    if link and link.cached and not problem:
+        link = connections.link((agent[0], None), name)
+        if link is None:
+            return None, True
+        problem = _cache_problem(link, remote)
+    failure = _ConnectionFailure(agent, name, problem, link) if problem else None
+    return failure, False
 
 
 def _cache_problem(link: RemoteCluster, remote: RegionPlan) -> str | None:
@@ -265,40 +282,55 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
     Any other address is accepted as a load balancer if a node connected to it. A host name without known addresses is a
     gap if the cluster is connected, because DNS must have resolved it.
     """
-    reached = {(link.region, link.remote) for link in federation.remotes if link.connected and not link.cached}
     regions = regions_by_mesh_name(plan)
-    violations: list[Finding] = []
-    gaps = gap_findings(inventory.gaps) + gap_findings(federation.gaps, "settings", "connects")
-    settings = [
-        each for each in federation.settings if each.remote in regions and regions[each.remote].name != each.region
-    ]
+    found = Findings(gaps=gap_findings(inventory.gaps) + gap_findings(federation.gaps, "settings", "connects"))
+    settings = _remote_configs(federation, regions)
     for setting in settings:
-        remote = regions[setting.remote]
-        if remote.name in inventory.unlisted_regions:
+        remote = regions[setting.remote].name
+        if remote in inventory.unlisted_regions:
             continue
         subject = describe_config(plan, setting)
-        expected = f"addresses of nodes of {remote.name}"
-        if setting.addresses:
-            for observed, cause in _wrong_addresses(inventory, federation, setting, remote.name):
-                violations.append(Finding(subject, expected, observed, cause))
-        elif (setting.region, setting.remote) in reached:
-            gaps.append(
-                Finding(subject, f"the addresses of {setting.host} to be observed", "resolved through DNS only")
-            )
-        else:
-            violations.append(Finding(subject, expected, f"{setting.host} has no address"))
-        violations += _wrong_port(inventory, subject, setting, remote.name)
+        found.add(_check_endpoint_addresses(inventory, federation, subject, setting, remote))
+        found.violations += _wrong_port(inventory, subject, setting, remote)
     configured = {setting.region for setting in settings}
     return conclude(
         expected="every remote cluster endpoint has current addresses and the port of that cluster's kvstore",
         examined=len(settings),
         what="remote cluster endpoints",
         measured=format_groups((each.remote, f"{ip}:{each.port}") for each in settings for ip in each.addresses),
-        violations=(replace(each, refutes=()) for each in violations),  # another address may still work
-        gaps=gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
+        violations=(replace(each, refutes=()) for each in found.violations),  # another address may still work
+        gaps=found.gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
         reference_gaps=inventory.in_listed_regions(inventory.gaps),
         remedy="set clustermesh.config.clusters[].ips and .port to those of the other cluster",
     )
+
+
+def _remote_configs(federation: Federation, regions: Mapping[str, RegionPlan]) -> list[RemoteClusterConfig]:
+    """Return the configurations that name another planned cluster."""
+    return [each for each in federation.settings if each.remote in regions and regions[each.remote].name != each.region]
+
+
+def _check_endpoint_addresses(
+    inventory: Inventory, federation: Federation, subject: str, setting: RemoteClusterConfig, remote: str
+) -> Findings:
+    found = Findings()
+    expected = f"addresses of nodes of {remote}"
+    if setting.addresses:
+        for observed, cause in _wrong_addresses(inventory, federation, setting, remote):
+            found.violations.append(Finding(subject, expected, observed, cause=cause))
+    elif _is_connected(federation, setting):
+        found.gaps.append(
+            Finding(subject, f"the addresses of {setting.host} to be observed", "resolved through DNS only")
+        )
+    else:
+        found.violations.append(Finding(subject, expected, f"{setting.host} has no address"))
+    return found
+
+
+def _is_connected(federation: Federation, setting: RemoteClusterConfig) -> bool:
+    """Return whether an agent or KVStoreMesh is connected to the endpoint itself, and not to a cache."""
+    reached = {(link.region, link.remote) for link in federation.remotes if link.connected and not link.cached}
+    return (setting.region, setting.remote) in reached
 
 
 def _wrong_addresses(

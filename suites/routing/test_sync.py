@@ -11,6 +11,7 @@ from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,
     Federation,
+    IdentityCount,
     Inventory,
     KnownNode,
     Node,
@@ -53,17 +54,12 @@ def test_remote_nodes_are_synchronized(
             *_surplus_entries(entries, regions, present),
         ):
             deviations += product(agents, [problem])
-    violations = []
-    for affected, problems in group_by_location(deviations):
-        for target, expected, observed, cause in problems:
-            subject = "agents on " + describe_nodes(affected, inventory) + ": node " + target
-            violations.append(Finding(subject, expected, observed, cause, _LAYERS.get(cause)))
     return conclude(
         expected="every agent lists every remote node with its cluster name, current address and pod CIDRs",
         examined=examined,
         what="remote node entries",
         measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
-        violations=violations,
+        violations=_node_list_findings(inventory, deviations),
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
             *missing_node_gaps(nodes, lists, "the agent's node list", federation.gaps),
@@ -114,6 +110,13 @@ def _surplus_entries(
             yield name, "not listed", "listed, but the cluster has no such node", _MISSED_DELETION
 
 
+def _node_list_findings(inventory: Inventory, deviations: Iterable[tuple[NodeKey, _EntryProblem]]) -> Iterator[Finding]:
+    for affected, problems in group_by_location(deviations):
+        for target, expected, observed, cause in problems:
+            subject = "agents on " + describe_nodes(affected, inventory) + ": node " + target
+            yield Finding(subject, expected, observed, cause=cause, layer=_LAYERS.get(cause))
+
+
 @requirement("NET-ROUTE-015", needs=["cilium", "cilium-agents"])
 def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent has tunnel peers in each remote node subnet and none outside the plan (NET-ROUTE-015)."""
@@ -121,29 +124,20 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
     lists = node_tables(federation.nodes, list)
     deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
     nodes = planned_nodes(plan, inventory)
-    subnets = plan.node_cidrs
     examined = 0
     for agents in equivalent_nodes(((node.region, node.name) for node in nodes), lists):
-        key = agents[0]
-        remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, key[0], regions)]
+        region, _ = agents[0]
+        remote = _tunnel_peers(lists[agents[0]], region, regions)
         examined += len(agents) * len(remote)
-        for other in plan.others(key[0]):
-            if not any(_is_node_of(other, entry.address, regions.get(entry.cluster, other)) for entry in remote):
-                actual = f"no node in {format_list(other.node_cidrs)}, the node subnet of {other.name}"
-                cause = "packets from that region are not recognized as pod traffic"
-                deviations += product(agents, [(actual, "peers in the node subnets of all other regions", cause)])
-        for entry in remote:
-            if not any(entry.address in subnet for subnet in subnets):
-                actual = f"{entry.address} ({entry.cluster}/{entry.name})"
-                cause = "a host outside the mesh is treated as a node"
-                deviations += product(agents, [(actual, "peers in planned node subnets only", cause)])
+        for problem in (*_subnets_without_peer(plan.others(region), remote, regions), *_unplanned_peers(plan, remote)):
+            deviations += product(agents, [problem])
     return conclude(
         expected="every agent has tunnel peers in each remote node subnet and none outside the planned subnets",
         examined=examined,
         what="remote tunnel peers",
         measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
-            Finding("agents on " + describe_nodes(agents, inventory), expected, observed, cause)
+            Finding("agents on " + describe_nodes(agents, inventory), expected, observed, cause=cause)
             for agents, failures in group_by_location(deviations)
             for observed, expected, cause in failures
         ],
@@ -154,55 +148,53 @@ def test_tunnel_peers_are_in_node_subnets(plan: Plan, inventory: Inventory, fede
     )
 
 
+def _tunnel_peers(entries: Iterable[KnownNode], region: str, regions: Mapping[str, RegionPlan]) -> list[KnownNode]:
+    return [entry for entry in entries if entry.address is not None and not _is_local(entry, region, regions)]
+
+
+def _subnets_without_peer(
+    others: Iterable[RegionPlan], peers: list[KnownNode], regions: Mapping[str, RegionPlan]
+) -> Iterator[tuple[str, str, str]]:
+    """Yield (observed, expected, cause) for each remote region in which an agent has no tunnel peer."""
+    for other in others:
+        if not any(_is_node_of(other, entry.address, regions.get(entry.cluster, other)) for entry in peers):
+            actual = f"no node in {format_list(other.node_cidrs)}, the node subnet of {other.name}"
+            cause = "packets from that region are not recognized as pod traffic"
+            yield actual, "peers in the node subnets of all other regions", cause
+
+
+def _unplanned_peers(plan: Plan, peers: Iterable[KnownNode]) -> Iterator[tuple[str, str, str]]:
+    """Yield (observed, expected, cause) for each tunnel peer outside all node subnets."""
+    subnets = plan.node_cidrs
+    for entry in peers:
+        if not any(entry.address in subnet for subnet in subnets):
+            actual = f"{entry.address} ({entry.cluster}/{entry.name})"
+            yield actual, "peers in planned node subnets only", "a host outside the mesh is treated as a node"
+
+
 @requirement("NET-ROUTE-020", needs=["cilium", "cilium-agents"])
 def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent has all identities of every cluster, in that cluster's numeric range (NET-ROUTE-020)."""
     names = regions_by_mesh_name(plan)
     known: defaultdict[NodeKey, dict[str, int]] = defaultdict(dict)
-    deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
+    deviations: list[tuple[NodeKey, _IdentityProblem]] = []
     for item in federation.identities:
         key = (item.region, item.node)
         known[key][item.cluster] = item.identities
-        if item.cluster not in names:
-            actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
-            deviations.append((key, (item.cluster, "a planned cluster name", actual, _MISNAMED)))
-        elif item.out_of_range:
-            required = "identities in the numeric range of its cluster id"
-            actual = f"{item.out_of_range} of {item.identities} out of range"
-            cause = "the cluster's id was changed, or another cluster uses its name"
-            deviations.append((key, (item.cluster, required, actual, cause)))
-        elif item.missing:
-            actual = f"identity {format_list(item.missing)} missing"
-            cause = "the agent missed an update: policy on that node drops traffic of those workloads"
-            if item.withheld_namespace and names[item.cluster].name != item.region:
-                cause = f"{item.withheld_namespace} is not a global namespace: {_OPT_IN}"
-            deviations.append((key, (item.cluster, "all identities that the cluster's own agents list", actual, cause)))
+        deviations += product([key], _wrong_identities(item, names))
     nodes = planned_nodes(plan, inventory)
     examined = 0
     for node in nodes:
         key = (node.region, node.name)
-        if key not in known:
-            continue
-        for name in names:
-            examined += 1
-            if not known[key].get(name):
-                mismatch = (name, "identities of its pods", "no identities", "its kvstore is empty or not synchronized")
-                deviations.append((key, mismatch))
+        if key in known:
+            examined += len(names)
+            deviations += product([key], _clusters_without_identities(names, known[key]))
     return conclude(
         expected=f"every agent has all identities of the clusters {format_list(names, limit=8)}",
         examined=examined,
         what="per-cluster identity lists of agents",
         measured=format_groups(((item.cluster, item.identities) for item in federation.identities), "identity count"),
-        violations=[
-            Finding(
-                "agents on " + describe_nodes(agents, inventory) + ": " + remote_ref(plan, cluster),
-                expected,
-                observed,
-                cause,
-            )
-            for agents, failures in group_by_location(deviations)
-            for cluster, expected, observed, cause in failures
-        ],
+        violations=_identity_findings(plan, inventory, deviations),
         gaps=[
             *gap_findings(inventory.gaps),
             *missing_node_gaps(nodes, known, "the agent's identity list", federation.gaps),
@@ -210,6 +202,42 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
             *_unconfirmed_shortfalls(plan, federation),
         ],
     )
+
+
+_IdentityProblem = tuple[str, str, str, str | None]
+"""A cluster, its expected and observed identities in an agent's list, and the likely cause."""
+
+
+def _wrong_identities(item: IdentityCount, names: Mapping[str, RegionPlan]) -> Iterator[_IdentityProblem]:
+    """Report identities of an unplanned cluster, or else those out of range, or else missing ones."""
+    if item.cluster not in names:
+        actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
+        yield item.cluster, "a planned cluster name", actual, _MISNAMED
+    elif item.out_of_range:
+        actual = f"{item.out_of_range} of {item.identities} out of range"
+        cause = "the cluster's id was changed, or another cluster uses its name"
+        yield item.cluster, "identities in the numeric range of its cluster id", actual, cause
+    elif item.missing:
+        actual = f"identity {format_list(item.missing)} missing"
+        cause = "the agent missed an update: policy on that node drops traffic of those workloads"
+        if item.withheld_namespace and names[item.cluster].name != item.region:
+            cause = f"{item.withheld_namespace} is not a global namespace: {_OPT_IN}"
+        yield item.cluster, "all identities that the cluster's own agents list", actual, cause
+
+
+def _clusters_without_identities(names: Iterable[str], counts: Mapping[str, int]) -> Iterator[_IdentityProblem]:
+    for name in names:
+        if not counts.get(name):
+            yield name, "identities of its pods", "no identities", "its kvstore is empty or not synchronized"
+
+
+def _identity_findings(
+    plan: Plan, inventory: Inventory, deviations: Iterable[tuple[NodeKey, _IdentityProblem]]
+) -> Iterator[Finding]:
+    for agents, failures in group_by_location(deviations):
+        for cluster, expected, observed, cause in failures:
+            subject = "agents on " + describe_nodes(agents, inventory) + ": " + remote_ref(plan, cluster)
+            yield Finding(subject, expected, observed, cause=cause)
 
 
 def _unconfirmed_shortfalls(plan: Plan, federation: Federation) -> Iterator[Finding]:
