@@ -13,6 +13,7 @@ from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers
 from meshproof.model.facts import (
     Addressing,
     Inventory,
+    IpamBlock,
     Node,
 )
 from meshproof.model.layer import Layer
@@ -214,16 +215,21 @@ def find_borrowable_address(
     A node exports no route inside its own blocks, so only a route reflector can borrow from a route reflector.
     """
     nodes = {node.name: node for node in inventory.nodes if node.region == region.name and node.ready}
-    candidates = (
-        (borrower, address)
-        for borrower in sorted(nodes.values(), key=lambda node: is_reflector(region, node))
-        for block in addressing.blocks
-        if block.region == region.name and covers(region.pod_cidrs, block.cidr) and block.confirmed
-        if (lender := nodes.get(block.node or "")) and lender is not borrower
-        if is_reflector(region, borrower) or not is_reflector(region, lender)
-        for address in sorted(set(block.cidr.hosts()) - set(block.addresses), reverse=True)
-    )
-    return next(candidates, None)
+    for borrower in sorted(nodes.values(), key=lambda node: is_reflector(region, node)):
+        for block in addressing.blocks:
+            if not _may_borrow(region, borrower, block, lender=nodes.get(block.node or "")):
+                continue
+            if free := set(block.cidr.hosts()) - set(block.addresses):
+                return borrower, max(free)
+    return None
+
+
+def _may_borrow(region: RegionPlan, borrower: Node, block: IpamBlock, *, lender: Node | None) -> bool:
+    if not (block.region == region.name and covers(region.pod_cidrs, block.cidr) and block.confirmed):
+        return False
+    if lender is None or lender is borrower:
+        return False
+    return is_reflector(region, borrower) or not is_reflector(region, lender)
 
 
 def find_free_block(region: RegionPlan, addressing: Addressing) -> IPv4Network | None:
