@@ -17,6 +17,7 @@ from meshproof.model.facts import (
     MeshConfiguration,
     Node,
     Pod,
+    Service,
 )
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.inventory import describe_node_problem
@@ -95,36 +96,18 @@ def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdic
 @requirement("NET-ADDR-002")
 def test_subnets_are_in_vpc_cidr(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that each VPC has the planned node subnet and contains all its subnets (NET-ADDR-002)."""
-    violations: list[Finding] = []
-    warnings: list[str] = []
-    examined = 0
+    found = Findings()
     for region, vpc in _select_vpcs(plan, networks):
-        vpc_name = "the VPC of " + RegionRef(vpc.region)
-        violations += (
-            Finding(vpc_name, str(cidr), format_list(vpc.cidrs)) for cidr in region.networks if cidr not in vpc.cidrs
-        )
-        violations += (
-            Finding(vpc_name, f"a node subnet in {cidr}", format_list(vpc.subnets) or "no subnets")
-            for cidr in region.node_cidrs
-            if not any(subnet.subnet_of(cidr) for subnet in vpc.subnets)
-        )
-        for subnet in vpc.subnets:
-            examined += 1
-            if not covers(vpc.cidrs, subnet):
-                subject = f"subnet {subnet} of " + RegionRef(vpc.region)
-                violations.append(
-                    Finding(subject, f"inside {format_list(vpc.cidrs)}", f"outside {format_list(vpc.cidrs)}")
-                )
-            elif not covers(plan.node_cidrs + plan.pod_cidrs, subnet):
-                warnings.append(f"{vpc.region} has an unplanned subnet: {subnet}")
+        found.violations += _missing_vpc_cidrs(region, vpc)
+        found.add(_check_subnets(plan, vpc))
     return conclude(
         expected="each VPC has a subnet in every node CIDR, and all its subnets lie inside the VPC's CIDRs",
-        examined=examined,
+        examined=found.examined,
         what="subnets",
         measured=format_groups((vpc.region, subnet) for vpc in networks.networks for subnet in vpc.subnets),
-        violations=violations,
+        violations=found.violations,
         gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
-        warnings=warnings,
+        warnings=found.warnings,
     )
 
 
@@ -136,6 +119,29 @@ def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPl
             key=lambda vpc: (set(region.networks).isdisjoint(vpc.cidrs), not overlaps(vpc.subnets, *region.node_cidrs))
         )
         yield from ((region, vpc) for vpc in vpcs[:1])
+
+
+def _missing_vpc_cidrs(region: RegionPlan, vpc: CloudVpc) -> Iterator[Finding]:
+    """Report the planned CIDRs that the VPC lacks, then the node CIDRs in which it has no subnet."""
+    vpc_name = "the VPC of " + RegionRef(vpc.region)
+    for cidr in region.networks:
+        if cidr not in vpc.cidrs:
+            yield Finding(vpc_name, str(cidr), format_list(vpc.cidrs))
+    for cidr in region.node_cidrs:
+        if not any(subnet.subnet_of(cidr) for subnet in vpc.subnets):
+            yield Finding(vpc_name, f"a node subnet in {cidr}", format_list(vpc.subnets) or "no subnets")
+
+
+def _check_subnets(plan: Plan, vpc: CloudVpc) -> Findings:
+    found = Findings(examined=len(vpc.subnets))
+    for subnet in vpc.subnets:
+        if not covers(vpc.cidrs, subnet):
+            subject = f"subnet {subnet} of " + RegionRef(vpc.region)
+            cidrs = format_list(vpc.cidrs)
+            found.violations.append(Finding(subject, f"inside {cidrs}", f"outside {cidrs}"))
+        elif not covers(plan.node_cidrs + plan.pod_cidrs, subnet):
+            found.warnings.append(f"{vpc.region} has an unplanned subnet: {subnet}")
+    return found
 
 
 @requirement("NET-ADDR-005")
@@ -185,15 +191,8 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
     for outer, inner in find_overlaps(cidrs):
         cidr, (region, kind) = outer
         nested, (other, other_kind) = inner
-        if (region, kind) == (other, other_kind):
+        if _may_overlap(plan, outer, inner):
             continue
-        if kind == other_kind == "node CIDR":
-            continue  # only the addresses must differ, which NET-ADDR-008 verifies
-        one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
-        if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
-            continue  # the VPC allocates both, so they cannot collide
-        if "service CIDR" not in (kind, other_kind) and plan.may_share_pod_subnets(*map(plan.region, (region, other))):
-            continue  # NET-ADDR-010 verifies that the pods' addresses differ
         if kind == other_kind == "service CIDR" and not plan.services_routed:
             found.warnings.append(f"the service CIDRs of {region} and {other}: {cidr} and {nested} overlap")
             continue
@@ -202,12 +201,28 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
                 f"the {kind} of " + RegionRef(region) + f" and the {other_kind} of " + RegionRef(other),
                 "disjoint CIDRs",
                 f"{pools.get(outer, cidr)} and {pools.get(inner, nested)} overlap",
-                OVERLAP_EFFECTS.get(kind) if kind == other_kind else None,
+                cause=OVERLAP_EFFECTS.get(kind) if kind == other_kind else None,
                 remedy=_separate(plan, outer, inner, pools),
                 correction=DISTINCT_CIDRS,
             )
         )
     return found
+
+
+def _may_overlap(plan: Plan, outer: _CidrUse, inner: _CidrUse) -> bool:
+    _, (region, kind) = outer
+    _, (other, other_kind) = inner
+    if (region, kind) == (other, other_kind):
+        return True
+    if kind == other_kind == "node CIDR":
+        return True  # only the addresses must differ, which NET-ADDR-008 verifies
+    one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
+    if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
+        return True  # the VPC allocates both, so they cannot collide
+    if "service CIDR" in (kind, other_kind):
+        return False
+    # NET-ADDR-010 verifies that the pods' addresses differ.
+    return plan.may_share_pod_subnets(plan.region(region), plan.region(other))
 
 
 def _separate(plan: Plan, outer: _CidrUse, inner: _CidrUse, pools: Mapping[_CidrUse, str]) -> str:
@@ -249,8 +264,7 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
     """Verify that every IPAM block and pod IP lies in its cluster's pod CIDR (NET-ADDR-006)."""
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in cidrs]
-    pods = [pod for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs]
-    with_pods = {pod.region for pod in inventory.pods} | {each.region for each in inventory.other_pods}
+    pods = [pod for pod in inventory.pods if _has_pod_ip(pod) and pod.region in cidrs]
     return conclude(
         expected="every IPAM block and pod IP lies in its cluster's pod CIDR: "
         + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
@@ -260,10 +274,14 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
         violations=[*_blocks_outside_cidr(plan, blocks), *_pods_outside_cidr(plan, pods)],
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
-            *missing_region_gaps(plan, with_pods, "pods"),
+            *_pod_gaps(plan, inventory),
             *_block_gaps(plan, addressing),
         ],
     )
+
+
+def _has_pod_ip(pod: Pod) -> bool:
+    return pod.ip is not None and not pod.host_network
 
 
 def _blocks_outside_cidr(plan: Plan, blocks: Iterable[IpamBlock]) -> Iterator[Finding]:
@@ -298,27 +316,8 @@ def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Ve
     services = [service for service in inventory.services if service.cluster_ip is not None]
     for region in plan.regions:
         local = [service for service in services if service.region == region.name]
-        violations += [
-            Finding(
-                f"service {service.namespace}/{service.name} in " + RegionRef(region.name),
-                f"a ClusterIP in {region.service_cidr}",
-                str(service.cluster_ip),
-            )
-            for service in local
-            if service.cluster_ip not in region.service_cidr
-        ]
-        dns = [service.cluster_ip for service in local if (service.namespace, service.name) == DNS_SERVICE]
-        # RKE2, OpenShift and the CoreDNS chart give the Service other names.
-        candidates = dns or [service.cluster_ip for service in local if service.namespace == plan.dns.namespace]
-        if local and region.dns_address not in candidates:
-            violations.append(
-                Finding(
-                    f"service {'/'.join(DNS_SERVICE)} in " + RegionRef(region.name),
-                    f"the planned ClusterIP {region.dns_address}",
-                    str(dns[0]) if dns else "Service not found",
-                    "DNS servers of the other clusters forward to the planned address",
-                )
-            )
+        violations += _cluster_ips_outside_cidr(region, local)
+        violations += _wrong_dns_address(plan, region, local)
     return conclude(
         expected="every ClusterIP lies in its cluster's service CIDR, with kube-dns at "
         + format_list((region.dns_address for region in plan.regions), limit=8),
@@ -329,6 +328,29 @@ def test_cluster_ips_are_in_service_cidr(plan: Plan, inventory: Inventory) -> Ve
         gaps=gap_findings(inventory.gaps)
         + missing_region_gaps(plan, (service.region for service in services), "services"),
     )
+
+
+def _cluster_ips_outside_cidr(region: RegionPlan, services: Iterable[Service]) -> Iterator[Finding]:
+    for service in services:
+        if service.cluster_ip not in region.service_cidr:
+            yield Finding(
+                f"service {service.namespace}/{service.name} in " + RegionRef(region.name),
+                f"a ClusterIP in {region.service_cidr}",
+                str(service.cluster_ip),
+            )
+
+
+def _wrong_dns_address(plan: Plan, region: RegionPlan, services: list[Service]) -> Iterator[Finding]:
+    dns = [service.cluster_ip for service in services if (service.namespace, service.name) == DNS_SERVICE]
+    # RKE2, OpenShift and the CoreDNS chart give the Service other names.
+    candidates = dns or [service.cluster_ip for service in services if service.namespace == plan.dns.namespace]
+    if services and region.dns_address not in candidates:
+        yield Finding(
+            f"service {'/'.join(DNS_SERVICE)} in " + RegionRef(region.name),
+            f"the planned ClusterIP {region.dns_address}",
+            str(dns[0]) if dns else "Service not found",
+            cause="DNS servers of the other clusters forward to the planned address",
+        )
 
 
 @requirement("NET-ADDR-008")
@@ -461,11 +483,8 @@ def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:
 
 def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
     """Report each node once, or all of them together if they have the same state."""
-    verified = [node for node in inventory.nodes if node.region == region.name]
-    excluded = [each for each in inventory.excluded_nodes if each.node.region == region.name]
-    registered = [*verified, *(each.node for each in excluded if each.planned)]
-    problems = {node: Problem(State.NODE_NOT_READY) for node in verified if not node.ready}  # in older recordings
-    problems |= {each.node: each.problem for each in excluded if each.problem}
+    registered = _registered_nodes(region, inventory)
+    problems = _node_problems(region, inventory)
     found = Findings(violations=list(_wrong_count(region, registered)))
     affects_all_alike = problems.keys() == set(registered) and len({each.state for each in problems.values()}) == 1
     if affects_all_alike and len(registered) > 1:
@@ -480,6 +499,19 @@ def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
         else:
             found.violations.append(_unprobed("node " + NodeRef(node.region, node.name), problem, consequence))
     return found
+
+
+def _registered_nodes(region: RegionPlan, inventory: Inventory) -> list[Node]:
+    """Return the region's verified nodes, then the excluded ones that the plan counts."""
+    planned = [each.node for each in inventory.excluded_nodes if each.planned]
+    return [node for node in (*inventory.nodes, *planned) if node.region == region.name]
+
+
+def _node_problems(region: RegionPlan, inventory: Inventory) -> dict[Node, Problem]:
+    verified = [node for node in inventory.nodes if node.region == region.name]
+    excluded = [each for each in inventory.excluded_nodes if each.node.region == region.name]
+    problems = {node: Problem(State.NODE_NOT_READY) for node in verified if not node.ready}  # in older recordings
+    return problems | {each.node: each.problem for each in excluded if each.problem}
 
 
 def _wrong_count(region: RegionPlan, registered: list[Node]) -> Iterator[Finding]:
@@ -555,6 +587,11 @@ def _vpc_gaps(plan: Plan, networks: CloudNetworks) -> list[Finding]:
 
 def _block_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
     return missing_region_gaps(plan, (block.region for block in addressing.blocks), "IPAM blocks")
+
+
+def _pod_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    with_pods = {pod.region for pod in inventory.pods} | {each.region for each in inventory.other_pods}
+    return missing_region_gaps(plan, with_pods, "pods")
 
 
 def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:

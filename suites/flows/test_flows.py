@@ -1,5 +1,6 @@
 """Verify the connections that the environment file declares under `flows`."""
 
+from collections.abc import Iterable, Iterator
 from functools import partial
 
 from meshproof import NodeRef, PathRef, Subject, requirement
@@ -7,6 +8,7 @@ from meshproof.analysis.flows import FlowEvaluator, FlowVerdict
 from meshproof.model.facts import Policies
 from meshproof.model.facts.flows import Flows
 from meshproof.model.fleet import Fleet
+from meshproof.model.flows import DeclaredFlow
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import DATABASE, Plan
 from meshproof.model.subjects import RegionRef, Traffic
@@ -43,28 +45,39 @@ def test_closed_flows_are_blocked(plan: Plan, flows: Flows, policies: Policies) 
 
 
 def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdict:
-    expected, declared = f"every flow is {state} in every region", [each for each in plan.flows if each.expect == state]
+    declared = [each for each in plan.flows if each.expect == state]
     evaluator = FlowEvaluator(plan, flows, policies)
     verdicts = [verdict for flow in declared for verdict in evaluator.verdicts(flow)]
-
-    def finding(each: FlowVerdict) -> Finding:
-        gaps = (gap for gap in flows.gaps if gap.region == each.region and gap.flow in ("", each.flow.name))
-        reason = next((gap.reason for gap in gaps if each.outcome is Outcome.INCONCLUSIVE), None)
-        return Finding(_subject(each), state, each.observed, reason=reason)
-
-    gaps = [finding(each) for each in verdicts if each.outcome is Outcome.INCONCLUSIVE]
-    for flow in declared:  # a region that has only targets has no verdict
-        own = (gap for gap in flows.gaps if gap.flow == flow.name)
-        gaps += (gap.as_finding() for gap in own if gap.region not in plan.source_regions(flow))
+    gaps = [*_undecided_flows(flows, verdicts, state), *_target_region_gaps(plan, flows, declared)]
     return conclude(
-        expected=expected,
+        expected=f"every flow is {state} in every region",
         examined=len(verdicts),
         what=f"{state} flows by region",
         measured=", ".join(flow.name for flow in declared),
-        violations=(finding(each) for each in verdicts if each.outcome is Outcome.VIOLATED),
+        violations=(
+            Finding(_subject(each), state, each.observed) for each in verdicts if each.outcome is Outcome.VIOLATED
+        ),
         gaps=gaps,
-        warnings=[f"{finding(each).subject}: {each.outcome.value}: {each.observed}" for each in verdicts],
+        warnings=[f"{_subject(each)}: {each.outcome.value}: {each.observed}" for each in verdicts],
     )
+
+
+def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) -> Iterator[Finding]:
+    """Yield a gap for each inconclusive verdict, with the reason of the first gap of its flow or region."""
+    for each in verdicts:
+        if each.outcome is Outcome.INCONCLUSIVE:
+            reasons = (
+                gap.reason for gap in flows.gaps if gap.region == each.region and gap.flow in ("", each.flow.name)
+            )
+            yield Finding(_subject(each), state, each.observed, reason=next(reasons, None))
+
+
+def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlow]) -> Iterator[Finding]:
+    """Yield the gaps of the regions that have only targets of a flow, and therefore no verdict."""
+    for flow in declared:
+        for gap in flows.gaps:
+            if gap.flow == flow.name and gap.region not in plan.source_regions(flow):
+                yield gap.as_finding()
 
 
 def _subject(verdict: FlowVerdict) -> Subject:
