@@ -115,24 +115,47 @@ def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections)
     # All three also lose packets. Report each link once.
     violations += _lossy_places(loss, budget, skip=interrupted | filtered | dead_paths)
     segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
-    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
+    by_regions = _segments_by_regions(segments)
     gaps = gap_findings([*loss.gaps, *idle.gaps_naming("heartbeat")])
-    gaps += unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
+    gaps += _undelivered_flows(plan, loss)
     gaps += _moved_flows(plan, samples)
-    figures = []
-    for name, counts in group_by_regions(segments.items()).items():
-        lost, sent = map(sum, zip(*counts, strict=True))
-        figures.append(f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}")
-        if lost > budget * sent and not violations:
-            gaps.append(Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget"))
+    if not violations:
+        gaps += _insignificant_loss(by_regions, budget)
     return conclude(
         expected=f"no node, link, direction or path loses more than {budget:.2%} of the packets between pods",
         examined=len(segments),
         what="node pairs",
-        measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}; {_describe_path_coverage(samples)}",
+        measured=f"at {CONFIDENCE:.0%} confidence, {_describe_loss(by_regions)}; {_describe_path_coverage(samples)}",
         violations=violations,
         gaps=gaps,
         warnings=warnings,
+    )
+
+
+def _segments_by_regions(segments: Cells) -> dict[str, tuple[int, int]]:
+    """Return the (lost, sent) segments of each pair of regions."""
+    totals: dict[str, tuple[int, int]] = {}
+    for name, counts in group_by_regions(segments.items()).items():
+        lost, sent = map(sum, zip(*counts, strict=True))
+        totals[name] = lost, sent
+    return totals
+
+
+def _undelivered_flows(plan: Plan, loss: PacketLoss) -> list[Finding]:
+    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
+    return unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")
+
+
+def _insignificant_loss(by_regions: Mapping[str, tuple[int, int]], budget: float) -> Iterator[Finding]:
+    for name, (lost, sent) in by_regions.items():
+        if lost > budget * sent:
+            yield Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget")
+
+
+def _describe_loss(by_regions: Mapping[str, tuple[int, int]]) -> str:
+    return "; ".join(
+        f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}"
+        for name, (lost, sent) in by_regions.items()
     )
 
 
@@ -159,22 +182,28 @@ def _links_with_dead_path(samples: Sequence[LossSample]) -> set[_Link]:
 def _dead_path_findings(loss: PacketLoss, samples: Sequence[LossSample], dead: set[_Link]) -> Iterator[Finding]:
     hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
     for place in localize({sample.pair: (_ends(sample.pair) in dead, 1) for sample in samples}, directed=False):
-        pairs = set(place.pairs)
-        links = set(map(_ends, pairs))
-        affected = [sample for sample in samples if _ends(sample.pair) in links]
-        stuck = sum(len(sample.stuck) for sample in affected)
-        flows = sum(sample.flows for sample in affected)
-        example = next(sample for sample in affected if sample.pair in pairs and sample.stuck)
         yield Finding(
             place.name,
             "every flow to be delivered",
-            f"{stuck} of {flows} flows kept failing, "
-            f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}",
-            "one member of an ECMP group or link aggregation drops its flows",
-            path_layer(in_underlay(place, hosts, 0)),
+            _describe_stuck_flows(place, samples),
+            cause="one member of an ECMP group or link aggregation drops its flows",
+            layer=path_layer(in_underlay(place, hosts, 0)),
             remedy="Run `traceroute --sport=PORT` between the nodes with many ports to find the hop, and take that "
             "member out of its group. A reported port selects the same path only without a UDP tunnel.",
         )
+
+
+def _describe_stuck_flows(place: Place, samples: Sequence[LossSample]) -> str:
+    pairs = set(place.pairs)
+    links = set(map(_ends, pairs))
+    affected = [sample for sample in samples if _ends(sample.pair) in links]
+    stuck = sum(len(sample.stuck) for sample in affected)
+    flows = sum(sample.flows for sample in affected)
+    example = next(sample for sample in affected if sample.pair in pairs and sample.stuck)
+    return (
+        f"{stuck} of {flows} flows kept failing, "
+        f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}"
+    )
 
 
 def _lossy_places(loss: PacketLoss, budget: float, *, skip: set[_Link]) -> Iterator[Finding]:
@@ -301,10 +330,9 @@ def _describe_blackouts(sample: HeartbeatSample) -> str:
 @requirement("NET-POD-020")
 def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
     """Verify that connections still work after the time for which they were idle (NET-POD-020)."""
-    tested = {each.pair: each for each in idle.samples if each.seconds is not None and (each.survived or each.control)}
+    tested = _tested_connections(idle)
     shortest = min((each.seconds or 0 for each in tested.values()), default=0)
     pods = {each.pair: each.pair in tested for each in idle.samples if not each.pair.on_host}
-    untested = sum(each.pair.on_host and each.pair not in tested for each in idle.samples)
     gaps = gap_findings(idle.gaps, "idle connections") + unanswered(plan, pods, "no connection could be opened")
     if tested and plan.soak and shortest < (soak := plan.soak.total_seconds()) - SOAK_TOLERANCE_S:
         gaps.append(Finding("idle connections", f"to be idle for {soak:.0f} s", f"some were idle for {shortest:.0f} s"))
@@ -315,8 +343,18 @@ def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
         measured=f"idle for {shortest:.0f} s; longer timeouts are not tested without --soak",
         violations=[*_expired_connections(tested, on_host=True), *_expired_connections(tested, on_host=False)],
         gaps=gaps,
-        warnings=[f"no connection could be opened for {untested} pairs of nodes"] if untested else (),
+        warnings=_unconnected_nodes(idle, tested),
     )
+
+
+def _tested_connections(idle: IdleConnections) -> dict[NodePair, IdleSample]:
+    """A connection that failed counts only if a new one, its control, works."""
+    return {each.pair: each for each in idle.samples if each.seconds is not None and (each.survived or each.control)}
+
+
+def _unconnected_nodes(idle: IdleConnections, tested: Mapping[NodePair, IdleSample]) -> list[str]:
+    untested = sum(each.pair.on_host and each.pair not in tested for each in idle.samples)
+    return [f"no connection could be opened for {untested} pairs of nodes"] if untested else []
 
 
 def _expired_connections(tested: Mapping[NodePair, IdleSample], *, on_host: bool) -> Iterator[Finding]:
@@ -351,21 +389,25 @@ def test_conntrack_outlasts_keepalive(plan: Plan, conntrack: Conntrack) -> Verdi
     # Open vSwitch uses netfilter's table, and so does a node without a policy agent.
     if unread.keys() - {DataPlane.OVS, DataPlane.UNKNOWN} and not violations and not conntrack.gaps:
         return not_tested(expected, "; ".join(remarks), opt_in=True)
-    use = grouped((table.name, table.entries / table.limit) for table in tables if table.limit)
-    measured = [
-        format_values((table.timeout for table in tables), "timeout in s:"),
-        *(f"{name} at most {max(shares):.1%} full" for name, shares in use.items()),
-        f"{conntrack.untracked} without nf_conntrack",
-    ]
     return conclude(
         expected=expected,
         examined=sum(not table.bpf_map for table in tables) + conntrack.untracked,
         what="nodes",
-        measured="; ".join(measured),
+        measured=_describe_tables(conntrack),
         violations=violations,
         gaps=gap_findings(conntrack.gaps),
         warnings=remarks,
     )
+
+
+def _describe_tables(conntrack: Conntrack) -> str:
+    use = grouped((table.name, table.entries / table.limit) for table in conntrack.tables if table.limit)
+    figures = [
+        format_values((table.timeout for table in conntrack.tables), "timeout in s:"),
+        *(f"{name} at most {max(shares):.1%} full" for name, shares in use.items()),
+        f"{conntrack.untracked} without nf_conntrack",
+    ]
+    return "; ".join(figures)
 
 
 def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Finding]:
@@ -410,11 +452,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     expected = "full-size segments pass between every node and the database's ports, in both directions"
     if not database_ports.exchanges and not database_ports.gaps:
         return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
-    violations: list[Finding] = []
-    for port in sorted({each.port for each in database_ports.exchanges}):
-        exchanges = [each for each in database_ports.exchanges if each.port == port]
-        found = (*_port_violations(plan, port, exchanges), *_failed_dials(port, database_ports.exchanges))
-        violations += (replace(each, subject=each.subject + Subject("", Traffic("TCP", port))) for each in found)
+    violations = list(_failing_ports(plan, database_ports.exchanges))
     violations += _small_veths(database_ports.exchanges)
     violations += _loss_between_members(plan, database_ports.between_members)
     delays, unconfirmed_delays = _delays(plan.budgets, database_ports.exchanges)
@@ -422,10 +460,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     failing, warnings = check_samples(plan, database_ports.samples)
     warnings += _learned_mtus(database_ports.exchanges)
     warnings += _small_responses(database_ports.exchanges)
-    to_pods = [each for each in violations if not each.advisory]
-    for finding in failing:
-        if not any(_may_share_client(finding, other) for other in to_pods):
-            violations.append(replace(finding, symptom_of=_CONNECTIONS))
+    violations += _failures_only_of_service(failing, violations)
     violations += _limited_pods(database_ports)
     answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
     between_members = _describe_member_loss(database_ports.between_members)
@@ -443,6 +478,22 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
         ],
         warnings=warnings,
     )
+
+
+def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    for port, to_port in sorted(grouped((each.port, each) for each in exchanges).items()):
+        for finding in (*_port_violations(plan, port, to_port), *_failed_dials(port, exchanges)):
+            yield replace(finding, subject=finding.subject + Subject("", Traffic("TCP", port)))
+
+
+def _failures_only_of_service(to_service: Sequence[Finding], to_pods: Sequence[Finding]) -> list[Finding]:
+    """Return the failures through the Service that no violation on the way to a pod accounts for."""
+    proven = [each for each in to_pods if not each.advisory]
+    return [
+        replace(finding, symptom_of=_CONNECTIONS)
+        for finding in to_service
+        if not any(_may_share_client(finding, other) for other in proven)
+    ]
 
 
 def _with_refuted_questions(finding: Finding) -> Finding:
@@ -545,25 +596,36 @@ def _shortfall(exchange: PayloadExchange) -> str:
 
 
 def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    def pods(pairs: Sequence[object]) -> str:
-        chosen = set(pairs)
-        return format_list(sorted({PodRef(e.pair.target[0], e.pod) for e in exchanges if e.pair in chosen}))
+    yield from _lost_full_size_segments(port, exchanges)
+    yield from _blocked_clients(port, exchanges)
+    yield from _loss_to_port(plan, port, exchanges)
 
+
+def _lost_full_size_segments(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for direction, unacked in (("to", True), ("from", False)):
         stalls = count_cells(
             (each.pair, each.size_dependent and each.attempts[2].unacked == unacked, 1) for each in exchanges
         )
         for place in localize(stalls):
-            observed = f"full-size segments {direction} port {port} of {pods(place.pairs)} are lost; small ones arrive"
+            pods = _format_servers(place, exchanges)
+            observed = f"full-size segments {direction} port {port} of {pods} are lost; small ones arrive"
             sizes = {
                 each.attempts[2].lost_size for each in exchanges if each.size_dependent and each.pair in place.pairs
             }
             if all(sizes):
                 lengths = format_list(sorted(sizes))
-                observed = f"segments of {lengths} bytes to port {port} of {pods(place.pairs)} are lost; others arrive"
+                observed = f"segments of {lengths} bytes to port {port} of {pods} are lost; others arrive"
             cause = "a filter on the packet length, or a path MTU black hole for this port or pod"
-            yield Finding(place.name, "a complete exchange", observed, cause, Layer.MTU)
-    # Another node of the same region is the positive control: policy and firewalls treat the two alike.
+            yield Finding(place.name, "a complete exchange", observed, cause=cause, layer=Layer.MTU)
+
+
+def _format_servers(place: Place, exchanges: Sequence[PayloadExchange]) -> str:
+    pairs = set(place.pairs)
+    return format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in exchanges if each.pair in pairs}))
+
+
+def _blocked_clients(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    """Another node of the same region is the positive control: policy and firewalls treat the two alike."""
     reached = {(e.pair.source[0], e.pair.target, e.pod) for e in exchanges if e.attempts[0].outcome == "answered"}
     blocked = count_cells(
         (each.pair, _outcomes(each) == ["unreachable"], 1)
@@ -571,14 +633,19 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
         if (each.pair.source[0], each.pair.target, each.pod) in reached
     )
     for place in localize(blocked):
-        observed = f"no connection to port {port} of {pods(place.pairs)}, which other nodes of the region reach"
+        pods = _format_servers(place, exchanges)
+        observed = f"no connection to port {port} of {pods}, which other nodes of the region reach"
         cause = "a filter or route for this port or pod"
-        yield Finding(place.name, "a connection", observed, cause, symptom_of=_CONNECTIONS)
+        yield Finding(place.name, "a connection", observed, cause=cause, symptom_of=_CONNECTIONS)
+
+
+def _loss_to_port(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     lost = count_cells((each.pair, attempt.lost, attempt.sent) for each in exchanges for attempt in each.attempts)
     for place in localize(lost, plan.budgets.loss):
-        observed = f"{place.failures} of {place.trials} segments to port {port} of {pods(place.pairs)} lost"
+        pods = _format_servers(place, exchanges)
+        observed = f"{place.failures} of {place.trials} segments to port {port} of {pods} lost"
         cause = "a policer or filter for this port or pod"
-        yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause)
+        yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause=cause)
 
 
 def _learned_mtu(exchange: PayloadExchange) -> int:
@@ -625,13 +692,24 @@ def _dial_seconds(exchange: PayloadExchange) -> float | None:
 def _failed_dials(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Name the paths on which a Go client would not complete its TLS handshake with a port."""
     dialled = [each for each in exchanges if each.port == port and each.dials]
+    yield from _rejected_large_hellos(port, dialled)
+    yield from _dial_timeouts(port, dialled, _prompt_clients(exchanges))
+
+
+def _rejected_large_hellos(port: int, dialled: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for place in localize(count_cells((each.pair, _needs_small_hello(each), 1) for each in dialled)):
         observed = f"TLS to port {port} fails with a ClientHello of 1.5 kB, as Go sends it, and works with a small one"
         cause = "a firewall or proxy that inspects TLS, and expects the ClientHello in one segment"
-        yield Finding(place.name, "a TLS handshake", observed, cause)
-    # The control for a timeout is a prompt handshake of the same client, which is therefore not short of CPU.
+        yield Finding(place.name, "a TLS handshake", observed, cause=cause)
+
+
+def _prompt_clients(exchanges: Sequence[PayloadExchange]) -> set[NodeKey]:
+    """The control for a timeout is a prompt handshake of the same client, which is therefore not short of CPU."""
     times = ((each.pair.source, _dial_seconds(each)) for each in exchanges)
-    prompt = {node for node, seconds in times if seconds is not None and seconds < DIAL_TIMEOUT_S / 2}
+    return {node for node, seconds in times if seconds is not None and seconds < DIAL_TIMEOUT_S / 2}
+
+
+def _dial_timeouts(port: int, dialled: Sequence[PayloadExchange], prompt: set[NodeKey]) -> Iterator[Finding]:
     late = count_cells((each.pair, _always_times_out(each), 1) for each in dialled if each.pair.source in prompt)
     silent, timeouts = set(_silent_servers(dialled)), filter(_always_times_out, dialled)
     to_other_servers = {each.pair for each in timeouts if (each.pair.target[0], each.pod) not in silent}
@@ -680,21 +758,29 @@ def _delays(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple[lis
     for port, timed in sorted(grouped((each.port, each) for each in limits).items()):
         # From client to server: most nodes have no database pod, so an undirected link would be a single connection.
         for place in localize(count_cells((each.pair, each in delayed, 1) for each in timed)):
-            slow = [each for each in delayed.intersection(timed) if each.pair in place.pairs]
-            confirmed = [each for each in slow if each.later_rtts_us]
             if place.failures < MIN_DELAYED_CONNECTIONS:
                 continue
+            slow = [each for each in delayed.intersection(timed) if each.pair in place.pairs]
+            confirmed = {each: limits[each] for each in slow if each.later_rtts_us}
             if len(confirmed) < MIN_DELAYED_CONNECTIONS:
                 observed = f"{place.failures} connections to port {port} were slow, and could not be timed again"
                 gaps.append(Finding(place.name, "a second measurement of the RTT", observed))
-                continue
-            slowest = max(each.rtt_us for each in confirmed) / 1000
-            observed = f"{len(confirmed)} connections to port {port} have an RTT of up to {slowest:.0f} ms"
-            cause = "a queue or detour on the path to this port or pod"
-            declared = any(_exceeds_declared_limit(budgets, each.rtt_us, limits[each]) for each in confirmed)
-            expected = "the RTT of other ports and pods"
-            violations.append(Finding(place.name, expected, observed, cause, advisory=not declared))
+            else:
+                violations.append(_confirmed_delay(budgets, place, port, confirmed))
     return violations, gaps
+
+
+def _confirmed_delay(budgets: Budgets, place: Place, port: int, limits: Mapping[PayloadExchange, float]) -> Finding:
+    """`limits` has the connections that were slow again, each with the RTT that its peers allow."""
+    slowest = max(each.rtt_us for each in limits) / 1000
+    declared = any(_exceeds_declared_limit(budgets, each.rtt_us, limit) for each, limit in limits.items())
+    return Finding(
+        place.name,
+        "the RTT of other ports and pods",
+        f"{len(limits)} connections to port {port} have an RTT of up to {slowest:.0f} ms",
+        cause="a queue or detour on the path to this port or pod",
+        advisory=not declared,
+    )
 
 
 def _exceeds_declared_limit(budgets: Budgets, rtt_us: int, peer_limit_us: float) -> bool:
@@ -706,34 +792,40 @@ def _exceeds_declared_limit(budgets: Budgets, rtt_us: int, peer_limit_us: float)
 @requirement("NET-POD-023")
 def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Verdict:
     """Verify that each node forwards packets for a database pod as it does for its neighbours (NET-POD-023)."""
-    # Where an eBPF data path bypasses the FIB, the kernel may refuse every lookup for a pod's packet.
-    forwarding = {each.pair.source for each in database_routes.lookups if each.origin and not each.discarded}
-    lookups = [each for each in database_routes.lookups if not each.origin or each.pair.source in forwarding]
-    wrong: defaultdict[tuple[str, str], list[RouteLookup]] = defaultdict(list)
-    for each in lookups:
-        if each.discarded or (forwards(each.reference) and each.route != each.reference):
-            wrong[each.pair.source].append(each)
-    violations = []
+    lookups = _meaningful_lookups(database_routes.lookups)
     all_ports = {port for each in lookups for port in each.ports}
-    for node, found in wrong.items():
-        first = found[0]
-        ports = {port for each in found for port in each.ports}
-        traffic = (Traffic("TCP", port, only_port=True) for port in sorted(ports) if ports != all_ports)
-        targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in found}))
-        violations.append(
-            Finding(
-                PathRef(qualify_name(node), targets) + Subject("", *traffic),
-                first.reference if forwards(first.reference) else "a route that forwards",
-                f"the route {f'from {first.origin} ' if first.origin else ''}to {first.address} "
-                f"port {format_list(first.ports)} is {first.route}",
-                "a policy routing rule (`ip rule`) or a more specific route overrides the CNI's route",
-            )
-        )
+    overridden = grouped((each.pair.source, each) for each in lookups if _is_overridden(each))
     return conclude(
         expected="the kernel of every node selects the CNI's route for each database pod and port",
         examined=len(lookups),
         what="route lookups",
         measured=f"{len({each.pair.source for each in lookups})} nodes, {len({each.address for each in lookups})} pods",
-        violations=violations,
+        violations=[_overridden_route(node, found, all_ports) for node, found in overridden.items()],
         gaps=gap_findings(database_routes.gaps),
+    )
+
+
+def _meaningful_lookups(lookups: Sequence[RouteLookup]) -> list[RouteLookup]:
+    """Where an eBPF data path bypasses the FIB, the kernel may refuse every lookup for a pod's packet."""
+    forwarding = {each.pair.source for each in lookups if each.origin and not each.discarded}
+    return [each for each in lookups if not each.origin or each.pair.source in forwarding]
+
+
+def _is_overridden(lookup: RouteLookup) -> bool:
+    if lookup.discarded:
+        return True
+    return forwards(lookup.reference) and lookup.route != lookup.reference
+
+
+def _overridden_route(node: NodeKey, lookups: Sequence[RouteLookup], all_ports: set[int]) -> Finding:
+    first = lookups[0]
+    ports = {port for each in lookups for port in each.ports}
+    traffic = (Traffic("TCP", port, only_port=True) for port in sorted(ports) if ports != all_ports)
+    targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in lookups}))
+    origin = f"from {first.origin} " if first.origin else ""
+    return Finding(
+        PathRef(qualify_name(node), targets) + Subject("", *traffic),
+        first.reference if forwards(first.reference) else "a route that forwards",
+        f"the route {origin}to {first.address} port {format_list(first.ports)} is {first.route}",
+        cause="a policy routing rule (`ip rule`) or a more specific route overrides the CNI's route",
     )

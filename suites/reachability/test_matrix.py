@@ -1,6 +1,6 @@
 """Pod-to-pod reachability: connectivity, source addresses, and convergence after pod churn."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -103,13 +103,8 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
     """Verify pod connectivity between the nodes of different clusters (NET-POD-002)."""
     view = MatrixView(matrix)
     tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
-    with_pods = {(end.region, end.node) for end in matrix.endpoints if not end.on_host}
     gaps = [*gap_findings([*inventory.gaps, *matrix.gaps]), *view.agent_gaps()]
-    gaps += (
-        Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
-        for each in planned_nodes(plan, inventory)
-        if (node := (each.region, each.name)) not in with_pods
-    )
+    gaps += _nodes_without_probe_pod(plan, inventory, matrix)
     for tally in tallies:
         probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
         gaps += view.inconclusive_gaps(tally) + view.coverage_gaps(tally, plan)
@@ -124,6 +119,14 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
         remedy=_tunnel_remedy(plan),
         warnings=view.ping_warnings(tallies) + view.retry_warnings() + view.sampling_warnings(),
     )
+
+
+def _nodes_without_probe_pod(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Iterator[Finding]:
+    with_pods = {(end.region, end.node) for end in matrix.endpoints if not end.on_host}
+    for each in planned_nodes(plan, inventory):
+        node = each.region, each.name
+        if node not in with_pods:
+            yield Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
 
 
 def _tunnel_remedy(plan: Plan) -> str | None:
@@ -159,14 +162,16 @@ def check_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
             *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
             *view.agent_gaps(),
             *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),
-            *(
-                Finding(ClusterRef(region.name), "probes between its nodes", "not probed")
-                for region in plan.regions
-                if region.name not in probed and _has_node_pairs(region, matrix)
-            ),
+            *_unprobed_clusters(plan, matrix, probed),
         ],
         warnings=view.ping_warnings(tallies),
     )
+
+
+def _unprobed_clusters(plan: Plan, matrix: ReachabilityMatrix, probed: set[str]) -> Iterator[Finding]:
+    for region in plan.regions:
+        if region.name not in probed and _has_node_pairs(region, matrix):
+            yield Finding(ClusterRef(region.name), "probes between its nodes", "not probed")
 
 
 @requirement("NET-POD-010")

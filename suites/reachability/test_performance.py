@@ -181,41 +181,61 @@ def test_throughput_of_every_node(plan: Plan, performance: PathPerformance) -> V
     budgets = plan.budgets
     samples = {sample.pair: sample for sample in performance.transfers if not sample.pair.on_host}
     limits = throughput_limits(budgets, samples.values())
-    slow = set()
-    undecided = set()
+    slow, undecided = _pairs_below_limit(samples, limits)
+    not_fast = slow | undecided
+    fast = [sample for pair, sample in samples.items() if pair not in not_fast]
+    slow_places = localize({pair: (pair in slow, 1) for pair in samples if pair not in undecided})
+    return conclude(
+        expected=f"each node pair carries at least {budgets.throughput_mbps} Mbit/s, and "
+        f"{budgets.peer_throughput_ratio:.0%} of the median of its peers, unchanged",
+        examined=len(samples),
+        what="node pairs",
+        measured=_describe_transfers(performance, samples),
+        violations=[
+            *corrupting_places(performance.payloads),
+            *_throughput_findings(budgets, performance, slow_places, limits, _harmless_rewrites(fast)),
+        ],
+        warnings=list(rewrite_remarks(fast)),
+        gaps=[
+            *gap_findings(performance.gaps, "throughput"),
+            *_undecided_places(samples, undecided),
+            *unmeasured_regions(plan, samples),
+        ],
+    )
+
+
+def _pairs_below_limit(
+    samples: Mapping[NodePair, ThroughputSample], limits: Mapping[NodePair, float]
+) -> tuple[set[NodePair], set[NodePair]]:
+    """Return the pairs whose path is shown to be slow, and those that were slow for an unknown reason."""
+    slow: set[NodePair] = set()
+    undecided: set[NodePair] = set()
     for pair, sample in samples.items():
         is_repeatedly_slow = sample.ceiling < limits[pair] and sample.transfers > 1
         if is_repeatedly_slow or window_limit(sample) < limits[pair]:
             slow.add(pair)
         elif sample.steady < limits[pair]:
             undecided.add(pair)
-    not_fast = slow | undecided
-    fast = [sample for pair, sample in samples.items() if pair not in not_fast]
-    slow_places = localize({pair: (pair in slow, 1) for pair in samples if pair not in undecided})
-    unclear = localize({pair: (pair in undecided, 1) for pair in samples})
+    return slow, undecided
+
+
+def _describe_transfers(performance: PathPerformance, samples: Mapping[NodePair, ThroughputSample]) -> str:
     rates = group_by_regions((pair, sample.rate) for pair, sample in samples.items())
-    return conclude(
-        expected=f"each node pair carries at least {budgets.throughput_mbps} Mbit/s, and "
-        f"{budgets.peer_throughput_ratio:.0%} of the median of its peers, unchanged",
-        examined=len(samples),
-        what="node pairs",
-        measured="with slow start, "
-        + "; ".join(
-            f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
-            for name, values in rates.items()
-        )
-        + describe_compared(sum(each.compared for each in performance.payloads if not each.pair.on_host)),
-        violations=[
-            *corrupting_places(performance.payloads),
-            *_throughput_findings(budgets, performance, slow_places, limits, fast),
-        ],
-        warnings=list(rewrite_remarks(fast)),
-        gaps=[
-            *gap_findings(performance.gaps, "throughput"),
-            *(Finding(place.name, "throughput", "slow, but not shown to be the path") for place in unclear),
-            *unmeasured_regions(plan, samples),
-        ],
+    figures = "; ".join(
+        f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
+        for name, values in rates.items()
     )
+    compared = sum(each.compared for each in performance.payloads if not each.pair.on_host)
+    return "with slow start, " + figures + describe_compared(compared)
+
+
+def _harmless_rewrites(fast: Iterable[ThroughputSample]) -> set[Rewrite]:
+    return {rewrite for sample in fast for rewrite in rewrites(sample)}
+
+
+def _undecided_places(pairs: Iterable[NodePair], undecided: set[NodePair]) -> Iterator[Finding]:
+    for place in localize({pair: (pair in undecided, 1) for pair in pairs}):
+        yield Finding(place.name, "throughput", "slow, but not shown to be the path")
 
 
 def _throughput_findings(
@@ -223,34 +243,45 @@ def _throughput_findings(
     performance: PathPerformance,
     places: Iterable[Place],
     limits: Mapping[NodePair, float],
-    fast: Sequence[ThroughputSample],
+    harmless: set[Rewrite],
 ) -> Iterator[Finding]:
     """Describe each slow place. It is in the underlay if transfers between the nodes themselves are slow too."""
     samples = {sample.pair: sample for sample in performance.transfers}
     hosts = {replace(each.pair, on_host=False): each for each in performance.transfers if each.pair.on_host}
-    harmless = {rewrite for sample in fast for rewrite in rewrites(sample)}
     for place in places:
         found = [samples[pair] for pair in place.pairs]
         underlay = any(hosts[pair].ceiling < limits[pair] for pair in place.pairs if pair in hosts)
-        stalled = all(sample.stalled for sample in found)
-        # Nodes of different sizes have different bandwidths.
-        only_below_peers = all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
-        rate = median(min(sample.rate, window_limit(sample)) for sample in found)
-        if any(window_limit(sample) < limits[sample.pair] for sample in found):
-            cause, stalled = f"the path {Rewrite.WINDOW_SCALE.value}, which limits the data in flight", False
-        elif stalled:
-            cause = "full-size TCP segments are dropped"
-        else:
-            cause = _describe_slow_path(found, harmless)
+        cause, is_black_hole = _explain_low_throughput(found, limits, harmless)
         yield Finding(
             place.name,
             f"at least {_mbit(min(limits[pair] for pair in place.pairs))}",
-            f"{_mbit(rate)} on {pluralize(len(found), 'node pair')} "
-            f"(best of {min(each.transfers for each in found)} transfers each)",
-            cause,
-            Layer.MTU if stalled else path_layer(underlay),
-            advisory=only_below_peers and not budgets.declares("peer_throughput_ratio"),
+            _describe_throughput(found),
+            cause=cause,
+            layer=Layer.MTU if is_black_hole else path_layer(underlay),
+            advisory=_is_only_below_peers(budgets, found) and not budgets.declares("peer_throughput_ratio"),
         )
+
+
+def _explain_low_throughput(
+    found: Sequence[ThroughputSample], limits: Mapping[NodePair, float], harmless: set[Rewrite]
+) -> tuple[str, bool]:
+    """Return the likely cause, and whether it is an MTU black hole."""
+    if any(window_limit(sample) < limits[sample.pair] for sample in found):
+        return f"the path {Rewrite.WINDOW_SCALE.value}, which limits the data in flight", False
+    if all(sample.stalled for sample in found):
+        return "full-size TCP segments are dropped", True
+    return _describe_slow_path(found, harmless), False
+
+
+def _describe_throughput(found: Sequence[ThroughputSample]) -> str:
+    rate = median(min(sample.rate, window_limit(sample)) for sample in found)
+    transfers = min(sample.transfers for sample in found)
+    return f"{_mbit(rate)} on {pluralize(len(found), 'node pair')} (best of {transfers} transfers each)"
+
+
+def _is_only_below_peers(budgets: Budgets, found: Sequence[ThroughputSample]) -> bool:
+    """Nodes of different sizes have different bandwidths."""
+    return all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
 
 
 def _slow_places(

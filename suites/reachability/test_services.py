@@ -1,6 +1,7 @@
 """Verify that pods reach ClusterIP Services across clusters, and the internet through SNAT (NET-POD-008, 009)."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import IPv4Address
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_findings, not_tested, requirement
 from meshproof.analysis.availability import down_finding
@@ -9,11 +10,11 @@ from meshproof.analysis.routing.settings import pool_without_snat
 from meshproof.model.cidr import covers, find_overlaps
 from meshproof.model.facts import Addressing, EgressProbe, Inventory, Paths, ProbeOutcome, ServiceProbe
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
-from meshproof.model.formatting import format_list, group_by_location, missing_region_gaps
+from meshproof.model.formatting import NodeKey, format_list, group_by_location, missing_region_gaps
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Cni
 from meshproof.model.subjects import NodeRef
-from meshproof.model.verdict import Outcome
+from meshproof.model.verdict import Outcome, Setting
 from meshproof.suites import skips
 
 _NO_EGRESS = skips.not_tested_if(lambda plan: plan.egress is None, "needs the egress section")
@@ -28,17 +29,41 @@ _NODE_NETWORK = "NET-UNDR-006"
 @requirement("NET-POD-008")
 def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
     """Verify that nodes learn a new ClusterIP, and that those of kube-dns are routed as planned (NET-POD-008)."""
-    if not plan.services_routed:
-        verdict = _check_unrouted_services(plan, paths)
-        if verdict.outcome is Outcome.INCONCLUSIVE and _is_unattributable(plan, paths):
-            reason = "kube-dns with overlapping service CIDRs is not supported: no record identifies the cluster"
-            return not_tested(verdict.expected, reason, opt_in=True)
-        return verdict
-    expected = "pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP"
+    if plan.services_routed:
+        return _check_routed_services(plan, paths)
+    verdict = _check_unrouted_services(plan, paths)
+    if verdict.outcome is Outcome.INCONCLUSIVE and _is_unattributable(plan, paths):
+        reason = "kube-dns with overlapping service CIDRs is not supported: no record identifies the cluster"
+        return not_tested(verdict.expected, reason, opt_in=True)
+    return verdict
+
+
+def _check_routed_services(plan: Plan, paths: Paths) -> Verdict:
+    """Check that each cluster reaches the kube-dns ClusterIP of every other one."""
     conclusive = [probe for probe in paths.services if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
-    probed = {(probe.source.region, probe.target_region) for probe in paths.services}
     failing = [probe for probe in conclusive if probe.outcome is not ProbeOutcome.OPEN]
-    untranslated = [probe for probe in failing if probe.other_sender]
+    return conclude(
+        expected="pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP",
+        examined=len(conclusive),
+        what="queries to kube-dns ClusterIPs",
+        measured=format_groups((probe.address, f"{probe.protocol.value} {probe.outcome.value}") for probe in conclusive)
+        + describe_propagation(paths.propagation, "nodes"),
+        violations=[
+            *_stale_nodes(plan, paths),
+            *(_untranslated_reply(probe) for probe in failing if probe.other_sender),
+            *_unanswered_queries(failing),
+            *_answers_from_wrong_cluster(conclusive),
+        ],
+        gaps=[
+            *gap_findings(paths.gaps, "services", "propagation"),
+            *undecided_followers(paths.propagation),
+            *_inconclusive_queries(paths.services),
+            *_unqueried_clusters(plan, paths.services),
+        ],
+    )
+
+
+def _unanswered_queries(failing: Sequence[ServiceProbe]) -> Iterator[Finding]:
     failed = {
         (
             describe_endpoint(probe.source),
@@ -50,57 +75,42 @@ def test_cluster_ips_respond(plan: Plan, paths: Paths) -> Verdict:
         for probe in failing
         if not probe.other_sender
     }
-    return conclude(
-        expected=expected,
-        examined=len(conclusive),
-        what="queries to kube-dns ClusterIPs",
-        measured=format_groups((probe.address, f"{probe.protocol.value} {probe.outcome.value}") for probe in conclusive)
-        + describe_propagation(paths.propagation, "nodes"),
-        violations=_stale_nodes(plan, paths)
-        + list(map(_untranslated_reply, untranslated))
-        + [
-            Finding(
+    for sources, failures in group_by_location(failed):
+        for target, problem in failures:
+            yield Finding(
                 PathRef(format_list(sorted(sources)), "kube-dns of " + target),
                 "a DNS response",
                 problem,
-                "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
+                cause="no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
             )
-            for sources, failures in group_by_location(failed)
-            for target, problem in failures
-        ]
-        + [
-            Finding(
-                PathRef(
-                    describe_endpoint(probe.source),
-                    "kube-dns of " + RegionRef(probe.target_region) + f" ({probe.address}:53)",
-                ),
+
+
+def _answers_from_wrong_cluster(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
+    for probe in conclusive:
+        if probe.answered_by not in ("", probe.target_region):
+            target = "kube-dns of " + RegionRef(probe.target_region) + f" ({probe.address}:53)"
+            yield Finding(
+                PathRef(describe_endpoint(probe.source), target),
                 f"a response from {probe.target_region}",
                 f"answered by the DNS of {probe.answered_by}",
-                "the ClusterIP is routed or translated to another cluster",
+                cause="the ClusterIP is routed or translated to another cluster",
                 symptom_of=_SERVICE_ROUTES,
             )
-            for probe in conclusive
-            if probe.answered_by not in ("", probe.target_region)
-        ],
-        gaps=[
-            *gap_findings(paths.gaps, "services", "propagation"),
-            *undecided_followers(paths.propagation),
-            *(
-                Finding(
-                    PathRef(describe_endpoint(probe.source), "kube-dns of " + RegionRef(probe.target_region)),
-                    "a conclusive query",
-                    probe.detail,
-                )
-                for probe in paths.services
-                if probe.outcome is ProbeOutcome.INCONCLUSIVE
-            ),
-            *(
-                Finding(PathRef(RegionRef(a.name), "kube-dns of " + RegionRef(b.name)), "a query", "not queried")
-                for a, b in plan.ordered_pairs()
-                if (a.name, b.name) not in probed
-            ),
-        ],
-    )
+
+
+def _inconclusive_queries(probes: Sequence[ServiceProbe]) -> Iterator[Finding]:
+    for probe in probes:
+        if probe.outcome is ProbeOutcome.INCONCLUSIVE:
+            path = PathRef(describe_endpoint(probe.source), "kube-dns of " + RegionRef(probe.target_region))
+            yield Finding(path, "a conclusive query", probe.detail)
+
+
+def _unqueried_clusters(plan: Plan, probes: Sequence[ServiceProbe]) -> Iterator[Finding]:
+    probed = {(probe.source.region, probe.target_region) for probe in probes}
+    for client, owner in plan.ordered_pairs():
+        if (client.name, owner.name) not in probed:
+            path = PathRef(RegionRef(client.name), "kube-dns of " + RegionRef(owner.name))
+            yield Finding(path, "a query", "not queried")
 
 
 def _stale_nodes(plan: Plan, paths: Paths) -> list[Finding]:
@@ -143,11 +153,9 @@ def _is_unattributable(plan: Plan, paths: Paths) -> bool:
 
 def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
     """Check that each cluster serves the ClusterIPs of its own service CIDR."""
-    cidrs = {region.name: region.service_cidr for region in plan.regions}
-    probes = [probe for probe in paths.services if probe.source.region in cidrs]
+    local, remote = _split_by_service_cidr(plan, paths.services)
+    probes = [*local, *remote]
     probed = {probe.source.region for probe in probes}
-    local = [probe for probe in probes if probe.address in cidrs[probe.source.region]]
-    remote = [probe for probe in probes if probe.address not in cidrs[probe.source.region]]
     conclusive = [probe for probe in local if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     return conclude(
         expected="ClusterIPs in the local service CIDR are served by the local cluster",
@@ -164,6 +172,15 @@ def _check_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
         ],
         warnings=_remote_service_warnings(remote),
     )
+
+
+def _split_by_service_cidr(plan: Plan, probes: Sequence[ServiceProbe]) -> tuple[list[ServiceProbe], list[ServiceProbe]]:
+    """Return the queries of the planned regions to their own service CIDR, and those to other addresses."""
+    cidrs = {region.name: region.service_cidr for region in plan.regions}
+    planned = [probe for probe in probes if probe.source.region in cidrs]
+    local = [probe for probe in planned if probe.address in cidrs[probe.source.region]]
+    remote = [probe for probe in planned if probe.address not in cidrs[probe.source.region]]
+    return local, remote
 
 
 def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
@@ -234,24 +251,30 @@ def _egress_failures(
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
     translated = {probe.source.region for probe in conclusive if probe.seen_source and not _is_pod_address(plan, probe)}
     for probe in conclusive:
-        subject = PathRef(describe_endpoint(probe.source), f"{probe.address}:{probe.port}")
-        node_ip = nodes.get((probe.source.region, probe.source.node))
         # Where the VPC routes pod addresses, a NAT gateway can translate them instead of the node.
         needs_pool_snat = plan.cni is Cni.CALICO_BGP and probe.source.region not in translated
         setting = pool_without_snat(addressing, probe.source) if needs_pool_snat else None
-        if probe.outcome is not ProbeOutcome.OPEN:
-            detail = f" ({probe.detail})" if probe.detail else ""
-            yield Finding(subject, "a connection", OUTCOME_TEXT[probe.outcome] + detail, setting=setting)
-        elif _is_pod_address(plan, probe):
-            yield Finding(
-                subject,
-                "SNAT to the node IP",
-                f"no SNAT: the source address is the pod IP {probe.seen_source}",
-                "masquerading (natOutgoing, enable-ipv4-masquerade) is disabled or excludes this destination",
-                setting=setting,
-            )
-        elif node_ip and probe.seen_source in set(nodes.values()) - {node_ip, None}:
-            yield Finding(subject, f"SNAT to the node IP {node_ip}", f"SNAT to {probe.seen_source}")
+        yield from _egress_failure(plan, probe, nodes, setting)
+
+
+def _egress_failure(
+    plan: Plan, probe: EgressProbe, nodes: Mapping[NodeKey, IPv4Address | None], setting: Setting | None
+) -> Iterator[Finding]:
+    subject = PathRef(describe_endpoint(probe.source), f"{probe.address}:{probe.port}")
+    node_ip = nodes.get((probe.source.region, probe.source.node))
+    if probe.outcome is not ProbeOutcome.OPEN:
+        detail = f" ({probe.detail})" if probe.detail else ""
+        yield Finding(subject, "a connection", OUTCOME_TEXT[probe.outcome] + detail, setting=setting)
+    elif _is_pod_address(plan, probe):
+        yield Finding(
+            subject,
+            "SNAT to the node IP",
+            f"no SNAT: the source address is the pod IP {probe.seen_source}",
+            cause="masquerading (natOutgoing, enable-ipv4-masquerade) is disabled or excludes this destination",
+            setting=setting,
+        )
+    elif node_ip and probe.seen_source in set(nodes.values()) - {node_ip, None}:
+        yield Finding(subject, f"SNAT to the node IP {node_ip}", f"SNAT to {probe.seen_source}")
 
 
 def _egress_gaps(plan: Plan, probes: Sequence[EgressProbe]) -> Iterator[Finding]:
