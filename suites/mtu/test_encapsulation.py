@@ -60,6 +60,9 @@ PCAP_HEADER_BYTES = 24
 TUNNEL_HOPS = 2
 """The two nodes. Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one."""
 
+_ProbePacket = tuple[NodeKey, NodeKey, CapturedPacket]
+"""The sending node, the receiving node, and a marked packet between them."""
+
 
 @requirement(
     "NET-MTU-004",
@@ -122,8 +125,7 @@ def test_tunnel_hides_the_routers(
     expected = f"packets between clusters use {ENCAPSULATION_NAMES[plan.encapsulation]} from node to node"
     hops = count_hops(reachability)
     remote = {path: count for path, count in hops.items() if path[0][0] != path[1][0]}
-    # A datapath that routes a packet twice on one node does so within its cluster too.
-    limit = max([TUNNEL_HOPS, *(count for path, count in hops.items() if path not in remote)])
+    limit = _hop_limit(hops)
     sizes = [path.largest for path in mtu.paths if path.largest and not path.source.on_host]
     violations = [*_routed_paths(inventory, remote, limit), *_undeclared_cross_subnet_pools(plan, addressing)]
     gaps = gap_findings([*inventory.gaps, *reachability.gaps])
@@ -151,6 +153,12 @@ def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]
         path = _node(matrix.endpoints[probe.target]), _node(matrix.endpoints[probe.source])
         hops[path] = max(hops.get(path, 0), FULL_TTL - probe.ttl)
     return hops
+
+
+def _hop_limit(hops: Mapping[tuple[NodeKey, NodeKey], int]) -> int:
+    """A datapath that routes a packet twice on one node does so within its cluster too."""
+    local = (count for (sender, receiver), count in hops.items() if sender[0] == receiver[0])
+    return max([TUNNEL_HOPS, *local])
 
 
 def _routed_paths(inventory: Inventory, hops: Mapping[tuple[NodeKey, NodeKey], int], limit: int) -> Iterator[Finding]:
@@ -185,43 +193,65 @@ def _missing_tunnel_evidence(
 
 def _check_outer_headers(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Findings:
     """Check the outer header of each captured probe packet."""
-    encapsulation = plan.encapsulation
-    nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
-    devices = grouped(((device.region, device.node), device) for device in facts.tunnels)
-    other_port = unplanned_tunnel_port(plan, (each for each in facts.tunnels if each.kind == encapsulation.value))
-    deviations: defaultdict[tuple[str, bool, Setting | None], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
-    df_set: set[tuple[NodeKey, NodeKey]] = set()
-    found = Findings()
-    for capture in facts.captures:
+    probes = list(_probes_that_need_tunnel(plan, facts.captures))
+    return Findings(
+        violations=list(_wrong_outer_headers(plan, inventory, facts.tunnels, probes)),
+        warnings=list(_dont_fragment_remarks(plan, inventory, probes)),
+        examined=sum(1 for capture in facts.captures for packet in capture.packets if packet.marked),
+    )
+
+
+def _probes_that_need_tunnel(plan: Plan, captures: Iterable[Capture]) -> Iterator[_ProbePacket]:
+    for capture in captures:
         for packet in capture.packets:
             if not packet.marked:
                 continue
-            found.examined += 1
             source, target = _direction(capture, packet)
             if packet.inner_destination is None and plan.may_omit_tunnel(source[0], target[0]):
                 continue
-            if packet.dont_fragment and packet.inner_destination is not None and encapsulation in FRAGMENTABLE:
-                df_set.add((source, target))
-            setting = other_port if packet.inner_destination and _misses_port(packet, devices[target]) else None
-            for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
-                deviations[deviation, packet.inner_destination is None, setting].add((source, target))
+            yield source, target, packet
+
+
+def _wrong_outer_headers(
+    plan: Plan, inventory: Inventory, tunnels: Sequence[TunnelInterface], probes: Iterable[_ProbePacket]
+) -> Iterator[Finding]:
+    encapsulation = plan.encapsulation
+    nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+    devices = grouped(((device.region, device.node), device) for device in tunnels)
+    other_port = unplanned_tunnel_port(plan, (each for each in tunnels if each.kind == encapsulation.value))
+    deviations: defaultdict[tuple[str, bool, Setting | None], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
+    for source, target, packet in probes:
+        setting = other_port if packet.inner_destination and _misses_port(packet, devices[target]) else None
+        for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
+            deviations[deviation, packet.inner_destination is None, setting].add((source, target))
     for (deviation, plain, setting), pairs in deviations.items():
-        found.violations.append(
-            Finding(
-                describe_node_path({a for a, _ in pairs}, {b for _, b in pairs}, inventory),
-                f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
-                deviation,
-                "a route on the sending node bypasses the tunnel" if plain else None,
-                setting=setting,
-            )
+        yield Finding(
+            _describe_pairs(pairs, inventory),
+            f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
+            deviation,
+            cause="a route on the sending node bypasses the tunnel" if plain else None,
+            setting=setting,
         )
+
+
+def _describe_pairs(pairs: set[tuple[NodeKey, NodeKey]], inventory: Inventory) -> str:
+    return describe_node_path({source for source, _ in pairs}, {target for _, target in pairs}, inventory)
+
+
+def _dont_fragment_remarks(plan: Plan, inventory: Inventory, probes: Iterable[_ProbePacket]) -> Iterator[str]:
+    if plan.encapsulation not in FRAGMENTABLE:
+        return
+    df_set = {
+        (source, target)
+        for source, target, packet in probes
+        if packet.dont_fragment and packet.inner_destination is not None
+    }
     if df_set:
-        found.warnings.append(
+        yield (
             f"{describe_nodes({a for a, _ in df_set}, inventory)} -> "
             f"{describe_nodes({b for _, b in df_set}, inventory)}: "
             "outer packets have DF set; if the underlay PMTU is lower than planned, pods see a black hole"
         )
-    return found
 
 
 def _undeclared_cross_subnet_pools(plan: Plan, addressing: Addressing) -> Iterator[Finding]:
@@ -240,21 +270,32 @@ def _leaked_packets(plan: Plan, captures: Iterable[Capture]) -> Iterator[Finding
     """Report traffic other than probes that has a pod IP in its outer header."""
     leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
     for capture in captures:
-        adjacent = (each for each in plan.regions if plan.may_omit_tunnel(capture.region, each.name))
-        exempt = [cidr for each in adjacent for cidr in (*each.pod_cidrs, *each.node_cidrs)]
-        for packet in capture.packets:
-            if packet.marked:
-                continue
-            outer = packet.outer_source, packet.outer_destination
-            if any(covers(plan.pod_cidrs, ip) for ip in outer) and not all(covers(exempt, ip) for ip in outer):
-                leaked[capture.region, capture.host][f"{outer[0]} -> {outer[1]} ({_protocol(packet)})"] = None
+        for packet in _packets_with_pod_address(plan, capture):
+            flow = f"{packet.outer_source} -> {packet.outer_destination} ({_protocol(packet)})"
+            leaked[capture.region, capture.host][flow] = None
     for host, packets in leaked.items():
         yield Finding(
             qualify_name(host),
             "node addresses in the outer header",
             f"not encapsulated: {format_list(packets)}",
-            "a route bypasses the tunnel, or a node forwards pod traffic without SNAT",
+            cause="a route bypasses the tunnel, or a node forwards pod traffic without SNAT",
         )
+
+
+def _packets_with_pod_address(plan: Plan, capture: Capture) -> Iterator[CapturedPacket]:
+    """Leave out the probes, and the traffic between regions that may omit the tunnel."""
+    exempt = [
+        cidr
+        for region in plan.regions
+        if plan.may_omit_tunnel(capture.region, region.name)
+        for cidr in (*region.pod_cidrs, *region.node_cidrs)
+    ]
+    for packet in capture.packets:
+        if packet.marked:
+            continue
+        outer = packet.outer_source, packet.outer_destination
+        if any(covers(plan.pod_cidrs, ip) for ip in outer) and not all(covers(exempt, ip) for ip in outer):
+            yield packet
 
 
 @requirement(
@@ -271,9 +312,7 @@ def test_external_tunnel_packets_reach_no_pod(
     expected = "tunnel packets from hosts that are not nodes of the mesh are dropped"
     if encapsulation.skip_reason:
         return not_tested(expected, encapsulation.skip_reason, opt_in=True)
-    controls = grouped(
-        ((each.region, each.node), each) for each in encapsulation.crafted if each.sender is PacketOrigin.MESH_NODE
-    )
+    controls = _control_packets(encapsulation.crafted)
     external = [packet for packet in encapsulation.crafted if packet.sender is PacketOrigin.EXTERNAL]
     violations = list(_delivered_packets(external))
     private = _private_nodes(external, networks)
@@ -292,6 +331,11 @@ def test_external_tunnel_packets_reach_no_pod(
             *_unconfirmed_addresses(exposed, external, underlay),
         ],
     )
+
+
+def _control_packets(crafted: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, Sequence[CraftedTunnelPacket]]:
+    """Return the packets that nodes of the mesh sent, by their receiving node."""
+    return grouped(((each.region, each.node), each) for each in crafted if each.sender is PacketOrigin.MESH_NODE)
 
 
 def _delivered_packets(external: Sequence[CraftedTunnelPacket]) -> Iterator[Finding]:
@@ -435,13 +479,11 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
     def findings(captures: Iterable[EncryptionCapture], observed: str, cause: str | None = None) -> list[Finding]:
         pairs = (((c.sender.region, c.sender.node), (c.receiver.region, c.receiver.node)) for c in captures)
         return [
-            Finding(" -> ".join(describe_nodes(nodes, inventory) for nodes in ends), protocol, observed, cause)
+            Finding(" -> ".join(describe_nodes(nodes, inventory) for nodes in ends), protocol, observed, cause=cause)
             for ends in group_by_location(pairs)
         ]
 
-    cause = "encryption is disabled on one of the nodes, or a route bypasses it"
-    if plan.cni is Cni.CALICO_BGP and not plan.cni_settings.federation:
-        cause = "without federation, Calico's WireGuard encrypts only within a cluster"
+    cleartext = [each for each in encapsulation.encryption if each.cleartext]
     hidden = [each for each in encapsulation.encryption if not each.cleartext]
     senders = {(each.sender.region, each.sender.node) for each in encapsulation.encryption}
     return conclude(
@@ -449,9 +491,7 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
         examined=len(encapsulation.encryption),
         what="ordered node pairs",
         measured=f"no cleartext; all probes arrived and {protocol} packets were captured",
-        violations=findings(
-            (each for each in encapsulation.encryption if each.cleartext), "payload in cleartext", cause
-        ),
+        violations=findings(cleartext, "payload in cleartext", _cleartext_cause(plan)),
         gaps=[
             *gap_findings([*inventory.gaps, *encapsulation.gaps]),
             *findings((each for each in hidden if not each.answered), "the probe got no reply"),
@@ -459,3 +499,9 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
             *missing_node_gaps(planned_nodes(plan, inventory), senders, "a packet capture", encapsulation.gaps),
         ],
     )
+
+
+def _cleartext_cause(plan: Plan) -> str:
+    if plan.cni is Cni.CALICO_BGP and not plan.cni_settings.federation:
+        return "without federation, Calico's WireGuard encrypts only within a cluster"
+    return "encryption is disabled on one of the nodes, or a route bypasses it"

@@ -24,9 +24,11 @@ from meshproof.model.facts import (
     PathMtu,
     ProbeEndpoint,
 )
+from meshproof.model.facts.database import CrossRegionRead
 from meshproof.model.facts.findings import describe_nodes, gap_findings
 from meshproof.model.facts.mtu import DatabasePodMtu
 from meshproof.model.formatting import (
+    NodeKey,
     format_list,
     format_megabytes,
     grouped,
@@ -39,7 +41,7 @@ from meshproof.model.measurements import format_counts, format_values
 from meshproof.model.plan import Cni, Encapsulation, Encryption, Plan
 from meshproof.model.sampling import coverage_note
 from meshproof.model.subjects import Place
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.suites import skips
 
 MAX_SEGMENT = 9000
@@ -155,58 +157,84 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
     """Verify that packets of the pod MTU pass with DF set, and larger ones return an error (NET-MTU-002)."""
     underlay = _NodePaths(plan, mtu)
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
-    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
-    fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
-    oversized_mss: dict[tuple[int, int, int], set[RegionPair]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps, "paths", "database_pods"), *_unprobed_pairs(plan, pod_paths)]
-    examined = 0
-    for path in pod_paths:
-        if path.effective_mtu is None or path.largest is None:
-            gaps.append(_path_gap(path, "a PMTU measurement"))
-            continue
-        examined += 1
-        if _adapts_to_path(plan, path):
-            continue
-        if path.mss is not None and path.tcp_packet_size > path.largest:
-            oversized_mss[path.mss, path.tcp_packet_size, path.largest].add(_pair(path))
-        node_path = underlay.between(path.source, path.target)
-        outer = path.effective_mtu + plan.overhead
-        outer += -outer % _alignment(plan)
-        problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.overhead)
-        if problem is not None:
-            deviations[_pair(path), problem].append(path)
-        elif node_path is not None and node_path.largest is not None and outer > node_path.largest:
-            fragmented[outer, node_path.largest].add(_pair(path))
+    unmeasured = [path for path in pod_paths if not _is_measured(path)]
+    compared = [path for path in pod_paths if _is_measured(path) and not _adapts_to_path(plan, path)]
+    deviations, conforming = _compare_with_pod_mtu(plan, compared, underlay)
     return conclude(
         expected="packets of exactly the pod MTU pass between all regions with DF set; larger ones are rejected",
-        examined=examined,
-        measured=f"path MTU {format_list(sorted({path.largest for path in pod_paths if path.largest}))} bytes; "
-        + (
-            f"also measured in {pluralize(len(mtu.database_pods), 'real database pod')}"
-            if mtu.database_pods
-            else "probe pods only"
-        ),
+        examined=len(pod_paths) - len(unmeasured),
+        measured=_describe_path_mtus(pod_paths, mtu.database_pods),
         what=_describe_paths(pod_paths),
         violations=[
             *_merge_deviations(deviations, pod_paths),
             *_database_pod_findings(mtu, failing_paths=bool(deviations)),
         ],
-        gaps=gaps,
+        gaps=[
+            *gap_findings(mtu.gaps, "paths", "database_pods"),
+            *_unprobed_pairs(plan, pod_paths),
+            *(_path_gap(path, "a PMTU measurement") for path in unmeasured),
+        ],
         warnings=[
-            *(
-                f"{_format_pairs(pairs)}: encapsulated packets of {outer} bytes exceed the underlay PMTU of {pmtu} "
-                "and are fragmented, which reduces throughput and fails if fragments are filtered"
-                for (outer, pmtu), pairs in sorted(fragmented.items())
-            ),
-            *(
-                f"{_format_pairs(pairs)}: TCP MSS {mss} needs packets of {size} bytes, but "
-                f"the PMTU is {largest}; connections stall on the first full segment unless PMTU discovery works"
-                for (mss, size, largest), pairs in sorted(oversized_mss.items())
-            ),
+            *_fragmentation_remarks(plan, conforming, underlay),
+            *_oversized_mss_remarks(compared),
             *underlay.black_holes(),
             *_adaptation_remarks(plan, pod_paths),
         ],
     )
+
+
+def _is_measured(path: PathMtu) -> bool:
+    return path.effective_mtu is not None and path.largest is not None
+
+
+def _compare_with_pod_mtu(
+    plan: Plan, measured: Iterable[PathMtu], underlay: "_NodePaths"
+) -> tuple[dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]], list[PathMtu]]:
+    """Return the deviating paths by their regions and deviation, and the conforming paths."""
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
+    conforming = []
+    for path in measured:
+        node_path = underlay.between(path.source, path.target)
+        problem = _pmtu_deviation(path, path.effective_mtu or 0, node_path, plan.overhead)
+        if problem is None:
+            conforming.append(path)
+        else:
+            deviations[_pair(path), problem].append(path)
+    return deviations, conforming
+
+
+def _describe_path_mtus(pod_paths: Iterable[PathMtu], database_pods: Sequence[DatabasePodMtu]) -> str:
+    sizes = format_list(sorted({path.largest for path in pod_paths if path.largest}))
+    if database_pods:
+        return f"path MTU {sizes} bytes; also measured in {pluralize(len(database_pods), 'real database pod')}"
+    return f"path MTU {sizes} bytes; probe pods only"
+
+
+def _fragmentation_remarks(plan: Plan, measured: Iterable[PathMtu], underlay: "_NodePaths") -> Iterator[str]:
+    fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
+    for path in measured:
+        node_path = underlay.between(path.source, path.target)
+        outer = (path.effective_mtu or 0) + plan.overhead
+        outer += -outer % _alignment(plan)
+        if node_path is not None and node_path.largest is not None and outer > node_path.largest:
+            fragmented[outer, node_path.largest].add(_pair(path))
+    for (outer, pmtu), pairs in sorted(fragmented.items()):
+        yield (
+            f"{_format_pairs(pairs)}: encapsulated packets of {outer} bytes exceed the underlay PMTU of {pmtu} "
+            "and are fragmented, which reduces throughput and fails if fragments are filtered"
+        )
+
+
+def _oversized_mss_remarks(paths: Iterable[PathMtu]) -> Iterator[str]:
+    oversized: dict[tuple[int, int, int], set[RegionPair]] = defaultdict(set)
+    for path in paths:
+        if path.mss is not None and path.largest is not None and path.tcp_packet_size > path.largest:
+            oversized[path.mss, path.tcp_packet_size, path.largest].add(_pair(path))
+    for (mss, size, largest), pairs in sorted(oversized.items()):
+        yield (
+            f"{_format_pairs(pairs)}: TCP MSS {mss} needs packets of {size} bytes, but "
+            f"the PMTU is {largest}; connections stall on the first full segment unless PMTU discovery works"
+        )
 
 
 @requirement("NET-MTU-003")
@@ -216,30 +244,37 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
     names = {region.name for region in plan.regions}
     attempted = [transfer for transfer in mtu.transfers if {transfer.source.region, transfer.target.region} <= names]
     started = [transfer for transfer in attempted if transfer.seconds > 0]
-    compared = sum(transfer.sent for transfer in started if transfer.changed is not None)
-    longest = max((transfer.longest_stall for transfer in started), default=0)
-    seen = {(transfer.source.region, transfer.target.region) for transfer in attempted}
     return conclude(
         expected=f"{format_megabytes(plan.bulk_bytes)} transfers between "
         f"all regions arrive unchanged, with no stall over {budget:g} s",
         examined=len(started),
         what="cross-region bulk transfers",
-        measured=f"longest stall {longest:.2f} s, budget {budget:g} s" + describe_compared(compared),
+        measured=_describe_transfers(started, budget),
         violations=[finding for transfer in started for finding in _transfer_findings(transfer, budget)],
         gaps=[
             *gap_findings(mtu.gaps, "transfers"),
-            *(
-                Finding(
-                    PathRef(RegionRef(transfer.source.region), RegionRef(transfer.target.region)),
-                    "a transfer",
-                    transfer.detail or "failed to start",
-                )
-                for transfer in attempted
-                if transfer.seconds <= 0 or (transfer.detail and transfer.sent >= transfer.requested)
-            ),
-            *missing_pair_gaps(plan, seen, "a transfer", "not attempted"),
+            *_inconclusive_transfers(attempted),
+            *_unattempted_transfers(plan, attempted),
         ],
     )
+
+
+def _describe_transfers(started: Sequence[BulkTransfer], budget: float) -> str:
+    compared = sum(transfer.sent for transfer in started if transfer.changed is not None)
+    longest = max((transfer.longest_stall for transfer in started), default=0)
+    return f"longest stall {longest:.2f} s, budget {budget:g} s" + describe_compared(compared)
+
+
+def _inconclusive_transfers(attempted: Iterable[BulkTransfer]) -> Iterator[Finding]:
+    for transfer in attempted:
+        if transfer.seconds <= 0 or (transfer.detail and transfer.sent >= transfer.requested):
+            path = PathRef(RegionRef(transfer.source.region), RegionRef(transfer.target.region))
+            yield Finding(path, "a transfer", transfer.detail or "failed to start")
+
+
+def _unattempted_transfers(plan: Plan, attempted: Iterable[BulkTransfer]) -> Iterable[Finding]:
+    seen = {(transfer.source.region, transfer.target.region) for transfer in attempted}
+    return missing_pair_gaps(plan, seen, "a transfer", "not attempted")
 
 
 @requirement("NET-MTU-006", predicted_skip=skips.native_routing_without_node_probes)
@@ -249,19 +284,9 @@ def test_encapsulation_is_consistent(
     """Verify that all nodes and IP pools use the planned encapsulation, in the same mode (NET-MTU-006)."""
     if components.configured_only and plan.cni is Cni.NATIVE:
         return skips.NEEDS_NODE_INTERFACES
-    planned = {region.name for region in plan.regions}
-    observed = () if components.configured_only else components.datapaths  # those only repeat the pools
-    nodes = [datapath for datapath in observed if datapath.region in planned]
-    pools = [pool for pool in addressing.pools if pool.region in planned and _is_local_pool(plan, pool)]
-    kinds = Counter(datapath.encapsulation for datapath in nodes)
+    nodes = _observed_datapaths(plan, components)
+    pools = _local_pools(plan, addressing)
     encapsulation = plan.encapsulation.value
-    violations = []
-    if plan.underlay.cloud == CLOUD_WITHOUT_IPIP and plan.encapsulation is Encapsulation.IPIP:
-        cause = "Azure drops IP protocol 4: use VXLAN"
-        violations.append(Finding("the plan", "another encapsulation", encapsulation, cause))
-    violations += _nodes_with_other_encapsulation(encapsulation, nodes, inventory)
-    violations += _pools_with_other_mode(encapsulation, pools)
-    violations += _incompatible_datapaths(plan, inventory, components)
     seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
     # If no node was read, the verdict is based on the pools alone.
     fact_gaps = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
@@ -269,11 +294,39 @@ def test_encapsulation_is_consistent(
         expected=f"all clusters encapsulate as planned ({encapsulation}), in the same mode",
         examined=len(nodes) + len(pools),
         what="nodes and IP pools",
-        measured=format_counts([*kinds.elements(), *(f"pool mode {pool.encapsulation_mode}" for pool in pools)]),
-        violations=violations,
+        measured=_describe_encapsulations(nodes, pools),
+        violations=[
+            *_encapsulation_dropped_by_cloud(plan),
+            *_nodes_with_other_encapsulation(encapsulation, nodes, inventory),
+            *_pools_with_other_mode(encapsulation, pools),
+            *_incompatible_datapaths(plan, inventory, components),
+        ],
         gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
         warnings=unread_interfaces(components),
     )
+
+
+def _observed_datapaths(plan: Plan, components: Components) -> list[Datapath]:
+    if components.configured_only:  # those only repeat the pools
+        return []
+    planned = {region.name for region in plan.regions}
+    return [datapath for datapath in components.datapaths if datapath.region in planned]
+
+
+def _local_pools(plan: Plan, addressing: Addressing) -> list[AddressPool]:
+    planned = {region.name for region in plan.regions}
+    return [pool for pool in addressing.pools if pool.region in planned and _is_local_pool(plan, pool)]
+
+
+def _describe_encapsulations(nodes: Iterable[Datapath], pools: Iterable[AddressPool]) -> str:
+    kinds = Counter(datapath.encapsulation for datapath in nodes)
+    return format_counts([*kinds.elements(), *(f"pool mode {pool.encapsulation_mode}" for pool in pools)])
+
+
+def _encapsulation_dropped_by_cloud(plan: Plan) -> Iterator[Finding]:
+    if plan.underlay.cloud == CLOUD_WITHOUT_IPIP and plan.encapsulation is Encapsulation.IPIP:
+        cause = "Azure drops IP protocol 4: use VXLAN"
+        yield Finding("the plan", "another encapsulation", plan.encapsulation.value, cause=cause)
 
 
 def _nodes_with_other_encapsulation(planned: str, nodes: Sequence[Datapath], inventory: Inventory) -> Iterator[Finding]:
@@ -314,29 +367,16 @@ def _pools_with_other_mode(planned: str, pools: Sequence[AddressPool]) -> Iterat
 @requirement("NET-MTU-008")
 def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
     """Verify that pods have the same MTU on all nodes (NET-MTU-008)."""
-    by_node: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
-    for path in pod_paths:
-        if path.effective_mtu is not None:
-            by_node[path.source.region, path.source.node].add(path.effective_mtu)
+    by_node = _pod_mtus_by_node(pod_paths)
     sizes = Counter(size for mtus in by_node.values() for size in mtus)
     majority = max(sizes, key=lambda size: (sizes[size], -size), default=None)
-    outliers = grouped((size, node) for node, mtus in sorted(by_node.items()) for size in sorted(mtus - {majority}))
     return conclude(
         expected="pods have the same MTU in all clusters" + (f" ({majority})" if majority else ""),
         examined=len(by_node),
         what="nodes with probe pods",
         measured=f"pod MTU {majority}",
-        violations=[
-            Finding(
-                "pods on " + describe_nodes(nodes, inventory),
-                f"an MTU of {majority}, as on {sizes[majority]} of {len(by_node)} nodes",
-                f"an MTU of {size}",
-                "the CNI has a different MTU on these nodes, or the pods predate an MTU change",
-            )
-            for size, nodes in sorted(outliers.items())
-            if majority is not None
-        ],
+        violations=() if majority is None else _nodes_with_other_mtu(majority, by_node, inventory),
         gaps=[
             *gap_findings(mtu.gaps, "paths"),
             *missing_region_gaps(plan, {region for region, _ in by_node}, "the MTU of its pods"),
@@ -347,6 +387,28 @@ def test_pod_mtu_is_consistent(plan: Plan, inventory: Inventory, mtu: Mtu) -> Ve
             ),
         ],
     )
+
+
+def _pod_mtus_by_node(pod_paths: Iterable[PathMtu]) -> Mapping[NodeKey, set[int]]:
+    by_node: defaultdict[NodeKey, set[int]] = defaultdict(set)
+    for path in pod_paths:
+        if path.effective_mtu is not None:
+            by_node[path.source.region, path.source.node].add(path.effective_mtu)
+    return by_node
+
+
+def _nodes_with_other_mtu(
+    majority: int, by_node: Mapping[NodeKey, set[int]], inventory: Inventory
+) -> Iterator[Finding]:
+    conforming = sum(majority in mtus for mtus in by_node.values())
+    outliers = grouped((size, node) for node, mtus in sorted(by_node.items()) for size in sorted(mtus - {majority}))
+    for size, nodes in sorted(outliers.items()):
+        yield Finding(
+            "pods on " + describe_nodes(nodes, inventory),
+            f"an MTU of {majority}, as on {conforming} of {len(by_node)} nodes",
+            f"an MTU of {size}",
+            cause="the CNI has a different MTU on these nodes, or the pods predate an MTU change",
+        )
 
 
 class _NodePaths:
@@ -600,25 +662,32 @@ def _database_pod_findings(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding
 
     With `failing_paths`, the probe pods have shown a fault of the path, which explains any lost segments.
     """
+    deviating = list(_database_pods_with_other_mtu(mtu))
+    yield from deviating
+    if not deviating and not failing_paths:
+        yield from _database_pods_losing_segments(mtu.database_pods)
+
+
+def _database_pods_with_other_mtu(mtu: Mtu) -> Iterator[Finding]:
     new_pods = {
         (path.source.region, path.source.node): path.effective_mtu for path in mtu.paths if not path.source.on_host
     }
-    deviating = False
     for pod in mtu.database_pods:
         if (expected := new_pods.get((pod.region, pod.node))) and (observed := _pod_mtu_deviation(pod, expected)):
-            deviating = True
-            cause = "the pod predates a change of the CNI's MTU, or its interface was changed: recreate the pod"
             yield Finding(
                 PodRef(pod.region, pod.name),
                 f"an MTU of {expected}, as in new pods on node {pod.node}",
                 observed,
-                cause,
+                cause="the pod predates a change of the CNI's MTU, or its interface was changed: recreate the pod",
             )
-    for pod in () if deviating or failing_paths else mtu.database_pods:
+
+
+def _database_pods_losing_segments(pods: Iterable[DatabasePodMtu]) -> Iterator[Finding]:
+    for pod in pods:
         if peers := [PodRef(each.pair.target[0], each.pod) for each in pod.exchanges if each.size_dependent]:
             observed = f"full-size segments to or from {format_list(peers)} are lost; small ones arrive"
             cause = "a filter on the packet length, or a path MTU black hole between these pods"
-            yield Finding(PodRef(pod.region, pod.name), "a complete exchange", observed, cause)
+            yield Finding(PodRef(pod.region, pod.name), "a complete exchange", observed, cause=cause)
 
 
 def _pod_mtu_deviation(pod: DatabasePodMtu, expected: int) -> str:
@@ -637,41 +706,50 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
     """Verify that large rows cross regions intact, with small rows as the control."""
     reads = {read.written_in: read for read in database.large_rows}
     controls = {(read.written_in, read.read_in) for read in database.cross_region_reads if read.seen}
-    violations: list[Finding] = []
-    warnings: list[str] = []
-    gaps = gap_findings(database.gaps, "large_rows")
+    found = Findings(gaps=gap_findings(database.gaps, "large_rows"))
     for region in plan.regions:
-        read = reads.get(region.name)
-        if read is None:
-            if not gaps:
-                gaps.append(Finding("written in " + RegionRef(region.name), "a write of a large row", "not attempted"))
-            continue
-        subject = "written in " + RegionRef(read.written_in) + ", read in " + RegionRef(read.read_in)
-        error = read.detail or "the row is missing or differs"
-        if refusal := explain_rejection(error, read.code):
-            gaps.append(Finding(subject, "an intact large row", refusal))
-        elif not read.seen and (read.written_in, read.read_in) not in controls:
-            gaps.append(Finding(subject, "an intact large row", f"{error}; the small control row also failed"))
-        elif read.repetition and read.seen:
-            warnings.append(f"{subject}: {read.repetition.describe('intact')}")
-        elif read.repetition and read.repetition.control_failure:
-            gaps.append(Finding(subject, "an intact large row", read.repetition.describe(error)))
-        elif not read.seen:
-            violations.append(
-                Finding(
-                    subject,
-                    f"an intact row of {format_megabytes(read.size)}",
-                    read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
-                    "full-size packets are dropped (PMTU black hole), or throughput is too low",
-                    controls=None if read.seen is None else (),  # only a timeout can be due to a slow server
-                )
-            )
+        if region.name in reads:
+            found.add(_check_large_row(reads[region.name], controls))
+        elif not found.gaps:
+            subject = "written in " + RegionRef(region.name)
+            found.gaps.append(Finding(subject, "a write of a large row", "not attempted"))
     return conclude(
         expected="a large row written in one region is read intact in another",
         examined=len(reads),
         what="large rows",
         measured=format_values(f"{read.size} bytes" for read in reads.values()),
-        violations=violations,
-        gaps=gaps,
-        warnings=warnings,
+        violations=found.violations,
+        gaps=found.gaps,
+        warnings=found.warnings,
     )
+
+
+def _check_large_row(read: CrossRegionRead, controls: Collection[RegionPair]) -> Findings:
+    """`controls` has the pairs of regions that a small row has crossed."""
+    subject = "written in " + RegionRef(read.written_in) + ", read in " + RegionRef(read.read_in)
+    error = read.detail or "the row is missing or differs"
+    if reason := _why_row_is_undecided(read, error, controls):
+        return Findings(gaps=[Finding(subject, "an intact large row", reason)])
+    if read.seen:
+        return Findings(warnings=[f"{subject}: {read.repetition.describe('intact')}"] if read.repetition else [])
+    violation = Finding(
+        subject,
+        f"an intact row of {format_megabytes(read.size)}",
+        read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
+        cause="full-size packets are dropped (PMTU black hole), or throughput is too low",
+        controls=None if read.seen is None else (),  # only a timeout can be due to a slow server
+    )
+    return Findings(violations=[violation])
+
+
+def _why_row_is_undecided(read: CrossRegionRead, error: str, controls: Collection[RegionPair]) -> str:
+    """Return why the read says nothing about the path, or ""."""
+    if refusal := explain_rejection(error, read.code):
+        return refusal
+    if read.seen:
+        return ""
+    if (read.written_in, read.read_in) not in controls:
+        return f"{error}; the small control row also failed"
+    if read.repetition and read.repetition.control_failure:
+        return read.repetition.describe(error)
+    return ""
