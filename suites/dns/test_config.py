@@ -151,33 +151,56 @@ def _fails_after_restart(plan: Plan, dns: Dns, client: str, owner: str, match: Q
 def _check_forward_is_planned(plan: Plan, dns: Dns, client: str, rule: ZoneForward) -> Findings:
     namespaces = dict(dns.namespaces)
     subject = zone_ref(plan, client, rule.zone)
-    domain = cluster_domain_of(plan, rule.zone)
-    zones = {each.name: remote_zone(plan, dns, client, each.name) for each in plan.others(client)}
-    planned = sorted(zones.values())
-    owners = {
-        zone_namespace(plan, zones.get(each.name) or zone_of(plan, client)): each.name
-        for each in plan.regions
-        if each.cluster_domain == domain
-    }
-    name = zone_namespace(plan, rule.zone)
-    # A region that has a cluster domain to itself may share all of it.
-    owner = domain_owner(plan, rule.zone) or owners.get(name)
-    if owner and plan.database:
-        name = name or plan.database.namespace(owner)
+    owner, name = _owner_and_namespace(plan, dns, client, rule.zone)
     found = Findings()
     if owner is None and _is_only_remote(name, client, namespaces):
         found.warnings.append(f"{subject} is forwarded too, at {rule.forward.position}; it hides no local name")
     elif owner is None or (owner == client and rule.zone != zone_of(plan, client)):
-        observed = f"unplanned forward at {rule.forward.position}{did_you_mean(name, owners)}"
-        expected = f"only the zones {format_list(planned)} to be forwarded"
-        # These namespaces always have a Service, whose name now resolves to that of another cluster.
-        hides_service = name in ("default", "kube-system") and domain == plan.region(client).cluster_domain
-        found.violations.append(Finding(subject, expected, observed, controls=() if hides_service else None))
+        found.violations.append(_unplanned_forward(plan, dns, client, rule, name))
     elif owner not in namespaces:
         found.gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
     elif name and name not in namespaces[owner]:
         found.violations.append(_missing_namespace(plan, subject, owner, name))
     return found
+
+
+def _owner_and_namespace(plan: Plan, dns: Dns, client: str, zone: str) -> tuple[str | None, str]:
+    """Return the region that a forwarded zone belongs to, if any, and the namespace that the zone stands for."""
+    name = zone_namespace(plan, zone)
+    # A region that has a cluster domain to itself may share all of it.
+    owner = domain_owner(plan, zone) or _namespace_owners(plan, dns, client, zone).get(name)
+    if owner and plan.database:
+        name = name or plan.database.namespace(owner)
+    return owner, name
+
+
+def _namespace_owners(plan: Plan, dns: Dns, client: str, zone: str) -> dict[str, str]:
+    """Return the region of each planned namespace in the cluster domain of `zone`."""
+    domain = cluster_domain_of(plan, zone)
+    zones = _remote_zones(plan, dns, client)
+    return {
+        zone_namespace(plan, zones.get(each.name) or zone_of(plan, client)): each.name
+        for each in plan.regions
+        if each.cluster_domain == domain
+    }
+
+
+def _remote_zones(plan: Plan, dns: Dns, client: str) -> dict[str, str]:
+    return {each.name: remote_zone(plan, dns, client, each.name) for each in plan.others(client)}
+
+
+def _unplanned_forward(plan: Plan, dns: Dns, client: str, rule: ZoneForward, namespace: str) -> Finding:
+    planned = sorted(_remote_zones(plan, dns, client).values())
+    suggestion = did_you_mean(namespace, _namespace_owners(plan, dns, client, rule.zone))
+    is_local_domain = cluster_domain_of(plan, rule.zone) == plan.region(client).cluster_domain
+    # These namespaces always have a Service, whose name now resolves to that of another cluster.
+    hides_service = namespace in ("default", "kube-system") and is_local_domain
+    return Finding(
+        zone_ref(plan, client, rule.zone),
+        f"only the zones {format_list(planned)} to be forwarded",
+        f"unplanned forward at {rule.forward.position}{suggestion}",
+        controls=() if hides_service else None,
+    )
 
 
 def _missing_namespace(plan: Plan, subject: str, owner: str, name: str) -> Finding:
@@ -200,7 +223,7 @@ def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: Query
     zone = zone_of(plan, owner)
     if zone == zone_of(plan, region):
         return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
-    if match.zone != zone and any(corefile.unread for name, corefile in all_corefiles(dns) if name == region):
+    if match.zone != zone and _has_unread_imports(dns, region):
         return "no server block in the part of the configuration that was evaluated"
     if source := unmodeled_source(match):
         return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
@@ -212,6 +235,10 @@ def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: Query
     if match.forward and domain_owner(plan, zone) and _resolves(dns, region, owner):
         return _describe_resolver(match.forward)
     return ""
+
+
+def _has_unread_imports(dns: Dns, region: str) -> bool:
+    return any(corefile.unread for name, corefile in all_corefiles(dns) if name == region)
 
 
 def _resolves(dns: Dns, region: str, owner: str) -> bool:
@@ -254,39 +281,44 @@ def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> b
 def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
     corefiles = server_corefiles(dns)
-    violations: list[Finding] = []
-    warnings: list[str] = []
+    found = Findings()
     for region in plan.regions:
-        zone = zone_of(plan, region.name)
-        hops = trace_from_pod(dns, region.name, f"name.{zone}")
-        match = hops[-1] if hops else None
-        forward = match.forward if match else None
-        if forward and match and match.authority and match.authority.name == "kubernetes":
-            warnings.append(
-                f"cluster {region.name}: queries for nonexistent names in its own zone are forwarded to "
-                f"{_format_upstreams(forward)}, because `fallthrough` "
-                f"of the kubernetes plugin ({match.authority.position}) "
-                "is not limited to specific zones"
-            )
-        elif forward and not (corefiles[region.name].unread and match and match.zone == "."):
-            violations.append(
-                Finding(
-                    ClusterRef(region.name) + f": its own zone {zone}",
-                    "to be served by the kubernetes plugin",
-                    f"forwarded to {_format_upstreams(forward)} ({forward.position})",
-                    "local pod names do not resolve, or depend on another DNS server",
-                )
-            )
-    violations += _find_loops(plan, dns, corefiles)
+        found.add(_check_own_zone(plan, dns, region.name, corefiles))
+    found.violations += _find_loops(plan, dns, corefiles)
     return conclude(
         expected="no cluster forwards queries for existing names of its own zone, and there is no forwarding loop",
         examined=len(corefiles),
         what="Corefiles",
         measured=format_groups(((each.name, rule.zone) for each, _, rule in planned_forwards(plan, dns)), "forwards"),
-        violations=violations,
+        violations=found.violations,
         gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
-        warnings=warnings,
+        warnings=found.warnings,
     )
+
+
+def _check_own_zone(plan: Plan, dns: Dns, region: str, corefiles: Mapping[str, Corefile]) -> Findings:
+    zone = zone_of(plan, region)
+    hops = trace_from_pod(dns, region, f"name.{zone}")
+    match = hops[-1] if hops else None
+    if not match or not match.forward:
+        return Findings()
+    if match.authority and match.authority.name == "kubernetes":
+        warning = (
+            f"cluster {region}: queries for nonexistent names in its own zone are forwarded to "
+            f"{_format_upstreams(match.forward)}, because `fallthrough` "
+            f"of the kubernetes plugin ({match.authority.position}) "
+            "is not limited to specific zones"
+        )
+        return Findings(warnings=[warning])
+    if corefiles[region].unread and match.zone == ".":
+        return Findings()
+    violation = Finding(
+        ClusterRef(region) + f": its own zone {zone}",
+        "to be served by the kubernetes plugin",
+        f"forwarded to {_format_upstreams(match.forward)} ({match.forward.position})",
+        cause="local pod names do not resolve, or depend on another DNS server",
+    )
+    return Findings(violations=[violation])
 
 
 @requirement("NET-DNS-016", skip_if=[_NO_SERVERS, _NO_FORWARDING])
@@ -316,38 +348,45 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
 @requirement("NET-DNS-004", skip_if=[_NO_SERVERS])
 def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
-    violations: list[Finding] = []
-    warnings: list[str] = []
-    for region, corefile in all_corefiles(dns):
-        for problem in corefile.problems:
-            if problem.fatal:
-                subject, cause = (
-                    ClusterRef(region) + f": {problem.position}",
-                    "the server cannot load this configuration",
-                )
-                violations.append(Finding(subject, "a configuration that the server accepts", problem.text, cause))
-            else:
-                warnings.append(f"cluster {region}: {problem}")
-    zones_at_risk: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for region, rule, reconciler in _reconciled_forwards(plan, dns):
-        zones_at_risk[region, reconciler].append(rule.zone)
-    warnings += [
-        f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {format_list(zones)} "
-        f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
-        for (region, reconciler), zones in zones_at_risk.items()
-    ]
+    found = _check_corefile_syntax(dns)
+    found.warnings += _overwritten_zones(plan, dns)
     invalid = {region for region, corefile in all_corefiles(dns) if any(each.fatal for each in corefile.problems)}
-    violations += _clusters_without_servers(plan, dns)
-    violations += filter(None, (_server_finding(dns, each, invalid) for each in dns.servers))
+    found.violations += _clusters_without_servers(plan, dns)
+    found.violations += filter(None, (_server_finding(dns, each, invalid) for each in dns.servers))
     return conclude(
         expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
         examined=len(dns.servers),
         what="DNS servers",
         measured=format_counts((f"{each.region} {each.version}".strip() for each in dns.servers), "Ready in"),
-        violations=violations,
+        violations=found.violations,
         gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
-        warnings=warnings,
+        warnings=found.warnings,
     )
+
+
+def _check_corefile_syntax(dns: Dns) -> Findings:
+    found = Findings()
+    for region, corefile in all_corefiles(dns):
+        for problem in corefile.problems:
+            if problem.fatal:
+                subject = ClusterRef(region) + f": {problem.position}"
+                expected = "a configuration that the server accepts"
+                cause = "the server cannot load this configuration"
+                found.violations.append(Finding(subject, expected, problem.text, cause=cause))
+            else:
+                found.warnings.append(f"cluster {region}: {problem}")
+    return found
+
+
+def _overwritten_zones(plan: Plan, dns: Dns) -> list[str]:
+    zones_at_risk: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    for region, rule, reconciler in _reconciled_forwards(plan, dns):
+        zones_at_risk[region, reconciler].append(rule.zone)
+    return [
+        f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {format_list(zones)} "
+        f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
+        for (region, reconciler), zones in zones_at_risk.items()
+    ]
 
 
 def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
@@ -373,10 +412,16 @@ def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Fi
         return Finding(subject, "to load the Corefile", error, cause="CoreDNS still uses the previous Corefile")
     if server.ready:
         return None
+    if not error and server.region not in invalid and (finding := _down_server(dns, server)):
+        return finding
+    restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
+    return Finding(subject, "to be Ready", f"not Ready{restarts}", cause=error)
+
+
+def _down_server(dns: Dns, server: DnsServer) -> Finding | None:
     down = next((each for each in dns.down if (each.region, each.name) == (server.region, server.pod)), None)
-    if down is None or error or server.region in invalid:
-        restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
-        return Finding(subject, "to be Ready", f"not Ready{restarts}", cause=error)
+    if down is None:
+        return None
     # The Service sends no query to a pod that is not Ready. Only another cluster can have its address.
     has_spare = any(each.ready for each in dns.servers if each.region == server.region)
     finding = down_finding(ClusterRef(server.region), down, symptom_of="NET-POD-006")
@@ -390,35 +435,8 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         return untested
     violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
     found = Findings(violations=violations, warnings=warnings)
-    direct = _direct_responses(dns)
     for region, other, rule in planned_forwards(plan, dns):
-        subject = zone_ref(plan, region.name, rule.zone) + f" ({rule.forward.position})"
-        usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
-        if not usable:
-            found.gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
-        if _uses_intermediary(dns, region.name, other.name, rule.forward):
-            found.gaps.append(_intermediary_gap(subject, other.name, rule.forward))
-            continue
-        pods = {server.address for server in dns.servers if server.region == other.name}
-        has_usable_target = not usable.isdisjoint(rule.forward.targets)
-        for target in rule.forward.targets:
-            found.examined += 1
-            path = subject + f" to {_format_target(target)}"
-            is_unknown = bool(usable) and target not in usable
-            is_spare_pod = has_usable_target and target[0] in pods
-            if is_unknown and is_spare_pod:
-                found.warnings.append(f"{path}: {_describe_wrong_upstream(dns, target)}")
-            elif is_unknown and not _may_be_load_balancer(dns, other.name, target[0]):
-                expected = f"a DNS address of {other.name}: {format_list(map(_format_target, sorted(usable)))}"
-                finding = Finding(path, expected, _describe_wrong_upstream(dns, target))
-                found.violations.append(_with_upstream_remedy(plan, dns, region.name, other.name, finding))
-                continue
-            query = _check_direct_query(path, rule.forward, direct.get((region.name, target), []))
-            if _is_closed_node_port(dns, region.name, other.name, rule.forward):
-                query.violations = [_with_firewall_rule(plan, other.name, target[1], each) for each in query.violations]
-            found.add(query)
-        found.gaps += _unsupported_upstreams(subject, rule.forward)
-        found.violations += _file_upstreams(subject, rule.forward, other.name)
+        found.add(_check_upstreams(plan, dns, region.name, other.name, rule))
     found.gaps += _resolved_without_forwards(plan, dns)
     return conclude(
         expected="every upstream is a current DNS address of the remote cluster and responds",
@@ -429,6 +447,49 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         gaps=[*found.gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
         warnings=[*found.warnings, *_public_load_balancers(dns)],
     )
+
+
+def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: RemoteForward) -> Findings:
+    """Check the upstreams to which `client` forwards the zone of `owner`."""
+    subject = zone_ref(plan, client, rule.zone) + f" ({rule.forward.position})"
+    found = Findings()
+    if not _frontends(plan, dns, owner):
+        found.gaps.append(Finding(subject, f"the DNS addresses of {owner} to be observed", "none was found"))
+    if _uses_intermediary(dns, client, owner, rule.forward):
+        found.gaps.append(_intermediary_gap(subject, owner, rule.forward))
+        return found
+    direct = _direct_responses(dns)
+    for target in rule.forward.targets:
+        found.examined += 1
+        path = subject + f" to {_format_target(target)}"
+        address = _check_upstream_address(plan, dns, owner, path, rule.forward, target)
+        found.warnings += address.warnings
+        if address.violations:
+            found.violations += (_with_upstream_remedy(plan, dns, client, owner, each) for each in address.violations)
+            continue
+        query = _check_direct_query(path, rule.forward, direct.get((client, target), []))
+        if _is_closed_node_port(dns, client, owner, rule.forward):
+            query.violations = [_with_firewall_rule(plan, owner, target[1], each) for each in query.violations]
+        found.add(query)
+    found.gaps += _unsupported_upstreams(subject, rule.forward)
+    found.violations += _file_upstreams(subject, rule.forward, owner)
+    return found
+
+
+def _check_upstream_address(
+    plan: Plan, dns: Dns, owner: str, path: str, forward: Forward, target: tuple[IPv4Address, int]
+) -> Findings:
+    """Check that an upstream is a current DNS address of `owner`. A DNS pod beside such an address is a warning."""
+    usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, owner)}
+    if not usable or target in usable:
+        return Findings()
+    pods = {server.address for server in dns.servers if server.region == owner}
+    if target[0] in pods and not usable.isdisjoint(forward.targets):
+        return Findings(warnings=[f"{path}: {_describe_wrong_upstream(dns, target)}"])
+    if _may_be_load_balancer(dns, owner, target[0]):
+        return Findings()
+    expected = f"a DNS address of {owner}: {format_list(map(_format_target, sorted(usable)))}"
+    return Findings(violations=[Finding(path, expected, _describe_wrong_upstream(dns, target))])
 
 
 def _is_closed_node_port(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
@@ -505,12 +566,9 @@ def _check_upstream_redundancy(plan: Plan, dns: Dns, region: str, owner: str, ru
     frontends = _frontends(plan, dns, owner)
     if not frontends:
         return Findings(gaps=[Finding(ClusterRef(owner), f"a DNS address for {region}", "none was found")])
-    virtual_ips = {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
-    nodes = {frontend.address for frontend in frontends} - virtual_ips
+    nodes = _node_addresses(frontends)
     upstreams = {address for address, _ in rule.forward.targets}
-    if upstreams & virtual_ips or len(upstreams & nodes) >= MIN_DNS_NODES:
-        return Findings()
-    if any(_may_be_load_balancer(dns, owner, address) for address in upstreams):
+    if len(upstreams & nodes) >= MIN_DNS_NODES or _has_virtual_ip(dns, owner, upstreams, frontends):
         return Findings()
     subject = zone_ref(plan, region, rule.zone)
     if unsupported := _unsupported_upstreams(subject, rule.forward):
@@ -521,10 +579,25 @@ def _check_upstream_redundancy(plan: Plan, dns: Dns, region: str, owner: str, ru
         subject + f" ({rule.forward.position})",
         f"upstreams on at least {MIN_DNS_NODES} nodes of {owner} ({len(nodes)} available)",
         f"only {format_list(sorted(upstreams & nodes))}" if upstreams & nodes else "no upstream is a node address",
-        "a single node failure stops resolution of the zone",
+        cause="a single node failure stops resolution of the zone",
         advisory=True,
     )
     return Findings(violations=[violation])
+
+
+def _node_addresses(frontends: Sequence[DnsFrontend]) -> set[IPv4Address]:
+    return {frontend.address for frontend in frontends} - _virtual_ips(frontends)
+
+
+def _virtual_ips(frontends: Sequence[DnsFrontend]) -> set[IPv4Address]:
+    return {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
+
+
+def _has_virtual_ip(dns: Dns, owner: str, upstreams: set[IPv4Address], frontends: Sequence[DnsFrontend]) -> bool:
+    """Return whether an upstream is a ClusterIP or a load balancer of the owner, or may be one."""
+    if upstreams & _virtual_ips(frontends):
+        return True
+    return any(_may_be_load_balancer(dns, owner, address) for address in upstreams)
 
 
 def _servers_on_too_few_nodes(plan: Plan, dns: Dns) -> Iterator[Finding]:
@@ -709,21 +782,26 @@ def _find_loops(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iter
     shared = {zone_of(plan, region.name) for region in plan.regions}
     known: set[frozenset[str]] = set()
     for zone in sorted(shared | {rule.zone for corefile in corefiles.values() for rule in zone_forwards(corefile)}):
-        name = zone if zone == "." else f"name.{zone}"
-        graph: dict[str, set[str]] = {}
-        for region, corefile in corefiles.items():
-            forward = trace_query(corefile, name).forward
-            targets = forward.targets if forward else ()
-            graph[region] = {owner for target in targets for owner in _owners(dns, target, region)}
         try:
-            TopologicalSorter(graph).prepare()
+            TopologicalSorter(_forwarding_graph(dns, corefiles, zone)).prepare()
         except CycleError as error:
             loop = list(reversed(error.args[1]))  # graphlib lists the upstream before its client
             if frozenset(loop) not in known:
                 known.add(frozenset(loop))
                 observed = f"forwarding loop: {' -> '.join(loop)}"
                 subject = Subject(f"zone {zone}", *map(ClusterRef, loop))
-                yield Finding(subject, "no forwarding loop", observed, "no authoritative server is reached")
+                yield Finding(subject, "no forwarding loop", observed, cause="no authoritative server is reached")
+
+
+def _forwarding_graph(dns: Dns, corefiles: Mapping[str, Corefile], zone: str) -> dict[str, set[str]]:
+    """Return the regions to which each region forwards a name of the zone."""
+    name = zone if zone == "." else f"name.{zone}"
+    graph: dict[str, set[str]] = {}
+    for region, corefile in corefiles.items():
+        forward = trace_query(corefile, name).forward
+        targets = forward.targets if forward else ()
+        graph[region] = {owner for target in targets for owner in _owners(dns, target, region)}
+    return graph
 
 
 def _format_target(target: tuple[IPv4Address, int]) -> str:

@@ -15,6 +15,7 @@ from meshproof.analysis.reachability.propagation import describe_propagation, st
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
 from meshproof.model.facts import (
     DatabasePodDns,
+    DatabaseService,
     Dns,
     DnsResponse,
     ProbeOutcome,
@@ -66,17 +67,10 @@ Deviation = tuple[str, str, str, str]
 @requirement("NET-DNS-006", needs=["database-pods"])
 def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify the records of the database's pods and Services in every cluster (NET-DNS-006)."""
-    public = database_of(plan).public_service_in
-    responses = [response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose)]
     unlisted = _listing_gaps(dns)
-    unknown = {place.region for gap in unlisted for place in locate(gap.subject).places}
-    responses = [response for response in responses if response.region not in unknown]
+    responses = _database_responses(dns, unlisted)
     violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
-    queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
-    violations += (
-        Finding(ClusterRef(region), "a Service for SQL clients", f"Service {public(region)} not found", refutes=())
-        for region in sorted(queried - {each.region for each in dns.services if each.name == public(each.region)})
-    )
+    violations += _missing_public_services(plan, dns, responses)
     delays, unconfirmed = _check_lookups(plan, dns)
     has_ipv6 = any(response.purpose is QueryPurpose.IPV6 for response in dns.responses)
     return conclude(
@@ -95,6 +89,22 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
         warnings=_truncation_warnings(dns),
         reference_gaps=unlisted if plan.uses_clusterset else (),  # its records list the pods of all regions
     )
+
+
+def _database_responses(dns: Dns, unlisted: Iterable[Finding]) -> list[DnsResponse]:
+    """Leave out the names of the clusters whose pods and Services could not be listed."""
+    unknown = {place.region for gap in unlisted for place in locate(gap.subject).places}
+    responses = (response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose))
+    return [response for response in responses if response.region not in unknown]
+
+
+def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Finding]:
+    public = database_of(plan).public_service_in
+    queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
+    existing = {each.region for each in dns.services if each.name == public(each.region)}
+    for region in sorted(queried - existing):
+        observed = f"Service {public(region)} not found"
+        yield Finding(ClusterRef(region), "a Service for SQL clients", observed, refutes=())
 
 
 def _wrong_records(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Deviation]:
@@ -152,21 +162,26 @@ class _ExpectedRecords:
             yield self._deviation(response, listed, expected, describe_dns_response(response))
 
     def compare_srv_targets(self, response: DnsResponse) -> Iterator[Deviation]:
-        headless = self.services.get((response.region, self.database.service_in(response.region)))
-        service_ports = {port for _, port in headless.ports} if headless else set()
-        hosts = {host for host, _ in response.targets}
-        ports = {port for _, port in response.targets}
         stale = set(response.addresses) - self.pod_ips[response.region] - self.non_members
-        # The name of an endpoint without a hostname depends on the DNS server.
-        unnamed = sum(each.non_member and each.region == response.region for each in self.dns.owners)
-        members = self.hosts[response.region]
-        if members <= hosts and len(hosts - members) <= unnamed and ports <= service_ports and not stale:
+        if self._has_target_per_pod(response) and self._has_only_service_ports(response) and not stale:
             return
         targets = format_list(f"{host}:{port}" for host, port in response.targets)
         observed: str = targets or describe_dns_response(response)
         if stale:
             observed += f" at {format_list(sorted(stale))}"
         yield self._deviation(response, stale, "a target per pod", observed)
+
+    def _has_target_per_pod(self, response: DnsResponse) -> bool:
+        hosts = {host for host, _ in response.targets}
+        # The name of an endpoint without a hostname depends on the DNS server.
+        unnamed = sum(each.non_member and each.region == response.region for each in self.dns.owners)
+        members = self.hosts[response.region]
+        return members <= hosts and len(hosts - members) <= unnamed
+
+    def _has_only_service_ports(self, response: DnsResponse) -> bool:
+        headless = self.services.get((response.region, self.database.service_in(response.region)))
+        service_ports = {port for _, port in headless.ports} if headless else set()
+        return {port for _, port in response.targets} <= service_ports
 
     def compare_public_service(self, response: DnsResponse) -> Iterator[Deviation]:
         public = self.services.get((response.region, self.database.public_service_in(response.region)))
@@ -295,19 +310,21 @@ def _check_short_names(subject: str, member: DatabasePodDns, addresses: Mapping[
     found = Findings(examined=len(member.short_names))
     if member.lookup_error or not member.short_names:
         found.gaps.append(Finding(subject, "a lookup of the short names", member.lookup_error or "no lookup was made"))
-    mismatches = []
-    for name, address in member.short_names:
-        if address is None:
-            mismatches.append(f"{name} does not resolve")
-        elif address != addresses.get(name):
-            mismatches.append(f"{name} resolves to {address}")
-    if mismatches:
+    if mismatches := list(_wrong_short_names(member, addresses)):
         cause = None
         if member.search and SERVICE_DOMAIN not in member.search and _searched_names(member):
             cause = f"its search list lacks {SERVICE_DOMAIN}"
         expected = "the short names of the join list to resolve to their pod IPs"
-        found.violations.append(Finding(subject, expected, format_list(mismatches), cause))
+        found.violations.append(Finding(subject, expected, format_list(mismatches), cause=cause))
     return found
+
+
+def _wrong_short_names(member: DatabasePodDns, addresses: Mapping[str, IPv4Address | None]) -> Iterator[str]:
+    for name, address in member.short_names:
+        if address is None:
+            yield f"{name} does not resolve"
+        elif address != addresses.get(name):
+            yield f"{name} resolves to {address}"
 
 
 def _searched_names(member: DatabasePodDns) -> list[str]:
@@ -330,36 +347,16 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the headless Service publishes pods that are not Ready (NET-DNS-009)."""
     service = database_of(plan).service_in
     services = [each for each in dns.services if each.name == service(each.region)]
-    violations = [
-        Finding(
-            f"Service {each.namespace}/{each.name} of " + RegionRef(each.region),
-            "publishNotReadyAddresses: true",
-            "publishNotReadyAddresses is not set",
-            "a cold start deadlocks: pods become Ready only after resolving their peers",
-        )
-        for each in services
-        if not each.publish_not_ready
-    ]
-    not_ready = {_pod_fqdn(plan, member): member for member in dns.members if not member.ready and member.address}
-    for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
-        member = not_ready.get(response.name)
-        if member and response.code == "NXDOMAIN":
-            subject = _query(response)
-            violations.append(
-                Finding(subject, f"{member.address}, although the pod is not Ready", describe_dns_response(response))
-            )
-    missing = {region.name for region in plan.regions} - {each.region for each in services}
-    unobserved = {gap.region for gap in dns.gaps_in("services")}
-    violations += [
-        Finding(ClusterRef(region), f"a headless Service {service(region)}", f"Service {service(region)} not found")
-        for region in sorted(missing - unobserved)
-    ]
     return conclude(
         expected="the names of database pods resolve before the pods are Ready",
         examined=len(services),
         what="headless Services",
         measured=format_counts(f"publishNotReadyAddresses={each.publish_not_ready}" for each in services),
-        violations=violations,
+        violations=[
+            *_services_hiding_pods(services),
+            *_unpublished_pods(plan, dns),
+            *_missing_headless_services(plan, dns, services),
+        ],
         gaps=gap_findings(dns.gaps, "services"),
         warnings=[
             f"Service {each.namespace}/{each.name} of {each.region} is not headless: CoreDNS publishes the names of "
@@ -370,17 +367,65 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
+def _services_hiding_pods(services: Iterable[DatabaseService]) -> Iterator[Finding]:
+    for each in services:
+        if not each.publish_not_ready:
+            yield Finding(
+                f"Service {each.namespace}/{each.name} of " + RegionRef(each.region),
+                "publishNotReadyAddresses: true",
+                "publishNotReadyAddresses is not set",
+                cause="a cold start deadlocks: pods become Ready only after resolving their peers",
+            )
+
+
+def _unpublished_pods(plan: Plan, dns: Dns) -> Iterator[Finding]:
+    not_ready = {_pod_fqdn(plan, member): member for member in dns.members if not member.ready and member.address}
+    for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
+        member = not_ready.get(response.name)
+        if member and response.code == "NXDOMAIN":
+            expected = f"{member.address}, although the pod is not Ready"
+            yield Finding(_query(response), expected, describe_dns_response(response))
+
+
+def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[DatabaseService]) -> Iterator[Finding]:
+    missing = {region.name for region in plan.regions} - {each.region for each in services}
+    unobserved = {gap.region for gap in dns.gaps_in("services")}
+    for region in sorted(missing - unobserved):
+        name = database_of(plan).service_in(region)
+        yield Finding(ClusterRef(region), f"a headless Service {name}", f"Service {name} not found")
+
+
 @requirement("NET-DNS-010")
 def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     """Verify that nonexistent remote names return NXDOMAIN within the DNS latency budget (NET-DNS-010)."""
     if untested := untested_without_zones(plan, dns):
         return untested
     limit = plan.budgets.dns_answer
-    deviations: list[Deviation] = []
     responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
     slowest = max((response.seconds for response in responses), default=0)
-    gaps = [*gap_findings(dns.gaps, "responses", "samples"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)]
+    denials = _check_denials(responses, limit)
+    samples = [each for each in dns.samples if each.zone and each.kind is not SampleKind.UPSTREAM]
+    failing, warnings = check_samples(plan, samples)
+    return conclude(
+        expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
+        examined=len(responses),
+        what="responses for nonexistent remote names",
+        measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s{describe_samples(samples)}",
+        violations=failing + denials.violations,
+        gaps=[
+            *gap_findings(dns.gaps, "responses", "samples"),
+            *_missing_queries(plan, dns, QueryPurpose.ABSENT),
+            *denials.gaps,
+        ],
+        warnings=warnings + _answered_when_repeated(dns, limit),
+    )
+
+
+def _check_denials(responses: Iterable[DnsResponse], limit: timedelta) -> Findings:
+    """Check that each response is NXDOMAIN, in time. A late or missing one is a gap if its control failed too."""
     expected = f"NXDOMAIN within {limit.total_seconds():g} s"
+    deviations: list[Deviation] = []
+    gaps = []
     for response in responses:
         if response.code == "NXDOMAIN" and timedelta(seconds=response.seconds) <= limit:
             continue
@@ -390,22 +435,15 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
             gaps.append(Finding(subject, expected, observed))
         else:
             deviations.append((response.source.region, response.region, expected, observed))
-    samples = [each for each in dns.samples if each.zone and each.kind is not SampleKind.UPSTREAM]
-    failing, warnings = check_samples(plan, samples)
-    return conclude(
-        expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
-        examined=len(responses),
-        what="responses for nonexistent remote names",
-        measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s{describe_samples(samples)}",
-        violations=failing + _group_deviations(deviations, "nonexistent names"),
-        gaps=gaps,
-        warnings=warnings
-        + [
-            f"{each.name}, queried from {each.source.region} at {each.server}: {_describe_attempts(each)}"
-            for each in dns.responses
-            if each.repetition and each.code in ("NOERROR", "NXDOMAIN") and each.seconds <= limit.total_seconds()
-        ],
-    )
+    return Findings(violations=_group_deviations(deviations, "nonexistent names"), gaps=gaps)
+
+
+def _answered_when_repeated(dns: Dns, limit: timedelta) -> list[str]:
+    return [
+        f"{each.name}, queried from {each.source.region} at {each.server}: {_describe_attempts(each)}"
+        for each in dns.responses
+        if each.repetition and each.code in ("NOERROR", "NXDOMAIN") and each.seconds <= limit.total_seconds()
+    ]
 
 
 def _describe_attempts(response: DnsResponse) -> str:
@@ -416,37 +454,21 @@ def _describe_attempts(response: DnsResponse) -> str:
 @requirement("NET-DNS-012")
 def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
-    services = {region.name: region.service_cidr for region in plan.regions}
     samples = [each for each in dns.samples if not each.zone]
     violations, warnings = check_samples(plan, samples)
     propagation, untested = _testable_propagation(dns)
     violations += stale_followers(plan, propagation)
     warnings += untested
-    examined = 0
-    for response in _local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP):
-        examined += 1
-        service_cidr = services[response.source.region]
-        if not response.addresses or any(address not in service_cidr for address in response.addresses):
-            expected = f"an address in the local service CIDR {service_cidr}"
-            violations.append(
-                Finding(
-                    _query(response),
-                    expected,
-                    describe_dns_response(response),
-                )
-            )
-    for response in _local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP):
-        examined += 1
-        if not response.addresses:
-            subject = _query(response)
-            cause = "the root server block has no working upstream resolver"
-            violations.append(Finding(subject, "an address", describe_dns_response(response), cause))
+    local = list(_local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP))
+    external = list(_local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP))
+    violations += _wrong_local_answers(plan, local)
+    violations += _unresolved_external_names(external)
     external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.dns.external_name else []
     remark = "no external name was queried: dns.external_name is not set in the environment file"
     return conclude(
         expected=f"local names{' and ' + plan.dns.external_name if plan.dns.external_name else ''} "
         "resolve in every cluster",
-        examined=examined,
+        examined=len(local) + len(external),
         what=f"responses for local{' and external' if plan.dns.external_name else ''} names",
         measured=_describe_answers(dns, QueryPurpose.LOCAL, QueryPurpose.EXTERNAL)
         + describe_samples(samples)
@@ -460,6 +482,22 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
         ],
         warnings=warnings if plan.dns.external_name else (*warnings, remark),
     )
+
+
+def _wrong_local_answers(plan: Plan, responses: Iterable[DnsResponse]) -> Iterator[Finding]:
+    services = {region.name: region.service_cidr for region in plan.regions}
+    for response in responses:
+        service_cidr = services[response.source.region]
+        if not response.addresses or any(address not in service_cidr for address in response.addresses):
+            expected = f"an address in the local service CIDR {service_cidr}"
+            yield Finding(_query(response), expected, describe_dns_response(response))
+
+
+def _unresolved_external_names(responses: Iterable[DnsResponse]) -> Iterator[Finding]:
+    for response in responses:
+        if not response.addresses:
+            cause = "the root server block has no working upstream resolver"
+            yield Finding(_query(response), "an address", describe_dns_response(response), cause=cause)
 
 
 def _testable_propagation(dns: Dns) -> tuple[list[ServicePropagation], list[str]]:
@@ -488,91 +526,100 @@ def test_remote_zones_resolve_over_tcp(plan: Plan, dns: Dns) -> Verdict:
     """Verify that remote zones can be queried over TCP (NET-DNS-013)."""
     if untested := untested_without_zones(plan, dns):
         return untested
-    udp_only = {
-        (frontend.region, frontend.service)
-        for frontend in dns.frontends
-        if not frontend.internal and frontend.protocol is ProbeProtocol.UDP
-    } - {(e.region, e.service) for e in dns.frontends if e.protocol is ProbeProtocol.TCP}
-    deviations: list[Deviation] = []
-    examined = 0
     # Upstreams are also queried directly, because a forwarder may relay a TCP query over UDP.
-    direct = [
-        response
-        for response in dns.responses
-        if response.direct
-        and response.protocol is ProbeProtocol.TCP
-        and response.outcome is not ProbeOutcome.INCONCLUSIVE
-    ]
-    forwarded = [
-        response
-        for purpose in (QueryPurpose.ABSENT, *DATABASE_NAMES)
-        for response in _local_responses(dns, purpose, ProbeProtocol.TCP)
-        if response.region != response.source.region
-    ]
-    for response in (*forwarded, *direct):
-        examined += 1
-        if response.code not in DEFINITIVE_RCODES:
-            expected = f"a response over TCP{f' from {response.server}:{response.port}' if response.direct else ''}"
-            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
-    services = format_list(f"{service} of {region}" for region, service in sorted(udp_only))
+    responses = [*_forwarded_tcp_responses(dns), *_direct_tcp_responses(dns)]
+    udp_only = format_list(f"{service} of {region}" for region, service in _udp_only_services(dns))
     return conclude(
         expected="remote zones can be queried over TCP",
-        examined=examined,
+        examined=len(responses),
         what="TCP queries for remote zones",
-        measured=format_counts(response.code for response in (*forwarded, *direct)),
-        violations=_group_deviations(deviations, "zone (TCP)"),
+        measured=format_counts(response.code for response in responses),
+        violations=_group_deviations(_unanswered_over_tcp(responses), "zone (TCP)"),
         gaps=[
             *gap_findings(dns.gaps, "responses"),
             *_missing_queries(plan, dns, QueryPurpose.ABSENT, protocol=ProbeProtocol.TCP),
             *_failed_queries(dns, QueryPurpose.ABSENT, *DATABASE_NAMES, protocol=ProbeProtocol.TCP),
         ],
-        cause=f"{services} publishes UDP only" if services else None,
+        cause=f"{udp_only} publishes UDP only" if udp_only else None,
     )
+
+
+def _forwarded_tcp_responses(dns: Dns) -> Iterator[DnsResponse]:
+    for purpose in (QueryPurpose.ABSENT, *DATABASE_NAMES):
+        for response in _local_responses(dns, purpose, ProbeProtocol.TCP):
+            if response.region != response.source.region:
+                yield response
+
+
+def _direct_tcp_responses(dns: Dns) -> Iterator[DnsResponse]:
+    for response in dns.responses:
+        matches = response.direct and response.protocol is ProbeProtocol.TCP
+        if matches and response.outcome is not ProbeOutcome.INCONCLUSIVE:
+            yield response
+
+
+def _udp_only_services(dns: Dns) -> list[tuple[str, str]]:
+    """Return (region, Service) for those that publish DNS to other clusters without a TCP port."""
+    published = [each for each in dns.frontends if not each.internal]
+    udp = {(each.region, each.service) for each in published if each.protocol is ProbeProtocol.UDP}
+    tcp = {(each.region, each.service) for each in dns.frontends if each.protocol is ProbeProtocol.TCP}
+    return sorted(udp - tcp)
+
+
+def _unanswered_over_tcp(responses: Iterable[DnsResponse]) -> Iterator[Deviation]:
+    for response in responses:
+        if response.code not in DEFINITIVE_RCODES:
+            server = f" from {response.server}:{response.port}" if response.direct else ""
+            expected = f"a response over TCP{server}"
+            yield response.source.region, response.region, expected, describe_dns_response(response)
 
 
 @requirement("NET-DNS-017", needs=["outside"])
 def test_dns_is_not_exposed_to_internet(dns: Dns, underlay: Underlay) -> Verdict:
     """Verify that cluster DNS does not respond to queries from the internet (NET-DNS-017)."""
-    # For a load balancer, the control is a direct query from another cluster.
-    balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
-    responding = {str(each.server) for each in dns.responses if each.code and each.server in balancers}
-    reached = {*confirmed_public_addresses(underlay), *responding}
-    exposed: defaultdict[tuple[str, int], list[IPv4Address]] = defaultdict(list)
-    for region, address, port, outcome in dns.outside:
-        if outcome is ProbeOutcome.OPEN:
-            exposed[region, port].append(address)
-    unverified = {
-        (region, address): outcome
-        for region, address, _, outcome in dns.outside
-        if outcome is ProbeOutcome.INCONCLUSIVE
-        or (outcome is not ProbeOutcome.REFUSED and str(address) not in reached and outcome is not ProbeOutcome.OPEN)
-    }
     return conclude(
         expected="cluster DNS does not respond to queries from the internet",
         examined=len(dns.outside),
         what="DNS queries from the internet",
         measured=format_counts(f"port {port} {outcome.value}" for _, _, port, outcome in dns.outside),
-        violations=[
-            Finding(
-                ObjectRef(region, f"port {port} of {format_list(dict.fromkeys(addresses))}"),
-                "no DNS response",
-                "responds to DNS queries from the internet",
-                "a security group allows any source, or a load balancer is public",
-            )
-            for (region, port), addresses in exposed.items()
-        ],
+        violations=_exposed_ports(dns),
         gaps=[
             *gap_findings(dns.gaps, "outside", "frontends"),
-            *(
-                Finding(
-                    RegionRef(region) + f" ({address})",
-                    "a control connection from the administrator's address",
-                    "probe error" if outcome is ProbeOutcome.INCONCLUSIVE else "no control probe reached the address",
-                )
-                for (region, address), outcome in unverified.items()
-            ),
+            *_unverified_addresses(dns, _reached_addresses(dns, underlay)),
         ],
     )
+
+
+def _exposed_ports(dns: Dns) -> Iterator[Finding]:
+    exposed = grouped(
+        ((region, port), address) for region, address, port, outcome in dns.outside if outcome is ProbeOutcome.OPEN
+    )
+    for (region, port), addresses in exposed.items():
+        yield Finding(
+            ObjectRef(region, f"port {port} of {format_list(dict.fromkeys(addresses))}"),
+            "no DNS response",
+            "responds to DNS queries from the internet",
+            cause="a security group allows any source, or a load balancer is public",
+        )
+
+
+def _reached_addresses(dns: Dns, underlay: Underlay) -> set[str]:
+    """Return the addresses that a control reached. For a load balancer, that is a direct query from another cluster."""
+    balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
+    responding = {str(each.server) for each in dns.responses if each.code and each.server in balancers}
+    return {*confirmed_public_addresses(underlay), *responding}
+
+
+def _unverified_addresses(dns: Dns, reached: set[str]) -> Iterator[Finding]:
+    reasons: dict[tuple[str, IPv4Address], str] = {}
+    for region, address, _, outcome in dns.outside:
+        if outcome is ProbeOutcome.INCONCLUSIVE:
+            reasons[region, address] = "probe error"
+        elif outcome not in (ProbeOutcome.REFUSED, ProbeOutcome.OPEN) and str(address) not in reached:
+            reasons[region, address] = "no control probe reached the address"
+    for (region, address), reason in reasons.items():
+        subject = RegionRef(region) + f" ({address})"
+        yield Finding(subject, "a control connection from the administrator's address", reason)
 
 
 def _listing_gaps(dns: Dns) -> list[Finding]:
