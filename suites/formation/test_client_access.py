@@ -27,34 +27,46 @@ _NO_SESSION = "the server answered, but is starting, is draining or has lost quo
 def test_sql_endpoints_are_reachable(plan: Plan, database: Database) -> Verdict:
     """Verify that every region's SQL endpoint accepts connections."""
     public = {database_of(plan).public_service_in(region.name) for region in plan.regions}
-    gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] in public]
-    gateways = gateways or list(database.gateways)  # database.access.addresses may replace the Services
-    violations: list[Finding] = []
+    gateways = _gateways_through(database, public)
     gaps = gap_findings(database.gaps, "gateways") or database_region_gaps(
         plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"
     )
-    for gateway in (gateway for gateway in gateways if not gateway.node):
-        subject, expected = ObjectRef(gateway.region, gateway.endpoint), "an SQL connection"
-        if refusal := explain_rejection(gateway.detail, gateway.code):
-            gaps.append(Finding(subject, expected, refusal))
-        elif gateway.code:
-            remedy = "Read the log of a database pod in this region."
-            violations.append(Finding(subject, expected, gateway.detail or "no response", _NO_SESSION, remedy=remedy))
-        else:
-            violations.append(_unanswered(plan, Finding(subject, expected, gateway.detail or "no response"), gateway))
+    found = Findings(gaps=gaps)
+    for gateway in gateways:
+        found.add(_check_sql_connection(plan, gateway))
     return conclude(
         expected=f"{'/'.join(sorted(public))}:{database_of(plan).sql_port} accepts SQL connections in every region",
         examined=len(gateways),
         what="SQL endpoints",
         measured=format_groups(((gateway.endpoint, gateway.node) for gateway in gateways), "node"),
-        violations=violations,
-        gaps=gaps,
-        warnings=[
-            f"a client in {gateway.region} was served by {gateway.node} in {gateway.node_region}"
-            for gateway in gateways
-            if gateway.node and gateway.node_region not in ("", gateway.region)
-        ],
+        violations=found.violations,
+        gaps=found.gaps,
+        warnings=list(_remotely_served_clients(gateways)),
     )
+
+
+def _gateways_through(database: Database, services: set[str]) -> list[Gateway]:
+    gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] in services]
+    return gateways or list(database.gateways)  # database.access.addresses may replace the Services
+
+
+def _check_sql_connection(plan: Plan, gateway: Gateway) -> Findings:
+    if gateway.node:
+        return Findings()
+    subject, expected = ObjectRef(gateway.region, gateway.endpoint), "an SQL connection"
+    if refusal := explain_rejection(gateway.detail, gateway.code):
+        return Findings(gaps=[Finding(subject, expected, refusal)])
+    observed = gateway.detail or "no response"
+    if gateway.code:
+        remedy = "Read the log of a database pod in this region."
+        return Findings(violations=[Finding(subject, expected, observed, cause=_NO_SESSION, remedy=remedy)])
+    return Findings(violations=[_unanswered(plan, Finding(subject, expected, observed), gateway)])
+
+
+def _remotely_served_clients(gateways: Sequence[Gateway]) -> Iterator[str]:
+    for gateway in gateways:
+        if gateway.node and gateway.node_region not in ("", gateway.region):
+            yield f"a client in {gateway.region} was served by {gateway.node} in {gateway.node_region}"
 
 
 def _unanswered(plan: Plan, finding: Finding, gateway: Gateway) -> Finding:
@@ -100,8 +112,8 @@ def test_every_region_reads_and_writes(plan: Plan, database: Database) -> Verdic
 def _check_clients(region: str, gateways: Sequence[Gateway], *, has_gaps: bool) -> Findings:
     """Check that a read and a write succeeded in a region. A missing result is reported only as the first gap."""
     subject = "clients in " + RegionRef(region)
-    detail, code = next(((gateway.detail, gateway.code) for gateway in gateways if gateway.detail), ("", ""))
-    results = {"reads": {gateway.read for gateway in gateways}, "writes": {gateway.written for gateway in gateways}}
+    detail, code = _first_error(gateways)
+    results = _outcomes_by_operation(gateways)
     found = Findings()
     for operation, outcomes in results.items():
         if True in outcomes:
@@ -113,6 +125,15 @@ def _check_clients(region: str, gateways: Sequence[Gateway], *, has_gaps: bool) 
         elif not has_gaps and not found.gaps:
             found.gaps.append(Finding(subject, f"results of {operation}", detail or "not attempted"))
     return found
+
+
+def _first_error(gateways: Sequence[Gateway]) -> tuple[str, str]:
+    """Return the message and the SQLSTATE, which are empty without an error."""
+    return next(((gateway.detail, gateway.code) for gateway in gateways if gateway.detail), ("", ""))
+
+
+def _outcomes_by_operation(gateways: Sequence[Gateway]) -> dict[str, set[bool | None]]:
+    return {"reads": {gateway.read for gateway in gateways}, "writes": {gateway.written for gateway in gateways}}
 
 
 def _check_cross_region_read(subject: str, read: CrossRegionRead) -> Findings:
