@@ -70,14 +70,7 @@ _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
 def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
     """Verify that every region has the planned number of live nodes."""
     current = current_nodes(plan, database)
-    gaps = gap_findings(database.gaps, "nodes")
-    for node in database.nodes:
-        if node.live is None:
-            gaps.append(Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported"))
-        elif node.live and node.has_descriptor and not region_of_node(plan, node):
-            observed = "no pod reported its ID, and its locality has no region"
-            gaps.append(Finding(describe_database_node(plan, node), "a known region", observed))
-    gaps += gossip_gaps(plan, database)
+    gaps = [*gap_findings(database.gaps, "nodes"), *_liveness_gaps(plan, database), *gossip_gaps(plan, database)]
     node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
     live = [node for node in database.nodes if node.live]
     return conclude(
@@ -97,6 +90,16 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
             if node not in current
         ],
     )
+
+
+def _liveness_gaps(plan: Plan, database: Database) -> Iterator[Finding]:
+    """Yield a gap for each node that cannot be counted, because its liveness or its region is unknown."""
+    for node in database.nodes:
+        if node.live is None:
+            yield Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported")
+        elif node.live and node.has_descriptor and not region_of_node(plan, node):
+            observed = "no pod reported its ID, and its locality has no region"
+            yield Finding(describe_database_node(plan, node), "a known region", observed)
 
 
 def _surplus_nodes(plan: Plan, live: Iterable[DatabaseNode]) -> Iterator[Finding]:
@@ -174,7 +177,7 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
     if has_other_localities(plan, database):
         violations = [_describe_other_localities(plan, nodes)]
     else:
-        violations = _wrong_region_tiers(plan, nodes, set(database.regions))
+        violations = [*_wrong_region_tiers(plan, nodes), *_wrong_region_list(plan, set(database.regions))]
         if not database.regions and not gaps:
             gaps.append(Finding("the database", "a list of regions", "no regions reported"))
     return conclude(
@@ -188,29 +191,31 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def _wrong_region_tiers(plan: Plan, nodes: Iterable[DatabaseNode], known: set[str]) -> list[Finding]:
+def _wrong_region_tiers(plan: Plan, nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
     names = [region.name for region in plan.regions]
-    violations = []
     for node in nodes:
         member = member_of(plan, node)
-        if node.region != member.region if member else node.region not in names:
+        allowed = [member.region] if member else names
+        if node.region not in allowed:
             observed = f"region {node.region!r}{did_you_mean(node.region, names)}" if node.region else "no region"
-            violations.append(
-                Finding(
-                    describe_database_node(plan, node),
-                    f"region {member.region}" if member else f"one of {format_list(names)}",
-                    f"{observed} (locality {node.locality!r})",
-                    "the pod has a wrong --locality" if node.region else "the region tier is missing",
-                )
+            yield Finding(
+                describe_database_node(plan, node),
+                f"region {member.region}" if member else f"one of {format_list(names)}",
+                f"{observed} (locality {node.locality!r})",
+                cause="the pod has a wrong --locality" if node.region else "the region tier is missing",
             )
+
+
+def _wrong_region_list(plan: Plan, known: set[str]) -> Iterator[Finding]:
+    names = [region.name for region in plan.regions]
+    if not known or known == set(names):
+        return
     unplanned = sorted(known - set(names))
-    if known and known != set(names):
-        missing = [name for name in names if name not in known]
-        parts = [f"{format_list(missing)} missing"] if missing else []
-        parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
-        subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
-        violations.append(Finding(subject, f"exactly {format_list(names)}", "; ".join(parts)))
-    return violations
+    missing = [name for name in names if name not in known]
+    parts = [f"{format_list(missing)} missing"] if missing else []
+    parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
+    subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
+    yield Finding(subject, f"exactly {format_list(names)}", "; ".join(parts))
 
 
 def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Finding:
@@ -262,19 +267,23 @@ def _check_advertised_address(plan: Plan, database: Database, node: DatabaseNode
     member = advertised_member(plan, node)
     subject = ObjectRef(node.region, f"node {node.name}") if node.region else f"node {node.name}"
     found = Findings()
-    are_pods_listed = bool(database.pods) and not database.gaps_naming("pods")
     if member is None and node.live and is_external_name(plan, host):
         found.gaps.append(Finding(subject, "its pod's FQDN", f"{host}: names outside cluster DNS are not supported"))
-    elif member is None or (node.live and are_pods_listed and (member.region, member.pod) not in database.pods):
+    elif member is None or (node.live and _is_pod_absent(database, member)):
         names = [each.name for each in planned_members(plan, database.pods)]
         observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
         cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
-        found.violations.append(Finding(subject, "its pod's FQDN", observed, cause))
+        found.violations.append(Finding(subject, "its pod's FQDN", observed, cause=cause))
     elif advertised_port != str(port):
         found.violations.append(
             Finding(describe_database_node(plan, node), f"port {port}", f"advertises {node.advertised}")
         )
     return found
+
+
+def _is_pod_absent(database: Database, member: PlannedMember) -> bool:
+    are_pods_listed = bool(database.pods) and not database.gaps_naming("pods")
+    return are_pods_listed and (member.region, member.pod) not in database.pods
 
 
 def _duplicate_addresses(nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
@@ -288,22 +297,14 @@ def _duplicate_addresses(nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
 def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdict:
     """Verify that clock offsets are below the shutdown threshold, or else the budget."""
     gaps = gap_findings(database.gaps, "nodes", "maximum_offset")
-    limit, basis = plan.budgets.clock_offset.total_seconds(), "the clock offset budget"
-    if database.maximum_offset is not None:
-        limit, basis = (
-            database.maximum_offset * SHUTDOWN_OFFSET_FRACTION,
-            f"{SHUTDOWN_OFFSET_FRACTION:.0%} of --max-offset",
-        )
-    elif not is_stand_in(database):
+    limit, basis = _clock_offset_limit(plan, database)
+    is_limit_known = database.maximum_offset is not None or is_stand_in(database)
+    if not is_limit_known:
         gaps.append(Finding("the database", "a maximum clock offset", "--max-offset not reported"))
     measured = [
         (node, abs(node.clock_offset)) for node in current_nodes(plan, database) if node.clock_offset is not None
     ]
-    gaps += [
-        Finding(describe_database_node(plan, node), "a clock offset", "clock offset not reported")
-        for node in database.nodes
-        if node.clock_offset is None and node.live is not False
-    ]
+    gaps += _unreported_clock_offsets(plan, database)
     largest = max((offset for _, offset in measured), default=0.0)
     return conclude(
         expected=f"clock offsets below {limit * 1000:.0f} ms, {basis}",
@@ -315,13 +316,26 @@ def test_clock_offsets_are_below_limit(plan: Plan, database: Database) -> Verdic
                 describe_database_node(plan, node),
                 f"an offset below {limit * 1000:.0f} ms",
                 f"{offset * 1000:.0f} ms",
-                "its host's clock is not synchronised",
+                cause="its host's clock is not synchronised",
             )
             for node, offset in measured
-            if offset >= limit and (database.maximum_offset is not None or is_stand_in(database))
+            if offset >= limit and is_limit_known
         ],
         gaps=gaps,
     )
+
+
+def _clock_offset_limit(plan: Plan, database: Database) -> tuple[float, str]:
+    """Return the limit in seconds, and what it is derived from."""
+    if database.maximum_offset is None:
+        return plan.budgets.clock_offset.total_seconds(), "the clock offset budget"
+    return database.maximum_offset * SHUTDOWN_OFFSET_FRACTION, f"{SHUTDOWN_OFFSET_FRACTION:.0%} of --max-offset"
+
+
+def _unreported_clock_offsets(plan: Plan, database: Database) -> Iterator[Finding]:
+    for node in database.nodes:
+        if node.clock_offset is None and node.live is not False:
+            yield Finding(describe_database_node(plan, node), "a clock offset", "clock offset not reported")
 
 
 @requirement("DB-FORM-007", skip_if=[skips.stand_in_without("join list: its members use etcd for discovery")])
@@ -372,11 +386,7 @@ def _check_join_list(
         yield Finding(subject, f"`{PROGRAM} start --join ...`", f"`{PROGRAM} {start.verb}`, which joins no cluster")
         return
     entries = _resolve_join_entries(plan, workloads, region, start)
-    spans_regions = len({member.region for member in entries.members}) > 1  # so it outlasts the loss of one
-    if entries.errors:  # a node tries the entries in turn
-        may_suffice = spans_regions or bool(entries.unsupported or start.computed_arguments)
-        observed = "; ".join(entries.errors)
-        yield Finding(subject, "names of planned nodes only", observed, "a name or port is wrong", advisory=may_suffice)
+    yield from _wrong_join_entries(subject, start, entries)
     missing = _missing_join_names(plan, workloads, entries.members)
     if entries.unsupported:
         observed = f"{format_list(entries.unsupported)}: IP addresses and names outside cluster DNS are not supported"
@@ -384,11 +394,11 @@ def _check_join_list(
     elif missing and (computed := start.computed_arguments):
         gaps.append(Finding(subject, "a static join list", f"{computed[0]} is expanded when the pod starts"))
     elif not start.join_addresses:
-        yield Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")
+        yield Finding(subject, "a join list", "no --join flag", cause="each pod waits to be initialised separately")
     elif missing:
         cause = "their entries are wrong" if entries.errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
-        yield Finding(subject, expected, f"{format_list(missing)} missing", cause, advisory=spans_regions)
+        yield Finding(subject, expected, f"{format_list(missing)} missing", cause=cause, advisory=entries.spans_regions)
 
 
 @dataclass
@@ -399,33 +409,58 @@ class _JoinEntries:
     errors: list[str] = field(default_factory=list)
     unsupported: list[str] = field(default_factory=list)
 
+    @property
+    def spans_regions(self) -> bool:
+        """Whether the list outlasts the loss of one region."""
+        return len({member.region for member in self.members}) > 1
+
+
+def _wrong_join_entries(subject: str, start: StartCommand, entries: _JoinEntries) -> Iterator[Finding]:
+    """A node tries the entries in turn, so the others may suffice."""
+    if entries.errors:
+        may_suffice = entries.spans_regions or bool(entries.unsupported or start.computed_arguments)
+        observed = "; ".join(entries.errors)
+        cause = "a name or port is wrong"
+        yield Finding(subject, "names of planned nodes only", observed, cause=cause, advisory=may_suffice)
+
 
 def _resolve_join_entries(plan: Plan, workloads: Workloads, region: str, start: StartCommand) -> _JoinEntries:
     """Resolve each entry as a pod in `region` would, and check its port."""
-    database, targets = database_of(plan), join_targets(plan, workloads, region)
+    targets = join_targets(plan, workloads, region)
     entries = _JoinEntries()
     for entry in start.join_addresses:
-        host, _, port = entry.lower().partition(":")
+        host = entry.lower().partition(":")[0]
         record = _SRV_NAME.fullmatch(host)
         host = record["host"] if record else host
         pods = targets.get(host.removesuffix("."), set())
         if record and not start.enables(DNS_SRV):
             entries.errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
-        elif not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
+        elif not pods and _is_outside_cluster_dns(plan, host):
             entries.unsupported.append(entry)
         elif not pods:
             entries.errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
-        elif record:  # the record's port replaces the entry's
-            ports = {(pod.region, host.partition(".")[0], record["port"], database.rpc_port) for pod in pods}
-            if ports.issubset(workloads.service_ports):
-                entries.members |= pods
-            else:
-                entries.errors.append(f"{entry} does not name the Service's port {database.rpc_port}")
-        elif (port or DEFAULT_PORT) != str(database.rpc_port):
-            entries.errors.append(f"{entry} does not use port {database.rpc_port}")
+        elif error := _join_port_error(plan, workloads, entry, record, pods):
+            entries.errors.append(error)
         else:
             entries.members |= pods
     return entries
+
+
+def _is_outside_cluster_dns(plan: Plan, host: str) -> bool:
+    return bool(host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host))
+
+
+def _join_port_error(
+    plan: Plan, workloads: Workloads, entry: str, record: re.Match[str] | None, pods: set[PlannedMember]
+) -> str:
+    """Describe an entry that does not lead to the RPC port of its pods; otherwise return ""."""
+    rpc_port = database_of(plan).rpc_port
+    if record:  # the record's port replaces the entry's
+        service = record["host"].partition(".")[0]
+        ports = {(pod.region, service, record["port"], rpc_port) for pod in pods}
+        return "" if ports.issubset(workloads.service_ports) else f"{entry} does not name the Service's port {rpc_port}"
+    port = entry.partition(":")[2] or DEFAULT_PORT
+    return "" if port == str(rpc_port) else f"{entry} does not use port {rpc_port}"
 
 
 def _missing_join_names(plan: Plan, workloads: Workloads, joined: set[PlannedMember]) -> list[str]:
