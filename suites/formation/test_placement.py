@@ -70,23 +70,12 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
     """Verify that replicas span the regions and tolerate the loss of any one."""
     database = database if has_primary(database) else by_actual_region(plan, database)
     min_regions = min(MIN_REGIONS, len(plan.regions))
-    evaluated = [unit for unit in database.placement if not unit.dropped and not is_declared(plan, unit)]
-    # A learner does not vote. It matters only as a sign that an unsafe placement may be about to change.
-    moving = [unit for unit in evaluated if unit.moving and critical_regions(plan, database, unit)]
-    stable = [unit for unit in evaluated if not (unit.moving and critical_regions(plan, database, unit))]
+    stable, moving = _split_by_stability(plan, database)
     found = Findings(gaps=gap_findings(database.gaps, "placement", "synchronous"))
     if moving:
         found.gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
     found.add(_check_layouts(plan, database, stable, min_regions))
-    if database.synchronous is False:
-        found.violations.append(
-            Finding(
-                "synchronous replication",
-                "commits wait for a standby in another region",
-                "commits do not require a standby",
-                "synchronous_mode or synchronous_mode_strict is off",
-            )
-        )
+    found.violations += _asynchronous_commits(database)
     return conclude(
         expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
         examined=count_ranges(stable),
@@ -99,6 +88,31 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
         warnings=[*_exemption_warnings(plan), *_unused_exemptions(plan, database)],
         remedy=None if has_primary(database) else survival_remedy(plan, database),
     )
+
+
+def _split_by_stability(plan: Plan, database: Database) -> tuple[list[Placement], list[Placement]]:
+    """Return the stable and the moving placements of the data that must survive."""
+    stable: list[Placement] = []
+    moving: list[Placement] = []
+    for unit in database.placement:
+        if unit.dropped or is_declared(plan, unit):
+            continue
+        # A learner does not vote. It matters only as a sign that an unsafe placement may be about to change.
+        if unit.moving and critical_regions(plan, database, unit):
+            moving.append(unit)
+        else:
+            stable.append(unit)
+    return stable, moving
+
+
+def _asynchronous_commits(database: Database) -> Iterator[Finding]:
+    if database.synchronous is False:
+        yield Finding(
+            "synchronous replication",
+            "commits wait for a standby in another region",
+            "commits do not require a standby",
+            cause="synchronous_mode or synchronous_mode_strict is off",
+        )
 
 
 def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placement], min_regions: int) -> Findings:
