@@ -68,13 +68,10 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 @requirement("DB-FORM-004", refutes_without=["database"])
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every region has the planned number of Ready pods, with passing health checks and durable stores."""
-    unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
-    regions = [region.name for region in plan.regions if region.name not in unobserved]
+    regions = _regions_with_listed_pods(plan, workloads)
     database = replace(database, health=tuple(each for each in database.health if is_http_open(plan, each.region)))
     unready = {region: list(_unready_findings(plan, workloads, database, region)) for region in regions}
-    # Without pods, the names that were probed are a guess: an operator chooses its own.
-    empty = {region for region in regions if unready[region]} - {pod.region for pod in workloads.pods}
-    endpoints = check_readiness(response for response in database.health if response.region not in empty)
+    endpoints = _check_health_endpoints(workloads, database, unready)
     unhealthy = [*chain.from_iterable(unready.values()), *endpoints.violations]
     warnings = [*_repeated_health_checks(database), *_closed_endpoints(plan)]
     if database_of(plan).engine == COCKROACHDB:
@@ -90,6 +87,17 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
         gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + endpoints.gaps + _health_gaps(plan, database),
         warnings=warnings,
     )
+
+
+def _regions_with_listed_pods(plan: Plan, workloads: Workloads) -> list[str]:
+    unobserved = {gap.region for gap in workloads.gaps_in("stateful_sets", "pods")}
+    return [region.name for region in plan.regions if region.name not in unobserved]
+
+
+def _check_health_endpoints(workloads: Workloads, database: Database, unready: dict[str, list[Finding]]) -> Findings:
+    # Without pods, the names that were probed are a guess: an operator chooses its own.
+    empty = {region for region, findings in unready.items() if findings} - {pod.region for pod in workloads.pods}
+    return check_readiness(response for response in database.health if response.region not in empty)
 
 
 def _repeated_health_checks(database: Database) -> Iterator[str]:
@@ -241,32 +249,37 @@ def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
 def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that no two database pods share a node."""
     pods_by_node = grouped(((pod.region, pod.node), pod.name) for pod in workloads.pods if pod.node)
-    nodes = Counter(capacity.region for capacity in workloads.capacities)
     return conclude(
         expected="no two database pods share a node",
         examined=sum(map(len, pods_by_node.values())),
         what="scheduled database pods",
         measured=format_groups((pod.node, pod.name) for pod in workloads.pods),
-        warnings=[
-            f"{each.region}: {each.name} has no pod anti-affinity or topology spread, so new pods may share a node"
-            for each in workloads.stateful_sets
-            if each.spreads_pods is False and each.replicas > 1
-        ],
-        violations=[
-            Finding(
-                ObjectRef(region, f"node {node}"),
-                "one database pod at most",
-                format_list(names),
-                "there are fewer nodes than pods"
-                if 0 < nodes[region] < database_of(plan).replicas_in(region)
-                else None,
-            )
-            for (region, node), names in pods_by_node.items()
-            if len(names) > 1
-        ],
+        warnings=list(_anti_affinity_remarks(workloads)),
+        violations=list(_shared_nodes(plan, workloads, pods_by_node)),
         gaps=gap_findings(workloads.gaps, "pods")
         or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
     )
+
+
+def _anti_affinity_remarks(workloads: Workloads) -> Iterator[str]:
+    for each in workloads.stateful_sets:
+        if each.spreads_pods is False and each.replicas > 1:
+            yield (
+                f"{each.region}: {each.name} has no pod anti-affinity or topology spread, so new pods may share a node"
+            )
+
+
+def _shared_nodes(
+    plan: Plan, workloads: Workloads, pods_by_node: dict[tuple[str, str], list[str]]
+) -> Iterator[Finding]:
+    nodes = Counter(capacity.region for capacity in workloads.capacities)
+    for (region, node), names in pods_by_node.items():
+        if len(names) > 1:
+            has_too_few_nodes = 0 < nodes[region] < database_of(plan).replicas_in(region)
+            cause = "there are fewer nodes than pods" if has_too_few_nodes else None
+            yield Finding(
+                ObjectRef(region, f"node {node}"), "one database pod at most", format_list(names), cause=cause
+            )
 
 
 @requirement("DB-FORM-024")
@@ -297,9 +310,8 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
-        cpu = max((pod.cpu for pod in pods[region.name] if pod.cpu is not None), default=database.cpu)
-        memory = max((pod.memory for pod in pods[region.name] if pod.memory is not None), default=database.memory)
-        if pods[region.name] and not cpu and not memory:
+        cpu, memory = _largest_requests(plan, pods[region.name])
+        if pods[region.name] and not any((cpu, memory)):
             warnings.append(f"the database pods of {region.name} have no resource requests, so they fit on any node")
         if nodes := capacities[region.name]:
             replicas = database.replicas_in(region.name)
@@ -317,6 +329,14 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
         or database_region_gaps(plan, (capacity.region for capacity in workloads.capacities), "node capacity"),
         warnings=warnings,
     )
+
+
+def _largest_requests(plan: Plan, pods: Sequence[DatabasePod]) -> tuple[int | None, int | None]:
+    """Return the largest CPU and memory requests of the pods, or else the planned ones."""
+    database = database_of(plan)
+    cpu = max((pod.cpu for pod in pods if pod.cpu is not None), default=database.cpu)
+    memory = max((pod.memory for pod in pods if pod.memory is not None), default=database.memory)
+    return cpu, memory
 
 
 def _unrequested(node: NodeCapacity) -> tuple[int, int]:
@@ -356,15 +376,8 @@ def _count_fitting_pods(capacities: Iterable[NodeCapacity], cpu: int, memory: in
 @requirement("DB-FORM-020")
 def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that a PodDisruptionBudget limits evictions to one database pod per region."""
-    pods = grouped((pod.region, pod) for pod in workloads.pods)
     gaps = gap_findings(workloads.gaps, "budgets", "pods")
-    unobserved = {gap.region for gap in workloads.gaps_in("budgets", "pods")}
-    violations: list[Finding] = []
-    for region in plan.regions:
-        budgets = [budget for budget in workloads.budgets if budget.region == region.name]
-        if region.name not in unobserved:
-            violations += _pods_without_one_budget(pods[region.name], budgets)
-        violations += _separate_budgets(region.name, budgets)
+    violations = list(_budget_coverage_findings(plan, workloads))
     limits = _check_budget_limits(workloads)
     return conclude(
         expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
@@ -375,6 +388,17 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
         gaps=gaps or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
         warnings=limits.warnings,
     )
+
+
+def _budget_coverage_findings(plan: Plan, workloads: Workloads) -> Iterator[Finding]:
+    """Each region needs one budget that selects all of its database pods."""
+    pods = grouped((pod.region, pod) for pod in workloads.pods)
+    unobserved = {gap.region for gap in workloads.gaps_in("budgets", "pods")}
+    for region in plan.regions:
+        budgets = [budget for budget in workloads.budgets if budget.region == region.name]
+        if region.name not in unobserved:
+            yield from _pods_without_one_budget(pods[region.name], budgets)
+        yield from _separate_budgets(region.name, budgets)
 
 
 def _pods_without_one_budget(pods: Iterable[DatabasePod], budgets: Sequence[DisruptionBudget]) -> Iterator[Finding]:
@@ -481,9 +505,8 @@ def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Wo
         if version != majority
     ]
     violations += _image_findings(workloads)
-    unreported = [node for node in database.nodes if not node.version and node.live is not False]
     gaps = gap_findings(database.gaps, "nodes") + gap_findings(workloads.gaps, "stateful_sets", "pods")
-    gaps += [Finding(describe_database_node(plan, node), "a version", "version not reported") for node in unreported]
+    gaps += _unreported_versions(plan, database)
     return conclude(
         expected="all nodes run the same version, from the same pinned image",
         examined=sum(map(len, versions.values())) and len(pod_templates(workloads)),
@@ -494,29 +517,38 @@ def test_all_nodes_run_one_version(plan: Plan, database: Database, workloads: Wo
     )
 
 
+def _unreported_versions(plan: Plan, database: Database) -> Iterator[Finding]:
+    for node in database.nodes:
+        if not node.version and node.live is not False:
+            yield Finding(describe_database_node(plan, node), "a version", "version not reported")
+
+
 def _image_findings(workloads: Workloads) -> Iterator[Finding]:
     images: dict[str, str] = {
         ObjectRef(sts.region, f"StatefulSet {sts.name}"): sts.image for sts in workloads.stateful_sets
     }
     images |= {PodRef(pod.region, pod.name): pod.image for pod in workloads.pods}
-    uses = {
-        image: sum(is_same_image(image, each) for each in images.values()) for image in dict.fromkeys(images.values())
-    }
-    # An invalid tag is never the reference, even if it is the most common.
-    common = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
-    # A tag matches all of its digests, which must also match each other.
-    pinned = [image for image in uses if image_digest(image) and is_same_image(image, common)]
-    reference = max(pinned, key=uses.__getitem__, default=common)
+    reference = _reference_image(list(images.values()))
     for image, users in grouped((image, user) for user, image in images.items()).items():
         subject = format_list(users)
         if not _has_valid_tag(image):
             tag = image_tag(image)
             cause = f"{OFFICIAL_IMAGE} has no tag {tag}: release tags start with v"
-            yield Finding(subject, f"image tag v{tag}", image, cause)
+            yield Finding(subject, f"image tag v{tag}", image, cause=cause)
         elif image_tag(image) in ("", "latest") and not image_digest(image):
-            yield Finding(subject, "a pinned image", image, "each pull may fetch a different version")
+            yield Finding(subject, "a pinned image", image, cause="each pull may fetch a different version")
         elif not is_same_image(image, reference):
             yield Finding(subject, f"image {reference}, as elsewhere", image)
+
+
+def _reference_image(images: Sequence[str]) -> str:
+    """Return the image that all should use: the most common one."""
+    uses = {image: sum(is_same_image(image, each) for each in images) for image in dict.fromkeys(images)}
+    # An invalid tag is never the reference, even if it is the most common.
+    common = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
+    # A tag matches all of its digests, which must also match each other.
+    pinned = [image for image in uses if image_digest(image) and is_same_image(image, common)]
+    return max(pinned, key=uses.__getitem__, default=common)
 
 
 def _has_valid_tag(image: str) -> bool:
