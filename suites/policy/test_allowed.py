@@ -1,6 +1,6 @@
 """Verify that network policy allows the declared connections (NET-POL-005, 009, 012)."""
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Container, Hashable, Iterable, Iterator
 from dataclasses import replace
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, not_applicable, not_tested, requirement
@@ -40,17 +40,7 @@ def test_database_pods_reach_peers_and_dependencies(
     plan: Plan, policies: Policies, enforcement: Enforcement
 ) -> Verdict:
     """Verify that database pods reach each other and their declared dependencies (NET-POL-005)."""
-    intent = intent_of(plan)
-    # Without test pods, a region's only database pod has no peer.
-    real = [
-        each.region
-        for each in enforcement.participants
-        if (each.kind, each.role, each.family) == (PeerKind.MEMBER, DATABASE, 4)
-    ]
-    alone = {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
-    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b or a not in alone}
-    others = {role.name for role in intent.roles} - {DATABASE}
-    cases = {DATABASE: declared} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
+    cases = _ports_by_target_role(plan, policies, enforcement)
     expected = "database pods reach those of every region, and their dependencies, on the declared ports"
     denied = list(required_connections(policies, plan).denied_from_database())
     if not denied and not any(cases.values()):
@@ -59,11 +49,7 @@ def test_database_pods_reach_peers_and_dependencies(
         plan,
         policies,
         enforcement,
-        [
-            flow
-            for flow in _intended_direct_flows(plan, enforcement)
-            if role_of(flow.source) == DATABASE and role_of(flow.target) in cases
-        ],
+        _intended_flows_between(plan, enforcement, sources=[DATABASE], targets=cases),
         expected=expected,
         key=lambda flow: (role_of(flow.target), (flow.source.region, flow.target.region, flow.trial.port)),
         required={
@@ -77,6 +63,26 @@ def test_database_pods_reach_peers_and_dependencies(
     if violations := [_with_refuted_answers(plan, each) for each in verdict.violations]:
         verdict = replace(verdict, findings=(*violations, *verdict.gaps))
     return replace(verdict, warnings=(*verdict.warnings, *_ambient_mode_remarks(plan, policies)))
+
+
+def _ports_by_target_role(
+    plan: Plan, policies: Policies, enforcement: Enforcement
+) -> dict[str, set[tuple[str, str, int]]]:
+    """Return the `_declared_ports` from the database that can be probed: to its peers, then to each other role."""
+    alone = _regions_without_peer(enforcement)
+    peers = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b or a not in alone}
+    others = {role.name for role in intent_of(plan).roles} - {DATABASE}
+    return {DATABASE: peers} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
+
+
+def _regions_without_peer(enforcement: Enforcement) -> set[str]:
+    """Without test pods, a region's only database pod has no peer."""
+    real = [
+        each.region
+        for each in enforcement.participants
+        if (each.kind, each.role, each.family) == (PeerKind.MEMBER, DATABASE, 4)
+    ]
+    return {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
 
 
 def _with_refuted_answers(plan: Plan, finding: Finding) -> Finding:
@@ -166,11 +172,7 @@ def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement:
         plan,
         policies,
         enforcement,
-        [
-            flow
-            for flow in _intended_direct_flows(plan, enforcement)
-            if role_of(flow.source) in sources and role_of(flow.target) == DATABASE
-        ],
+        _intended_flows_between(plan, enforcement, sources=sources, targets=[DATABASE]),
         expected="declared clients reach the database on their declared ports",
         key=lambda flow: (role_of(flow.source), (flow.source.region, flow.target.region, flow.trial.port)),
         required=required,
@@ -179,8 +181,15 @@ def test_declared_clients_reach_sql(plan: Plan, policies: Policies, enforcement:
     )
 
 
-def _intended_direct_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
-    return [flow for flow in flows_by_intent(enforcement, intent_of(plan))[True] if flow.direct]
+def _intended_flows_between(
+    plan: Plan, enforcement: Enforcement, *, sources: Container[str], targets: Container[str]
+) -> list[ObservedFlow]:
+    """Return the declared, direct flows from some roles to others."""
+    return [
+        flow
+        for flow in flows_by_intent(enforcement, intent_of(plan))[True]
+        if flow.direct and role_of(flow.source) in sources and role_of(flow.target) in targets
+    ]
 
 
 def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str, int]]:
