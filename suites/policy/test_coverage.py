@@ -23,7 +23,7 @@ from meshproof.analysis.policy.remainder.search import restricted_directions
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.routing.settings import calico_setting
-from meshproof.model.facts import Policies, PolicyEndpoint, RemoteEndpoints
+from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
@@ -73,7 +73,7 @@ def test_every_cluster_has_its_policy(plan: Plan, policies: Policies) -> Verdict
 
 def _check_selection(plan: Plan, policies: Policies, snapshot: PolicySnapshot, region: str) -> Findings:
     """Return the findings for the first database pod of a region that lacks a valid policy."""
-    local = [policy for policy in snapshot.policies if policy.cluster == region and policy.kind not in STAGED]
+    local = _enforced_policies(snapshot, region)
     found = Findings()
     for pod in database_endpoints(plan, policies, region):
         selecting = [(policy, selected_directions(snapshot, policy, pod)) for policy in local]
@@ -84,6 +84,10 @@ def _check_selection(plan: Plan, policies: Policies, snapshot: PolicySnapshot, r
             found.add(_explain_missing_policy(plan, policies, snapshot, pod, local, missing))
             break
     return found
+
+
+def _enforced_policies(snapshot: PolicySnapshot, region: str) -> list[Policy]:
+    return [policy for policy in snapshot.policies if policy.cluster == region and policy.kind not in STAGED]
 
 
 def _directions(plan: Plan) -> str:
@@ -138,13 +142,7 @@ def _with_policy_step(
 ) -> Finding:
     """Name the policies that the other regions have. If the cluster has one too, the labels may be wrong."""
     region = pod.cluster
-    elsewhere = {
-        (policy.name, other.name)
-        for other in plan.others(region)
-        for peer in database_endpoints(plan, policies, other.name)[:1]
-        for policy in snapshot.policies
-        if policy.cluster == other.name and policy.kind not in STAGED and selected_directions(snapshot, policy, peer)
-    }
+    elsewhere = _selecting_policies_elsewhere(plan, policies, snapshot, region)
     names = {name for name, _ in elsewhere}
     local = {policy.name for policy in snapshot.policies if policy.cluster == region}
     remedy = f"In {region}, apply {_directions(plan)} policy that selects the database pods in {pod.namespace}"
@@ -152,6 +150,19 @@ def _with_policy_step(
         remedy += f", like {format_list(sorted(names))} in {format_list(sorted({each for _, each in elsewhere}))}"
     is_absent = bool(names) and names.isdisjoint(local)
     return replace(violation, remedy=f"{remedy}.", correction=Correction(SetupStep.POLICY, is_inferred=not is_absent))
+
+
+def _selecting_policies_elsewhere(
+    plan: Plan, policies: Policies, snapshot: PolicySnapshot, region: str
+) -> set[tuple[str, str]]:
+    """Return (name, region) of the policies that select the first database pod of each other region."""
+    return {
+        (policy.name, other.name)
+        for other in plan.others(region)
+        for peer in database_endpoints(plan, policies, other.name)[:1]
+        for policy in _enforced_policies(snapshot, other.name)
+        if selected_directions(snapshot, policy, peer)
+    }
 
 
 def _staged_policy(
@@ -204,45 +215,11 @@ def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verd
     """Verify that database pods and their templates have the role and region labels (NET-POL-002)."""
     intent = intent_of(plan)
     pods = {(pod.region, pod.name): pod for pod in database_pods(plan, policies)}
-    violations: list[Finding] = []
-    gaps = gap_findings(policies.gaps, "endpoints")
-    templates: dict[tuple[str, tuple[str, ...]], list[str]] = {}
-    for pod in pods.values():
-        expected = intent.labels(DATABASE, pod.region)
-        if mismatches := _label_mismatches(expected, dict(pod.labels)):
-            cause = "the pod has not been recreated from the current template"
-            violations.append(
-                Finding(
-                    PodRef(pod.region, pod.name),
-                    _format_labels(expected),
-                    format_list(mismatches),
-                    cause if _template_matches(pod, expected) else None,
-                )
-            )
-        if pod.database_controller not in ("", "StatefulSet"):
-            continue  # an operator's custom resource has no template of a known form
-        if pod.template_labels is None:
-            gaps.append(
-                Finding(PodRef(pod.region, pod.name), "a readable pod template", "its template could not be read")
-            )
-        elif mismatches := _label_mismatches(expected, dict(pod.template_labels)):
-            templates.setdefault((pod.region, tuple(mismatches)), []).append(pod.name)
-    violations += [
-        Finding(
-            f"the template of {format_list(sorted(names))} in " + RegionRef(region),
-            _format_labels(intent.labels(DATABASE, region)),
-            format_list(mismatches),
-            "labels that are not in the template are lost when a pod is recreated",
-        )
-        for (region, mismatches), names in templates.items()
-    ]
-    regions = {pod.region for pod in pods.values()}
-    if not gaps:
-        gaps += [
-            Finding("database pods of " + RegionRef(region.name), "to be listed", "no pod has a planned name")
-            for region in plan.regions
-            if region.name not in regions
-        ]
+    found = Findings(gaps=gap_findings(policies.gaps, "endpoints"))
+    found.violations += _mislabelled_pods(plan, pods.values())
+    found.add(_check_templates(plan, pods.values()))
+    if not found.gaps:
+        found.gaps += _regions_without_pods(plan, pods.values())
     return conclude(
         expected="database pods and any StatefulSet templates have the labels "
         f"{format_list(intent.labels(DATABASE, ''))} as planned",
@@ -251,9 +228,54 @@ def test_database_pods_have_region_label(plan: Plan, policies: Policies) -> Verd
         measured=format_counts(
             f"{intent.region_label}={dict(pod.labels).get(intent.region_label)}" for pod in pods.values()
         ),
-        violations=violations,
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
     )
+
+
+def _mislabelled_pods(plan: Plan, pods: Iterable[PolicyEndpoint]) -> Iterator[Finding]:
+    for pod in pods:
+        expected = intent_of(plan).labels(DATABASE, pod.region)
+        if mismatches := _label_mismatches(expected, dict(pod.labels)):
+            cause = "the pod has not been recreated from the current template"
+            yield Finding(
+                PodRef(pod.region, pod.name),
+                _format_labels(expected),
+                format_list(mismatches),
+                cause=cause if _template_matches(pod, expected) else None,
+            )
+
+
+def _check_templates(plan: Plan, pods: Iterable[PolicyEndpoint]) -> Findings:
+    """Check the labels of the pods' templates. Pods of a region with the same mismatches share a finding."""
+    intent = intent_of(plan)
+    found = Findings()
+    templates: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    for pod in pods:
+        if pod.database_controller not in ("", "StatefulSet"):
+            continue  # an operator's custom resource has no template of a known form
+        if pod.template_labels is None:
+            subject = PodRef(pod.region, pod.name)
+            found.gaps.append(Finding(subject, "a readable pod template", "its template could not be read"))
+        elif mismatches := _label_mismatches(intent.labels(DATABASE, pod.region), dict(pod.template_labels)):
+            templates.setdefault((pod.region, tuple(mismatches)), []).append(pod.name)
+    found.violations += [
+        Finding(
+            f"the template of {format_list(sorted(names))} in " + RegionRef(region),
+            _format_labels(intent.labels(DATABASE, region)),
+            format_list(mismatches),
+            cause="labels that are not in the template are lost when a pod is recreated",
+        )
+        for (region, mismatches), names in templates.items()
+    ]
+    return found
+
+
+def _regions_without_pods(plan: Plan, pods: Iterable[PolicyEndpoint]) -> Iterator[Finding]:
+    regions = {pod.region for pod in pods}
+    for region in plan.regions:
+        if region.name not in regions:
+            yield Finding("database pods of " + RegionRef(region.name), "to be listed", "no pod has a planned name")
 
 
 def _template_matches(pod: PolicyEndpoint, expected: Mapping[str, str]) -> bool:
@@ -282,18 +304,17 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
     for local, remote in plan.ordered_pairs():
         views = remotes.get((local.name, remote.name), [])
         subject = "engine of " + RegionRef(local.name) + ", pods of " + RegionRef(remote.name)
-        unknown = [gap for gap in policies.gaps_in("objects", "endpoints") if gap.region in (local.name, remote.name)]
         if views:
             found.add(_check_endpoint_sources(plan, policies, subject, views, pods_known=remote.name not in unread))
         elif _is_admitted_by_sets(plan, policies, local.name, remote.name):
             found.examined += 1
             sources.append((local.name, f"{remote.name} by {NETWORK_SET}"))
-        elif unknown and plan.cni is Cni.CALICO_BGP:  # a policy may select a set that has the pods
+        elif unknown := _network_set_gaps(plan, policies, local.name, remote.name):
             found.gaps += (each for each in gap_findings(unknown) if each not in found.gaps)
         elif local.name not in unread:
             cause = "the policy engine has only local endpoints, so remote pods match no selector"
             observed = "no federation, network set or identities for the remote cluster"
-            found.violations.append(Finding(subject, "remote pods to be selectable by label", observed, cause))
+            found.violations.append(Finding(subject, "remote pods to be selectable by label", observed, cause=cause))
     return conclude(
         expected="every cluster's policy engine can identify the database pods of every other cluster",
         examined=found.examined,
@@ -304,24 +325,34 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
     )
 
 
+def _network_set_gaps(plan: Plan, policies: Policies, local: str, remote: str) -> list[Gap]:
+    """Return the gaps that may hide a Calico policy which selects a network set with the remote pods."""
+    if plan.cni is not Cni.CALICO_BGP:
+        return []
+    return [gap for gap in policies.gaps_in("objects", "endpoints") if gap.region in (local, remote)]
+
+
 def _check_endpoint_sources(
     plan: Plan, policies: Policies, subject: str, views: Sequence[RemoteEndpoints], *, pods_known: bool
 ) -> Findings:
     """Check that a cluster's views of one remote cluster are in sync and list its database pods."""
     found = Findings(examined=len(views))
-    unsynced = [view for view in views if view.in_sync is False]
-    if unsynced:
-        on_nodes = f" on {format_list(view.node for view in unsynced)}" if unsynced[0].node else ""
-        observed = f"{unsynced[0].source}{on_nodes} is not in sync: {unsynced[0].detail or 'no reason reported'}"
-        layer = Layer.CONTROL if unsynced[0].source == FEDERATION else None
-        cause = _CAUSES[unsynced[0].source]
-        found.violations.append(Finding(subject, "to be in sync", observed, cause, layer))
+    if unsynced := [view for view in views if view.in_sync is False]:
+        found.violations.append(_unsynced_finding(subject, unsynced))
         return found
     if pods_known:
         found.violations += _address_findings(plan, policies, views[0].remote, views, subject)
     if all(view.in_sync is None and view.source == FEDERATION for view in views):
         found.gaps.append(Finding(subject, "a federation sync status", views[0].detail or "no status reported"))
     return found
+
+
+def _unsynced_finding(subject: str, unsynced: Sequence[RemoteEndpoints]) -> Finding:
+    first = unsynced[0]
+    on_nodes = f" on {format_list(view.node for view in unsynced)}" if first.node else ""
+    observed = f"{first.source}{on_nodes} is not in sync: {first.detail or 'no reason reported'}"
+    layer = Layer.CONTROL if first.source == FEDERATION else None
+    return Finding(subject, "to be in sync", observed, cause=_CAUSES[first.source], layer=layer)
 
 
 def _is_admitted_by_sets(plan: Plan, policies: Policies, local: str, remote: str) -> bool:
@@ -339,8 +370,8 @@ def _address_findings(
     plan: Plan, policies: Policies, remote: str, views: Iterable[RemoteEndpoints], subject: str
 ) -> list[Finding]:
     """Return violations for missing and stale addresses of remote database pods."""
-    pods = [pod for pod in database_pods(plan, policies) if pod.region == remote and pod.address is not None]
-    others = [pod for pod in policies.endpoints if pod.region == remote and pod not in pods and pod.address is not None]
+    pods = _addressed_in(remote, database_pods(plan, policies))
+    others = [pod for pod in _addressed_in(remote, policies.endpoints) if pod not in pods]
     lacking: defaultdict[tuple[str, str], list[RemoteEndpoints]] = defaultdict(list)
     findings: list[Finding] = []
     for view in _merge_network_sets(views):
@@ -351,6 +382,10 @@ def _address_findings(
         elif view.source == NETWORK_SET:
             findings += _reassigned_addresses(subject, view, others)
     return [*findings, *_missing_addresses(subject, lacking)]
+
+
+def _addressed_in(region: str, pods: Iterable[PolicyEndpoint]) -> list[PolicyEndpoint]:
+    return [pod for pod in pods if pod.region == region and pod.address is not None]
 
 
 def _unlisted_pods(view: RemoteEndpoints, pods: Iterable[PolicyEndpoint]) -> list[PolicyEndpoint]:
