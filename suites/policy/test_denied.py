@@ -52,29 +52,18 @@ def test_undeclared_ports_are_denied(
 
 def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that only the declared ports are open between database pods (NET-POL-007)."""
-    names = [region.name for region in plan.regions]
     predictor = shared_predictor(policies, plan, enforcement.participants)
     excess, unknown = remainder_findings(plan, policies, enforcement, None)
-    senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
-    without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
+    without_listeners = _regions_without_listeners(enforcement)
     scans = scans_from(enforcement, database=True)
     open_ports, scan_gaps = scan_findings(scans, predictor)
-    required: dict[Hashable, str] = {
-        (a, b, protocol): PathRef(
-            f"undeclared {protocol} ports, {DATABASE} pods of " + RegionRef(a), f"{DATABASE} pods of " + RegionRef(b)
-        )
-        for a in names
-        for b in names
-        for protocol in (("TCP",) if b in without_listeners else ("TCP", "UDP"))
-        if a != b
-    }
     return check_denied(
         [flow for flow in _undeclared_flows(plan, enforcement) if flow.between(DATABASE, DATABASE)],
         predictor,
         enforcement,
         expected="only the declared ports are open between database pods",
         key=lambda flow: (flow.source.region, flow.target.region, flow.trial.protocol),
-        required=required,
+        required=_required_between_database_pods(plan, without_listeners),
         gaps=[
             *unknown,
             *probe_gaps(enforcement),
@@ -92,6 +81,25 @@ def check_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     )
 
 
+def _regions_without_listeners(enforcement: Enforcement) -> set[str]:
+    senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
+    return {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
+
+
+def _required_between_database_pods(plan: Plan, without_listeners: set[str]) -> dict[Hashable, str]:
+    """Name the probes that must have run, by (source region, target region, protocol)."""
+    names = [region.name for region in plan.regions]
+    return {
+        (a, b, protocol): PathRef(
+            f"undeclared {protocol} ports, {DATABASE} pods of " + RegionRef(a), f"{DATABASE} pods of " + RegionRef(b)
+        )
+        for a in names
+        for b in names
+        for protocol in (("TCP",) if b in without_listeners else ("TCP", "UDP"))
+        if a != b
+    }
+
+
 @requirement("NET-POL-011", needs=["policy"], refutes_without=["enforcement"])
 def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that ingress to database pods is limited to the declared roles and ports (NET-POL-011)."""
@@ -101,16 +109,7 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
     open_ports, scan_gaps = scan_findings(scans, predictor)
     coverage, scan_remarks = ingress_coverage(scans, enforcement, predictor)
     probes = "probes from pods" if enforcement.gaps_naming(NODE_PROBES_DISABLED) else "probes"
-    names = [region.name for region in plan.regions]
-    required: dict[Hashable, str] = {
-        (a, b, port): PathRef(
-            f"TCP {port}, pods of " + RegionRef(a) + " without a role", f"{DATABASE} pods of " + RegionRef(b)
-        )
-        for a in names
-        for b in names
-        for port in database_of(plan).ports
-        if not _is_open_to_pod_cidr(plan, a, b, port)
-    }
+    required = _required_from_pods_without_role(plan)
     return check_denied(
         [
             flow
@@ -140,6 +139,20 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
             *scan_remarks,
         ],
     )
+
+
+def _required_from_pods_without_role(plan: Plan) -> dict[Hashable, str]:
+    """Name the probes that must have run, by (source region, target region, port)."""
+    names = [region.name for region in plan.regions]
+    return {
+        (a, b, port): PathRef(
+            f"TCP {port}, pods of " + RegionRef(a) + " without a role", f"{DATABASE} pods of " + RegionRef(b)
+        )
+        for a in names
+        for b in names
+        for port in database_of(plan).ports
+        if not _is_open_to_pod_cidr(plan, a, b, port)
+    }
 
 
 @requirement(
