@@ -1,6 +1,5 @@
 """Verify baseline connectivity, and that enforcement follows changed pods and deleted policies (NET-POL)."""
 
-from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import product
@@ -42,7 +41,7 @@ from meshproof.analysis.policy.conformance.observed import (
 from meshproof.analysis.policy.conformance.predicted import PolicyPredictor
 from meshproof.model import disruption
 from meshproof.model.facts import Enforcement, PeerKind, Policies, PolicyRemoval, ProbeMode
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE
 from meshproof.model.verdict import Findings
@@ -95,21 +94,18 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
         (flow for flow in flows if not flow.trial.before_labelling), predictor
     )
     enforced = _check_flows_after_change(plan, enforcement, predictor, after)
-    before = [flow for flow in flows if flow.trial.before_labelling]
-    unlabelled = _check_denial_ends(flow for flow in before if role_of(flow.source) != DATABASE)
-    revoked = _check_access_ends([flow for flow in before if role_of(flow.source) == DATABASE])
+    unlabelled = _check_flows_before_labelling(flows)
     return conclude(
         expected=expected,
         examined=enforced.examined,
         what="new connections to new or relabelled test pods",
         measured=format_counts(f"{flow.port_label} {flow.trial.outcome.value}" for flow in after),
-        violations=[*enforced.violations, *unlabelled.violations, *revoked.violations],
+        violations=[*enforced.violations, *unlabelled.violations],
         gaps=[
             *probe_gaps(enforcement, "participants", "trials", "changes"),
             *unrepresentative,
             *enforced.gaps,
             *unlabelled.gaps,
-            *revoked.gaps,
             *_unprobed_changes(plan, flows, skip_regions=set(unused)),
         ],
         warnings=(
@@ -133,21 +129,33 @@ def _check_flows_after_change(
     inconclusive = []
     for flow in flows:
         intended = is_intended(intent, flow)
-        if flow.result is FlowResult.UNDECIDED:
-            inconclusive.append(flow)
-        elif flow.result is FlowResult.PASSED and intended is False:
+        if flow.result is FlowResult.PASSED and intended is False:
             not_denied.append(flow)
-        elif flow.result is FlowResult.BLOCKED:
-            if intended and paths.is_open(flow):
-                blocked.append(flow)
-            elif intended or (intended is False and flow.uncertainty):
-                inconclusive.append(flow)
+        elif flow.result is FlowResult.BLOCKED and intended and paths.is_open(flow):
+            blocked.append(flow)
+        elif _is_inconclusive(flow, intended):
+            inconclusive.append(flow)
     found = Findings(examined=len(flows) - len(inconclusive))
     for group in group_by_peers(not_denied).values():
         # Lost packets can explain a blocked connection, but not one that passed.
         found.violations.append(replace(not_denied_finding(group, predictor), symptom_of="NET-POL-011"))
     found.violations += map(_blocked_finding, group_by_peers(blocked).values())
     found.gaps += map(inconclusive_finding, group_by_peers(inconclusive).values())
+    return found
+
+
+def _is_inconclusive(flow: ObservedFlow, intended: bool | None) -> bool:
+    """For a flow that is no violation, return whether it also fails to show that policy applies."""
+    if flow.result is FlowResult.BLOCKED:
+        return bool(intended or (intended is False and flow.uncertainty))
+    return flow.result is FlowResult.UNDECIDED
+
+
+def _check_flows_before_labelling(flows: Iterable[ObservedFlow]) -> Findings:
+    """Check that a pod without the database labels is treated like a pod without a role."""
+    before = [flow for flow in flows if flow.trial.before_labelling]
+    found = _check_denial_ends(flow for flow in before if role_of(flow.source) != DATABASE)
+    found.add(_check_access_ends([flow for flow in before if role_of(flow.source) == DATABASE]))
     return found
 
 
@@ -248,39 +256,39 @@ def check_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Ver
     triples = [triple for triple in zip(*stages, strict=True) if not all(map(predictor.denial_at_probe, triple))]
     if stages[0] and not triples and not removal.gaps:
         return not_applicable(expected, f"test pods are isolated without it: {predictor.describe(stages[0][0])}")
-    by_problem: defaultdict[str, list[ObservedFlow]] = defaultdict(list)
-    for before, during, after in triples:
-        by_problem[_problem(predictor, before, during, after)].append(after)
-    reopened = by_problem.pop("", [])
-    blocked = {cause: by_problem.pop(cause, []) for cause in (_STALE, _FILTERED)}
-    probed = {(flow.source.region, flow.target.region) for flow in stages[0]}
-    pairs = product([region.name for region in plan.regions], repeat=2)
+    found = _check_reopening(predictor, triples)
     return conclude(
         expected=expected,
-        examined=len(reopened) + sum(map(len, blocked.values())),
+        examined=found.examined,
         what="connections between test pods",
-        violations=[
-            Finding(
-                flow_subject(group[0]), f"{format_flows(group)} to be open without the policy", "still blocked", cause
-            )
-            for cause, flows in blocked.items()
-            for group in group_by_peers(flows).values()
-        ],
-        gaps=[
-            *gap_findings(removal.gaps),
-            *(
-                Finding(flow_subject(group[0]), f"{format_flows(group)} to be denied, then open", problem)
-                for problem, flows in by_problem.items()
-                for group in group_by_peers(flows).values()
-            ),
-            *(
-                Finding(PathRef(*map(RegionRef, pair)), "to be probed", "not probed")
-                for pair in pairs
-                if pair not in probed
-            ),
-        ],
+        violations=found.violations,
+        gaps=[*gap_findings(removal.gaps), *found.gaps, *_unprobed_region_pairs(plan, stages[0])],
         measured="all denied under the policy and allowed after its deletion",
     )
+
+
+def _check_reopening(predictor: PolicyPredictor, triples: Iterable[Sequence[ObservedFlow]]) -> Findings:
+    """Check each connection's flows before, during and after the policy: it must be denied, then open."""
+    by_problem = grouped((_problem(predictor, before, during, after), after) for before, during, after in triples)
+    found = Findings(examined=len(by_problem.pop("", [])))
+    for cause in (_STALE, _FILTERED):
+        blocked = by_problem.pop(cause, [])
+        found.examined += len(blocked)
+        for group in group_by_peers(blocked).values():
+            expected = f"{format_flows(group)} to be open without the policy"
+            found.violations.append(Finding(flow_subject(group[0]), expected, "still blocked", cause=cause))
+    for problem, flows in by_problem.items():
+        for group in group_by_peers(flows).values():
+            expected = f"{format_flows(group)} to be denied, then open"
+            found.gaps.append(Finding(flow_subject(group[0]), expected, problem))
+    return found
+
+
+def _unprobed_region_pairs(plan: Plan, flows: Iterable[ObservedFlow]) -> Iterator[Finding]:
+    probed = {(flow.source.region, flow.target.region) for flow in flows}
+    for pair in product([region.name for region in plan.regions], repeat=2):
+        if pair not in probed:
+            yield Finding(PathRef(*map(RegionRef, pair)), "to be probed", "not probed")
 
 
 def _problem(predictor: PolicyPredictor, before: ObservedFlow, during: ObservedFlow, after: ObservedFlow) -> str:
