@@ -22,7 +22,7 @@ from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, Po
 from meshproof.analysis.policy.read import ApiObject, snapshot_of
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
-from meshproof.model.facts import Policies, PolicyObject
+from meshproof.model.facts import Admission, Policies, PolicyObject
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DATABASE, regions_by_mesh_name
@@ -112,14 +112,19 @@ def _policies_of_operator(plan: Plan, policies: Policies, snapshot: PolicySnapsh
         for each in policies.objects
         if _is_of_operator(json.loads(each.document))
     }
-    roles = intent_of(plan).roles
-    pods = (*database_pods(plan, policies), *(pod for pod in policies.endpoints if any(map(pod.has_role, roles))))
-    of_roles = {"", *(pod.namespace for pod in pods), *(name for role in roles for name in role.namespaces)}
+    of_roles = _namespaces_of_roles(plan, policies)
     return {
         (each.cluster, each.path)
         for each in snapshot.policies
         if (each.cluster, each.namespace, each.name) in managed and each.namespace not in of_roles
     }
+
+
+def _namespaces_of_roles(plan: Plan, policies: Policies) -> set[str]:
+    """Return the namespaces in which a policy can select a declared role, with "" for global policies."""
+    roles = intent_of(plan).roles
+    pods = (*database_pods(plan, policies), *(pod for pod in policies.endpoints if any(map(pod.has_role, roles))))
+    return {"", *(pod.namespace for pod in pods), *(name for role in roles for name in role.namespaces)}
 
 
 def _is_of_operator(document: Mapping[str, Any]) -> bool:
@@ -139,23 +144,32 @@ def _without_test_copies(plan: Plan, snapshot: PolicySnapshot, unmatched: list[D
 
     A namespaced policy has to be copied there to be tested, and selects nothing between runs.
     """
-    intent = intent_of(plan)
-    namespace = intent.namespace or next(
-        (pod.namespace for pod in snapshot.endpoints if _PROBE_LABEL in pod.labels), None
-    )
+    namespace = _namespace_of_test_pods(plan, snapshot)
     copies = {policy.path for policy in snapshot.policies if policy.namespace == namespace}
     if not (namespace and copies and unmatched):
         return unmatched
+    during_test = _unmatched_with_test_pods(plan, snapshot, namespace)
+    return [
+        *(each for each in unmatched if _split_path(each.rule)[0] not in copies),
+        *(each for each in during_test if _split_path(each.rule)[0] in copies),
+    ]
+
+
+def _namespace_of_test_pods(plan: Plan, snapshot: PolicySnapshot) -> str | None:
+    of_probes = (pod.namespace for pod in snapshot.endpoints if _PROBE_LABEL in pod.labels)
+    return intent_of(plan).namespace or next(of_probes, None)
+
+
+def _unmatched_with_test_pods(plan: Plan, snapshot: PolicySnapshot, namespace: str) -> list[DeadRule]:
+    """Return the rules that match nothing even if each region has a database test pod."""
+    intent = intent_of(plan)
     pods = (
         Endpoint("test pod", EndpointKind.POD, each.pod_cidrs[0][-1], each.name, namespace, labels=labels)
         for each in plan.regions
         for labels in (intent.labels(DATABASE, each.name),)
     )
-    during_test = dead_rules(replace(snapshot, endpoints=(*snapshot.endpoints, *pods)))
-    return [
-        *(each for each in unmatched if _split_path(each.rule)[0] not in copies),
-        *(each for each in during_test if _split_path(each.rule)[0] in copies and each.reason in _UNMATCHED),
-    ]
+    dead = dead_rules(replace(snapshot, endpoints=(*snapshot.endpoints, *pods)))
+    return [each for each in dead if each.reason in _UNMATCHED]
 
 
 def _evaluation_gaps(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule]) -> Iterator[Finding]:
@@ -260,10 +274,7 @@ def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Polici
     namespaces = _known_namespaces(plan, policies) if policies.namespaces and not unread else None
     for peer in peers:
         found.violations += _namespace_violations(peer, namespaces)
-        if peer.values(CLUSTER) is not None:
-            found.violations += _unknown_clusters(plan, peer)
-        elif _relies_on_default(plan, policies, snapshot, peer, peers):
-            found.add(_check_default_cluster(snapshot, peer))
+        found.add(_check_cluster_label(plan, policies, snapshot, peer, peers))
     return conclude(
         expected=expected,
         examined=len(peers),
@@ -295,6 +306,17 @@ def _namespace_violations(peer: _PeerSelector, namespaces: set[str] | None) -> I
         yield Finding(peer.subject, "namespaces that exist in some cluster", guesses)
 
 
+def _check_cluster_label(
+    plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
+) -> Findings:
+    """Check that a selector names known clusters, or does not need to name any."""
+    if peer.values(CLUSTER) is not None:
+        return Findings(violations=list(_unknown_clusters(plan, peer)))
+    if _relies_on_default(plan, policies, snapshot, peer, peers):
+        return _check_default_cluster(snapshot, peer)
+    return Findings()
+
+
 def _unknown_clusters(plan: Plan, peer: _PeerSelector) -> Iterator[Finding]:
     known = sorted(regions_by_mesh_name(plan))
     values = peer.values(CLUSTER)
@@ -322,13 +344,18 @@ def _relies_on_default(
     plan: Plan, policies: Policies, snapshot: PolicySnapshot, peer: _PeerSelector, peers: list[_PeerSelector]
 ) -> bool:
     """Return whether a selector allows the labels of remote database pods that no selector with a cluster allows."""
-    same_section = (each for each in peers if (each.policy.region, each.section) == (peer.policy.region, peer.section))
-    explicit = [each.selector for each in same_section if each.values(CLUSTER) is not None]
+    explicit = _sibling_selectors_with_cluster(peer, peers)
     pods = (pod for each in plan.others(peer.policy.region) for pod in database_endpoints(plan, policies, each.name))
     remote = map(Identities(snapshot).pod_labels, pods)
     return not peer.section.endswith("Deny") and any(
         matches(peer.selector, labels) and not any(matches(each, labels) for each in explicit) for labels in remote
     )
+
+
+def _sibling_selectors_with_cluster(peer: _PeerSelector, peers: list[_PeerSelector]) -> list[Selector]:
+    """Return the selectors of the same region and section that name a cluster."""
+    same_section = (each for each in peers if (each.policy.region, each.section) == (peer.policy.region, peer.section))
+    return [each.selector for each in same_section if each.values(CLUSTER) is not None]
 
 
 def _peers(plan: Plan, policies: Policies) -> Iterator[_PeerSelector]:
@@ -363,31 +390,40 @@ def _selects(item: PolicyObject, spec: Mapping[str, Any], pod: Endpoint, labels:
 @requirement("NET-POL-022", needs=["policy"])
 def test_policies_pass_dry_run(policies: Policies) -> Verdict:
     """Verify that every policy passes a strict server-side dry run (NET-POL-022)."""
-    violations, gaps = [], gap_findings(policies.gaps, "admissions", "objects")
-    # Counted, because a Kubernetes and a Calico NetworkPolicy can have the same name.
-    unchecked = Counter(
-        (item.region, item.kind, item.namespace, item.name) for item in policies.objects if item.kind.endswith("Policy")
-    )
+    found = Findings(gaps=gap_findings(policies.gaps, "admissions", "objects"))
     for admission in policies.admissions:
-        name = f"{admission.namespace}/{admission.name}" if admission.namespace else admission.name
-        subject = ObjectRef(admission.region, f"{admission.kind} {name}")
-        unchecked[admission.region, admission.kind, admission.namespace, admission.name] -= 1
-        if admission.accepted is None:
-            gaps.append(Finding(subject, "a server-side dry run", admission.message or "not run"))
-        elif not admission.accepted:
-            cause = "the manifest is not valid for this API version"
-            violations.append(Finding(subject, "to be accepted", f"rejected: {admission.message}", cause))
-        elif admission.dropped:
-            cause = "the API server silently prunes unknown or misspelt fields"
-            dropped = f"{format_list(admission.dropped)} dropped"
-            violations.append(Finding(subject, "all fields to be preserved", dropped, cause))
-    for region, kind, _, name in unchecked.elements():
-        gaps.append(Finding(ObjectRef(region, f"{kind} {name}"), "a server-side dry run", "not run"))
+        found.add(_check_admission(admission))
+    found.gaps += _policies_without_dry_run(policies)
     return conclude(
         expected="the API accepts every policy object and drops none of its fields",
         examined=sum(admission.accepted is not None for admission in policies.admissions),
         what="policy objects",
         measured=format_counts((each.kind for each in policies.admissions if each.accepted), "accepted"),
-        violations=violations,
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
     )
+
+
+def _check_admission(admission: Admission) -> Findings:
+    name = f"{admission.namespace}/{admission.name}" if admission.namespace else admission.name
+    subject = ObjectRef(admission.region, f"{admission.kind} {name}")
+    if admission.accepted is None:
+        return Findings(gaps=[Finding(subject, "a server-side dry run", admission.message or "not run")])
+    if not admission.accepted:
+        cause = "the manifest is not valid for this API version"
+        return Findings(violations=[Finding(subject, "to be accepted", f"rejected: {admission.message}", cause=cause)])
+    if admission.dropped:
+        cause = "the API server silently prunes unknown or misspelt fields"
+        dropped = f"{format_list(admission.dropped)} dropped"
+        return Findings(violations=[Finding(subject, "all fields to be preserved", dropped, cause=cause)])
+    return Findings()
+
+
+def _policies_without_dry_run(policies: Policies) -> Iterator[Finding]:
+    # Counted, because a Kubernetes and a Calico NetworkPolicy can have the same name.
+    unchecked = Counter(
+        (item.region, item.kind, item.namespace, item.name) for item in policies.objects if item.kind.endswith("Policy")
+    )
+    unchecked.subtract((each.region, each.kind, each.namespace, each.name) for each in policies.admissions)
+    for region, kind, _, name in unchecked.elements():
+        yield Finding(ObjectRef(region, f"{kind} {name}"), "a server-side dry run", "not run")
