@@ -32,9 +32,13 @@ from meshproof.model.facts.outage import Milestone, Outage
 from meshproof.model.facts.workloads import DatabasePod
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.verdict import Findings
 
 Window = tuple[float, float]
 """(from, until) in seconds, monotonic."""
+
+RegionPair = tuple[str, str]
+"""(source, target)."""
 
 DISCONNECT_CLASSES = ("08", "57")
 """The SQLSTATE classes that end a session: connection exception and operator intervention."""
@@ -65,35 +69,36 @@ def test_sessions_survive_routing_restart(plan: Plan, outages: Sequence[Outage])
 def test_healthy_regions_do_not_restart(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify that database pods in healthy regions do not restart during an outage."""
     relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.CONTROL_PLANE, OutageMode.ROUTING))
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
-    examined = 0
-    for outage in complete_outages(relevant, gaps, "before", "after"):
-        after = {(pod.region, pod.name): pod for pod in outage.after}
-        regions_after = {pod.region for pod in outage.after}
+    found = Findings()
+    for outage in complete_outages(relevant, found.gaps, "before", "after"):
         for region in surviving_regions(plan, outage):
-            before = [pod for pod in outage.before if pod.region == region]
-            if not before or region not in regions_after:
-                when = "before" if not before else "after"
-                observed = f"no database pod listed {when} the outage"
-                gaps.append(Finding(outage.about(RegionRef(region)), "database pods", observed))
-                continue
-            for pod in before:
-                examined += 1
-                changed = _describe_restart(pod, after.get((pod.region, pod.name)))
-                if changed:
-                    subject = outage.about("pod " + PodRef(region, pod.name))
-                    cause = "the pod's liveness depends on other regions"
-                    violations.append(Finding(subject, "no restart", changed, cause))
+            found.add(_check_restarts(outage, region))
     return conclude_outages(
         expected="Database pods in healthy regions do not restart during an outage of another region",
         outages=relevant,
-        examined=examined,
-        violations=violations,
-        gaps=gaps,
+        examined=found.examined,
+        violations=found.violations,
+        gaps=found.gaps,
         what="database pods in healthy regions",
         summary=f"no pod restarted in healthy regions during {pluralize(len(relevant), 'outage')}",
     )
+
+
+def _check_restarts(outage: Outage, region: str) -> Findings:
+    """Compare a region's database pods before and after the outage."""
+    before = [pod for pod in outage.before if pod.region == region]
+    after = {pod.name: pod for pod in outage.after if pod.region == region}
+    if not before or not after:
+        when = "before" if not before else "after"
+        observed = f"no database pod listed {when} the outage"
+        return Findings(gaps=[Finding(outage.about(RegionRef(region)), "database pods", observed)])
+    found = Findings(examined=len(before))
+    for pod in before:
+        if changed := _describe_restart(pod, after.get(pod.name)):
+            subject = outage.about("pod " + PodRef(region, pod.name))
+            cause = "the pod's liveness depends on other regions"
+            found.violations.append(Finding(subject, "no restart", changed, cause=cause))
+    return found
 
 
 def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[str, list[str]]) -> Verdict:
@@ -119,12 +124,9 @@ def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, reg
                 else:
                     gaps.append(_unconfirmed(finding, delays))
             gaps += new_gaps or ([] if stall > limit else sample_size_gaps(outage, availability))
-        for found, new_gaps in (
-            _check_sessions(outage, regions[outage.name], delays),
-            _check_paths(outage, limit, delays),
-        ):
-            violations += found
-            gaps += new_gaps
+        for found in (_check_sessions(outage, regions[outage.name], delays), _check_paths(outage, limit, delays)):
+            violations += found.violations
+            gaps += found.gaps
     longest = max(stalls, default=0.0)
     return conclude_outages(
         expected=f"{expected}: no stall above {limit:g} s, no session broken",
@@ -164,30 +166,40 @@ def _unconfirmed(finding: Finding, delays: Sequence[Window]) -> Finding:
     return replace(finding, observed=f"{finding.observed}, but the probes were held up too, for up to {longest:.1f} s")
 
 
-def _check_sessions(
-    outage: Outage, regions: Sequence[str], delays: Sequence[Window]
-) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for sessions that broke during the fault; gaps if a control failed."""
-    injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
+def _check_sessions(outage: Outage, regions: Sequence[str], delays: Sequence[Window]) -> Findings:
+    """Check that no session broke during the fault. A failed control turns a violation into a gap."""
+    found = Findings()
     for region in regions:
-        broken = [
-            operation
-            for work in AccessType
-            for operation in select_operations(outage.operations, region, work)
-            if _is_broken(operation)
-        ]
-        before = [operation for operation in broken if operation.completed < injected]
-        during = [operation for operation in broken if injected <= operation.completed < healing]
-        if during:
-            observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
-            finding = Finding(outage.about("sessions in " + RegionRef(region)), "no broken session", observed)
-            if all(any(op.invoked < end and start < op.completed for start, end in delays) for op in during):
-                gaps.append(_unconfirmed(finding, delays))
-            else:
-                (gaps if before else violations).append(finding)
-    return violations, gaps
+        found.add(_check_region_sessions(outage, region, delays))
+    return found
+
+
+def _check_region_sessions(outage: Outage, region: str, delays: Sequence[Window]) -> Findings:
+    injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
+    broken = _broken_operations(outage, region)
+    during = [operation for operation in broken if injected <= operation.completed < healing]
+    if not during:
+        return Findings()
+    observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
+    finding = Finding(outage.about("sessions in " + RegionRef(region)), "no broken session", observed)
+    if all(_overlaps_delay(operation, delays) for operation in during):
+        return Findings(gaps=[_unconfirmed(finding, delays)])
+    if any(operation.completed < injected for operation in broken):
+        return Findings(gaps=[finding])
+    return Findings(violations=[finding])
+
+
+def _broken_operations(outage: Outage, region: str) -> list[Operation]:
+    return [
+        operation
+        for work in AccessType
+        for operation in select_operations(outage.operations, region, work)
+        if _is_broken(operation)
+    ]
+
+
+def _overlaps_delay(operation: Operation, delays: Sequence[Window]) -> bool:
+    return any(operation.invoked < end and start < operation.completed for start, end in delays)
 
 
 def _is_broken(operation: Operation) -> bool:
@@ -197,23 +209,13 @@ def _is_broken(operation: Operation) -> bool:
     )
 
 
-def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for region pairs that the fault made unreachable for over `limit` seconds."""
+def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> Findings:
+    """Check that the fault made no region pair unreachable for over `limit` seconds."""
     injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
-    successes: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
-    missed: defaultdict[tuple[str, str], int] = defaultdict(int)
-    for sample in sorted(outage.paths, key=lambda sample: sample.at):
-        if sample.answered:
-            successes[sample.source, sample.target].append(sample.at)
-        elif injected <= sample.at < healing:
-            missed[sample.source, sample.target] += 1
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
+    successes, missed = _tally_probes(outage, injected, healing)
+    found = Findings()
     for (source, target), failures in missed.items():
-        times = [at for at in successes[source, target] if at < healing]
-        if not any(at < injected for at in times):
-            continue
-        losses = [loss for loss in pairwise([*times, healing]) if loss[1] >= injected and loss[1] - loss[0] > limit]
+        losses = _long_losses(successes[source, target], injected, healing, limit)
         if losses:
             observed = f"unreachable for {max(end - start for start, end in losses):.1f} s ({failures} probes)"
             finding = Finding(
@@ -222,10 +224,32 @@ def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> tupl
                 observed,
             )
             if any(end - start > limit for loss in losses for start, end in _windows_between(delays, *loss)):
-                violations.append(finding)
+                found.violations.append(finding)
             else:
-                gaps.append(_unconfirmed(finding, delays))
-    return violations, gaps
+                found.gaps.append(_unconfirmed(finding, delays))
+    return found
+
+
+def _tally_probes(
+    outage: Outage, injected: float, healing: float
+) -> tuple[defaultdict[RegionPair, list[float]], dict[RegionPair, int]]:
+    """Return, by region pair, the times of all answered probes and the number of those lost during the fault."""
+    successes: defaultdict[RegionPair, list[float]] = defaultdict(list)
+    missed: defaultdict[RegionPair, int] = defaultdict(int)
+    for sample in sorted(outage.paths, key=lambda sample: sample.at):
+        if sample.answered:
+            successes[sample.source, sample.target].append(sample.at)
+        elif injected <= sample.at < healing:
+            missed[sample.source, sample.target] += 1
+    return successes, missed
+
+
+def _long_losses(successes: Sequence[float], injected: float, healing: float, limit: float) -> list[Window]:
+    """Return the windows of over `limit` seconds without an answer, if the path worked before the fault."""
+    times = [at for at in successes if at < healing]
+    if not any(at < injected for at in times):
+        return []
+    return [(start, end) for start, end in pairwise([*times, healing]) if end >= injected and end - start > limit]
 
 
 def _describe_restart(before: DatabasePod, after: DatabasePod | None) -> str:
