@@ -1,6 +1,7 @@
 """Verify that the database fails over within the RTO when a region is lost, and recovers afterwards (DB-SURV)."""
 
 from collections.abc import Sequence
+from itertools import product
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, gap_findings, not_tested, requirement
 from meshproof.analysis.formation.connections import may_fail_over
@@ -20,7 +21,7 @@ from meshproof.analysis.survival.availability import (
     select_operations,
     unobserved_time,
 )
-from meshproof.analysis.survival.impact import check_user_data, primary_regions
+from meshproof.analysis.survival.impact import UserDataFindings, check_user_data, primary_regions
 from meshproof.analysis.survival.outages import (
     REGION_LOSS_MODES,
     check_durability,
@@ -34,8 +35,8 @@ from meshproof.analysis.survival.outages import (
     untested_regions,
 )
 from meshproof.model.facts.database import COCKROACHDB, POSTGRESQL, Database
-from meshproof.model.facts.operation import OperationResult
-from meshproof.model.facts.outage import Milestone, Outage
+from meshproof.model.facts.operation import Operation, OperationResult
+from meshproof.model.facts.outage import Milestone, Outage, PodTermination
 from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.verdict import Findings, Outcome
@@ -69,17 +70,25 @@ def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], dat
     """Verify the survival goals, and failover within the RTO when the primary region is lost."""
     # PostgreSQL has one primary for all databases, which moves with each failover.
     primaries = primary_regions(database_of(plan), database.goals) if database.engine == COCKROACHDB else []
-    relevant = [
+    relevant = _outages_of_primary(outages, primaries)
+    violations, gaps = _check_goals(plan, database)
+    if outages and not relevant and not violations and all(outage.primary for outage in outages):
+        return not_tested("", "needs an outage of the primary region", opt_in=True)
+    untested = _untested_primaries(primaries, relevant)
+    return _check_downtime(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
+
+
+def _outages_of_primary(outages: Sequence[Outage], primaries: Sequence[str]) -> list[Outage]:
+    return [
         outage
         for outage in select_outages(outages, (*PROCESS_FAILURES, *PARTITIONS), regions=1)
         if outage.regions[0] in (primaries or [outage.primary])
     ]
-    violations, gaps = _check_goals(plan, database)
-    if outages and not relevant and not violations and all(outage.primary for outage in outages):
-        return not_tested("", "needs an outage of the primary region", opt_in=True)
-    lost = {outage.regions[0] for outage in relevant}
-    untested = [f"the loss of the primary region {name} was not tested" for name in primaries if name not in lost]
-    return _check_downtime(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
+
+
+def _untested_primaries(primaries: Sequence[str], outages: Sequence[Outage]) -> list[str]:
+    lost = {outage.regions[0] for outage in outages}
+    return [f"the loss of the primary region {name} was not tested" for name in primaries if name not in lost]
 
 
 _NEEDS_REMOTE_SQL = "needs the SQL port of another region for the client in policy.allow"
@@ -95,47 +104,49 @@ def test_clients_fail_over_to_remote_region(plan: Plan, outages: Sequence[Outage
     relevant = [outage for outage in of_pods if all(may_fail_over(plan, region) for region in outage.regions)]
     if of_pods and not relevant:
         return not_tested("", _NEEDS_REMOTE_SQL, opt_in=True)
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
-    examined = 0
-    for outage in complete_outages(relevant, gaps, "operations"):
-        effective, healing = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
-        for region, work in ((region, work) for region in outage.regions for work in AccessType):
-            operations = select_operations(outage.operations, region, work)
-            attempted = [op for op in operations if effective < op.invoked < healing]
-            acknowledged = [op for op in attempted if op.result is OperationResult.OK and op.completed < healing]
-            before = [op for op in operations if op.result is OperationResult.OK and op.completed < effective]
-            subject, expected = outage.about(f"{work.value} in " + RegionRef(region)), "failover to another region"
-            examined += 1
-            if len(acknowledged) >= MIN_ACKS:
-                continue
-            excused = excused_time(outage, region, effective, healing)
-            if len(before) < MIN_ACKS or len(attempted) < MIN_ACKS:
-                observed = f"{len(before)} acknowledged before the fault, {len(attempted)} attempted during it"
-                gaps.append(Finding(subject, expected, f"too few operations: {observed}"))
-            elif acknowledged or healing - effective - excused < plan.budgets.rto.total_seconds():
-                observed = (
-                    f"too few acknowledgements: {len(acknowledged)}/{len(attempted)} in {healing - effective:.1f} s"
-                )
-                gaps.append(Finding(subject, expected, observed))
-            else:
-                observed = (
-                    f"0/{len(attempted)} acknowledged in {healing - effective:.1f} s ({format_errors(attempted)})"
-                )
-                cause = "the DNS names of remote database pods do not resolve, or network policy denies the traffic"
-                violations.append(Finding(subject, expected, observed, cause))
+    found = Findings()
+    for outage in complete_outages(relevant, found.gaps, "operations"):
+        for region, work in product(outage.regions, AccessType):
+            found.examined += 1
+            found.add(_check_client_failover(plan, outage, region, work))
     return conclude_outages(
         expected="Clients in a region without database pods fail over to another region by DNS name",
         outages=relevant,
-        examined=examined,
-        violations=violations,
-        gaps=gaps,
+        examined=found.examined,
+        violations=found.violations,
+        gaps=found.gaps,
         what="read and write workloads in failed regions",
         summary=f"clients in {format_list(dict.fromkeys(r for outage in relevant for r in outage.regions))} "
-        "failed over "
-        "to other regions",
+        "failed over to other regions",
         warnings=untested_regions(plan, relevant),
     )
+
+
+def _check_client_failover(plan: Plan, outage: Outage, region: str, work: AccessType) -> Findings:
+    """Check that a region's reads or writes were acknowledged while its own database pods were down."""
+    effective, healing = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
+    operations = select_operations(outage.operations, region, work)
+    attempted = [op for op in operations if effective < op.invoked < healing]
+    acknowledged = _count_acknowledged(attempted, until=healing)
+    if acknowledged >= MIN_ACKS:
+        return Findings()
+    subject, expected = outage.about(f"{work.value} in " + RegionRef(region)), "failover to another region"
+    before = _count_acknowledged(operations, until=effective)
+    duration = healing - effective
+    excused = excused_time(outage, region, effective, healing)
+    if before < MIN_ACKS or len(attempted) < MIN_ACKS:
+        observed = f"too few operations: {before} acknowledged before the fault, {len(attempted)} attempted during it"
+        return Findings(gaps=[Finding(subject, expected, observed)])
+    if acknowledged or duration - excused < plan.budgets.rto.total_seconds():
+        observed = f"too few acknowledgements: {acknowledged}/{len(attempted)} in {duration:.1f} s"
+        return Findings(gaps=[Finding(subject, expected, observed)])
+    observed = f"0/{len(attempted)} acknowledged in {duration:.1f} s ({format_errors(attempted)})"
+    cause = "the DNS names of remote database pods do not resolve, or network policy denies the traffic"
+    return Findings(violations=[Finding(subject, expected, observed, cause=cause)])
+
+
+def _count_acknowledged(operations: Sequence[Operation], *, until: float) -> int:
+    return sum(op.result is OperationResult.OK and op.completed < until for op in operations)
 
 
 def _check_downtime(
@@ -148,26 +159,13 @@ def _check_downtime(
 ) -> Verdict:
     """Compare the read and write downtime of every surviving region with the RTO budget."""
     budget = plan.budgets.rto.total_seconds()
-    all_gaps, all_violations = list(gaps), list(violations)
+    found = Findings(violations=list(violations), gaps=list(gaps))
     measurements: dict[Availability, Outage] = {}
-    complete = list(complete_outages(relevant, all_gaps, "operations"))
+    complete = list(complete_outages(relevant, found.gaps, "operations"))
     for outage in complete:
         for availability in measure_regions(outage, surviving_regions(plan, outage)):
             measurements[availability] = outage
-            subject, expected = outage.about(availability.subject), f"an RTO of at most {budget:g} s"
-            if not availability.baseline_acks or not availability.attempted:
-                all_gaps += sample_size_gaps(outage, availability)
-            elif availability.exceeds(budget, outage):
-                suffix = "" if availability.resumed else ", until the fault was healed"
-                observed = f"unavailable for {availability.downtime:.1f} s{suffix}; {format_failed_share([outage])}"
-                all_violations.append(Finding(subject, expected, observed, _SLOW_FAILOVER))
-            elif not availability.resumed and availability.downtime <= budget:
-                observed = (
-                    f"unavailable for {availability.downtime:.1f} s; the fault was healed before the RTO budget expired"
-                )
-                all_gaps.append(Finding(subject, expected, observed))
-            else:
-                all_gaps += sample_size_gaps(outage, availability)
+            found.add(_check_rto(outage, availability, budget))
     user_data = check_user_data(plan, complete)
     service = Findings()
     for outage in complete:
@@ -175,20 +173,39 @@ def _check_downtime(
     summary = ""
     if measurements:
         slowest = max(measurements, key=lambda availability: availability.downtime)
-        canaries = "".join(f", {name} {downtime:.1f} s" for name, downtime in user_data.canaries.items())
-        summary = f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}){canaries}. "
+        summary = f"{_describe_rto(slowest, budget, user_data)}. "
         summary += f"{_describe_rpo(plan, relevant)}; {format_failed_share(complete)}; "
         summary += describe_performance(measurements[slowest])
     return conclude_outages(
         expected=f"When {condition}, the other regions resume reads and writes within the RTO of {budget:g} s",
         outages=relevant,
         examined=len(measurements),
-        violations=all_violations + user_data.violations or service.violations,  # they would repeat an exceeded RTO
-        gaps=all_gaps + user_data.gaps or service.gaps,
+        violations=found.violations + user_data.violations or service.violations,  # they would repeat an exceeded RTO
+        gaps=found.gaps + user_data.gaps or service.gaps,
         what="read and write workloads in surviving regions",
         summary=summary,
         warnings=[*warnings, *(coverage_remarks(plan) if complete else ()), *service.warnings, *user_data.warnings],
     )
+
+
+def _check_rto(outage: Outage, availability: Availability, budget: float) -> Findings:
+    """Compare the downtime of one region's reads or writes with the budget."""
+    subject, expected = outage.about(availability.subject), f"an RTO of at most {budget:g} s"
+    if not availability.baseline_acks or not availability.attempted:
+        return Findings(gaps=sample_size_gaps(outage, availability))
+    if availability.exceeds(budget, outage):
+        suffix = "" if availability.resumed else ", until the fault was healed"
+        observed = f"unavailable for {availability.downtime:.1f} s{suffix}; {format_failed_share([outage])}"
+        return Findings(violations=[Finding(subject, expected, observed, cause=_SLOW_FAILOVER)])
+    if not availability.resumed and availability.downtime <= budget:
+        observed = f"unavailable for {availability.downtime:.1f} s; the fault was healed before the RTO budget expired"
+        return Findings(gaps=[Finding(subject, expected, observed)])
+    return Findings(gaps=sample_size_gaps(outage, availability))
+
+
+def _describe_rto(slowest: Availability, budget: float, user_data: UserDataFindings) -> str:
+    canaries = "".join(f", {name} {downtime:.1f} s" for name, downtime in user_data.canaries.items())
+    return f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}){canaries}"
 
 
 def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
@@ -233,46 +250,60 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
     """Verify that the database is fully replicated within the rejoin budget after healing."""
     limit = plan.budgets.rejoin.total_seconds()
     relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.SHUTDOWN))
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
-    warnings = [f"{outage.name}: {edit}" for outage in relevant for edit in outage.edits]
+    found = Findings(warnings=[f"{outage.name}: {edit}" for outage in relevant for edit in outage.edits])
     times: list[float] = []
-    for outage in complete_outages(relevant, gaps, "operations"):
-        (healed, ended), recovered = outage.times(Milestone.HEALED, Milestone.ENDED), outage.at(Milestone.RECOVERED)
+    for outage in complete_outages(relevant, found.gaps, "operations"):
         read_gaps = gap_findings(outage.gaps, "finals")
-        gaps += read_gaps
-        subject = outage.about(format_list(map(RegionRef, outage.regions)))
-        expected = f"fully replicated within {limit:g} s of healing"
-        unobserved = max(unobserved_time(outage, region.name, healed, recovered or ended) for region in plan.regions)
+        found.gaps += read_gaps
+        found.add(_check_rejoin_time(plan, outage, limit))
+        recovered = outage.at(Milestone.RECOVERED)
         if recovered is None:
-            finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
-            api_gaps = gap_findings(outage.gaps, "after")  # the database's health is read through the API servers
-            gaps += api_gaps
-            (violations if ended - healed - unobserved >= limit and not api_gaps else gaps).append(finding)
             continue
+        (healed,) = outage.times(Milestone.HEALED)
         times.append(recovered - healed)
-        if recovered - healed - unobserved > limit:
-            violations.append(Finding(subject, expected, f"fully replicated after {recovered - healed:.1f} s"))
-        if read_gaps:
-            continue
-        gaps += final_read_gaps(plan, outage)
-        anomalies, _ = history_findings([outage], DIVERGENCE)
-        violations += anomalies
-        gaps += _post_recovery_gaps(outage, recovered)
-        service = check_after_healing(plan, outage)
-        violations += service.violations
-        gaps += service.gaps
-        warnings += _rejoin_stalls(plan, outage) + service.warnings
+        if not read_gaps:
+            found.add(_check_recovered_database(plan, outage, recovered))
     return conclude_outages(
         expected=f"The database is fully replicated within {limit:g} s of healing, without intervention",
         outages=relevant,
         examined=len(times),
-        violations=violations,
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
         what="recoveries",
         summary=f"slowest rejoin {max(times, default=0.0):.1f} s (budget "
         f"{limit:g} s) in {pluralize(len(times), 'outage')}",
-        warnings=warnings,
+        warnings=found.warnings,
+    )
+
+
+def _check_rejoin_time(plan: Plan, outage: Outage, limit: float) -> Findings:
+    """Compare the time from healing to full replication with the limit. Unobserved time does not count."""
+    healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
+    recovered = outage.at(Milestone.RECOVERED)
+    subject = outage.about(format_list(map(RegionRef, outage.regions)))
+    expected = f"fully replicated within {limit:g} s of healing"
+    unobserved = max(unobserved_time(outage, region.name, healed, recovered or ended) for region in plan.regions)
+    if recovered is None:
+        finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
+        api_gaps = gap_findings(outage.gaps, "after")  # the database's health is read through the API servers
+        if ended - healed - unobserved >= limit and not api_gaps:
+            return Findings(violations=[finding])
+        return Findings(gaps=[*api_gaps, finding])
+    if recovered - healed - unobserved > limit:
+        return Findings(violations=[Finding(subject, expected, f"fully replicated after {recovered - healed:.1f} s")])
+    return Findings()
+
+
+def _check_recovered_database(plan: Plan, outage: Outage, recovered: float) -> Findings:
+    """Check that the regions have the same data after the rejoin, and that all serve clients again."""
+    read_gaps = final_read_gaps(plan, outage)
+    divergences, _ = history_findings([outage], DIVERGENCE)
+    recovery_gaps = _post_recovery_gaps(outage, recovered)
+    service = check_after_healing(plan, outage)
+    return Findings(
+        violations=[*divergences, *service.violations],
+        gaps=[*read_gaps, *recovery_gaps, *service.gaps],
+        warnings=_rejoin_stalls(plan, outage) + service.warnings,
     )
 
 
@@ -280,38 +311,44 @@ def test_regions_rejoin_automatically(plan: Plan, outages: Sequence[Outage]) -> 
 def test_graceful_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify that a database pod exits with code 0 within its grace period after SIGTERM."""
     shutdowns = select_outages(outages, (OutageMode.SHUTDOWN,))
-    violations: list[Finding] = []
-    gaps: list[Finding] = []
+    found = Findings()
     ends = [(outage, end) for outage in shutdowns for end in outage.ends]
     for outage in shutdowns:
-        gaps += gap_findings(outage.gaps, "ends")
+        found.gaps += gap_findings(outage.gaps, "ends")
         if not outage.ends:
-            gaps.append(Finding(outage.about(), "a pod termination", "termination not observed"))
+            found.gaps.append(Finding(outage.about(), "a pod termination", "termination not observed"))
     for outage, end in ends:
-        subject = outage.about("pod " + PodRef(end.region, end.pod))
-        expected = f"exit code 0 within its grace period of {end.grace:g} s"
-        if not end.grace:
-            reason = "the pod's terminationGracePeriodSeconds is 0"
-            violations.append(Finding(subject, "a grace period", "killed without a grace period", reason))
-        elif end.exit_code is None or end.seconds is None:
-            observed = "termination not observed" if end.seconds is None else "exit code not observed"
-            gaps.append(Finding(subject, expected, observed))
-        elif end.exit_code or end.seconds > end.grace:
-            cause = "SIGKILL after the grace period" if end.exit_code == 137 or end.seconds > end.grace else None
-            observed = f"exit code {end.exit_code} after {end.seconds:.1f} s"
-            violations.append(Finding(subject, expected, observed, cause))
+        found.add(_check_termination(outage, end))
     return conclude_outages(
         expected="After SIGTERM, a database pod exits with code 0 within its grace period",
         outages=shutdowns,
         examined=len(ends),
-        violations=violations,
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
         what="pod terminations",
         summary=format_list(
             f"{PodRef(end.region, end.pod)} exited 0 after {end.seconds or 0:.1f} s (grace period {end.grace:g} s)"
             for _, end in ends
         ),
     )
+
+
+def _check_termination(outage: Outage, end: PodTermination) -> Findings:
+    subject = outage.about("pod " + PodRef(end.region, end.pod))
+    expected = f"exit code 0 within its grace period of {end.grace:g} s"
+    if not end.grace:
+        reason = "the pod's terminationGracePeriodSeconds is 0"
+        return Findings(violations=[Finding(subject, "a grace period", "killed without a grace period", cause=reason)])
+    if end.seconds is None:
+        return Findings(gaps=[Finding(subject, expected, "termination not observed")])
+    if end.exit_code is None:
+        return Findings(gaps=[Finding(subject, expected, "exit code not observed")])
+    is_late = end.seconds > end.grace
+    if end.exit_code or is_late:
+        cause = "SIGKILL after the grace period" if end.exit_code == 137 or is_late else None
+        observed = f"exit code {end.exit_code} after {end.seconds:.1f} s"
+        return Findings(violations=[Finding(subject, expected, observed, cause=cause)])
+    return Findings()
 
 
 def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
