@@ -66,7 +66,7 @@ def _check_service(plan: Plan, result: WatchResult) -> Verdict:
     found.add(_check_final_health(plan, result))
     not_returned = check_end_state(redundancy)
     remarks = [f"{each.subject}: {each.describe()}" for each in redundancy if each.seconds and not each.worse]
-    downtime = max((each.seconds for each in totals.indicators if each.kind is Kind.AVAILABILITY), default=0.0)
+    downtime = _total_downtime(totals)
     limit = plan.budgets.rto.total_seconds()
     return conclude(
         expected=f"The database is degraded for at most {limit:g} s in total, and ends no worse than it started",
@@ -77,6 +77,11 @@ def _check_service(plan: Plan, result: WatchResult) -> Verdict:
         measured=f"total downtime {downtime:.1f} s, budget {limit:g} s; {totals.slowest.compare(totals.usual)}",
         warnings=[*coverage_remarks(plan), *found.warnings, *remarks],
     )
+
+
+def _total_downtime(totals: Totals) -> float:
+    """Return the seconds of the availability indicator that was down for longest."""
+    return max((each.seconds for each in totals.indicators if each.kind is Kind.AVAILABILITY), default=0.0)
 
 
 def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
