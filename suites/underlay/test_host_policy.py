@@ -66,11 +66,7 @@ def _filters_before_tunnel(snapshot: PolicySnapshot) -> bool:
 def _check_hosts(plan: Plan, inventory: Inventory, snapshot: PolicySnapshot, unread: set[str]) -> Findings:
     """Return one finding for each rule and group of node pairs that it denies."""
     engine = CalicoEngine(snapshot)
-    nodes = [
-        Endpoint(node.name, EndpointKind.NODE, node.internal_ip, node.region, node=node.name)
-        for node in planned_nodes(plan, inventory)
-        if node.internal_ip
-    ]
+    nodes = _node_endpoints(plan, inventory)
     denied: defaultdict[tuple[str, str, str], list[tuple[NodeKey, NodeKey]]] = defaultdict(list)
     for host, direction in product(snapshot.host_endpoints, Direction):
         if host.cluster in unread or _is_exempt(plan, snapshot, host, direction):
@@ -92,6 +88,14 @@ def _check_hosts(plan: Plan, inventory: Inventory, snapshot: PolicySnapshot, unr
     return found
 
 
+def _node_endpoints(plan: Plan, inventory: Inventory) -> list[Endpoint]:
+    return [
+        Endpoint(node.name, EndpointKind.NODE, node.internal_ip, node.region, node=node.name)
+        for node in planned_nodes(plan, inventory)
+        if node.internal_ip
+    ]
+
+
 def _is_exempt(plan: Plan, snapshot: PolicySnapshot, host: HostEndpoint, direction: Direction) -> bool:
     """The eBPF data plane applies no policy to the tunnel of known nodes, and no data plane to a failsafe port."""
     settings = snapshot.options_of(host.cluster).settings
@@ -110,11 +114,14 @@ def _tunnel_flows(plan: Plan, nodes: Sequence[Endpoint], host: HostEndpoint, dir
     if own is None or not _may_carry_tunnel(host, own):
         return
     protocol, port = (Protocol.UDP, plan.tunnel_port) if plan.tunnel_port else (Protocol.IPIP, 0)
+    for peer in _tunnel_peers(plan, nodes, own):
+        source, target = (peer, own) if direction is Direction.INGRESS else (own, peer)
+        yield Flow(source, target, protocol, port)
+
+
+def _tunnel_peers(plan: Plan, nodes: Sequence[Endpoint], own: Endpoint) -> list[Endpoint]:
     tunnelled = {region.name for region in plan.regions if not plan.may_omit_tunnel(own.cluster, region.name)}
-    for peer in nodes:
-        if peer is not own and peer.cluster in tunnelled:
-            source, target = (peer, own) if direction is Direction.INGRESS else (own, peer)
-            yield Flow(source, target, protocol, port)
+    return [peer for peer in nodes if peer is not own and peer.cluster in tunnelled]
 
 
 def _may_carry_tunnel(host: HostEndpoint, node: Endpoint) -> bool:

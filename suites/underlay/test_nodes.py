@@ -76,24 +76,11 @@ PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
 @requirement("NET-UNDR-006")
 def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachability: ReachabilityMatrix) -> Verdict:
     """Verify that nodes of different regions can ping each other's private address (NET-UNDR-006)."""
-    endpoints = reachability.endpoints
-    healthy = {agent.endpoint for agent in reachability.agents if agent.loopback_ok and not agent.error}
-    pings: dict[tuple[NodeKey, NodeKey], tuple[ProbeOutcome, str]] = {}
-    for probe in reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP):
-        source, target = endpoints[probe.source], endpoints[probe.target]
-        # Only the source agent must be healthy: the target's kernel sends the echo reply.
-        outcome = probe.outcome
-        if outcome is not ProbeOutcome.OPEN and probe.source not in healthy:
-            outcome = ProbeOutcome.INCONCLUSIVE
-        pings[(source.region, source.node), (target.region, target.node)] = outcome, probe.detail
+    pings = _ping_results(reachability)
     nodes = [(node.region, node.name) for node in planned_nodes(plan, inventory)]
     pairs = required_pairs(reachability.node_sample, nodes, nodes, pings)
     results = {(a, b): pings.get((a, b)) for a, b in pairs if a[0] != b[0]}
-    failed = [
-        (source, (target, result[0]))
-        for (source, target), result in results.items()
-        if result is not None and result[0] not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
-    ]
+    failed = _unanswered_pings(results)
     with_tcp = _pairs_with_tcp(reachability)
     closed = {(source, target) for source, (target, _) in failed} - with_tcp
     found = Findings(gaps=gap_findings([*inventory.gaps, *reachability.gaps]))
@@ -108,6 +95,28 @@ def test_nodes_ping_across_regions(plan: Plan, inventory: Inventory, reachabilit
         violations=found.violations,
         gaps=found.gaps,
     )
+
+
+def _ping_results(reachability: ReachabilityMatrix) -> dict[NodePair, tuple[ProbeOutcome, str]]:
+    endpoints = reachability.endpoints
+    healthy = {agent.endpoint for agent in reachability.agents if agent.loopback_ok and not agent.error}
+    pings: dict[NodePair, tuple[ProbeOutcome, str]] = {}
+    for probe in reachability.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP):
+        source, target = endpoints[probe.source], endpoints[probe.target]
+        # Only the source agent must be healthy: the target's kernel sends the echo reply.
+        outcome = probe.outcome
+        if outcome is not ProbeOutcome.OPEN and probe.source not in healthy:
+            outcome = ProbeOutcome.INCONCLUSIVE
+        pings[(source.region, source.node), (target.region, target.node)] = outcome, probe.detail
+    return pings
+
+
+def _unanswered_pings(results: Mapping[NodePair, PairResult]) -> list[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]]:
+    return [
+        (source, (target, result[0]))
+        for (source, target), result in results.items()
+        if result is not None and result[0] not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
+    ]
 
 
 def _ping_gaps(
@@ -155,32 +164,35 @@ def test_paths_between_regions_are_private(plan: Plan, underlay: Underlay) -> Ve
     """Verify that no traceroute between regions has a public hop (NET-UNDR-007)."""
     by_pair = grouped(((trace.source.region, trace.target.region), trace) for trace in underlay.traces)
     pairs = [(a.name, b.name) for a, b in plan.ordered_pairs()]
-    public: dict[tuple[str, str], dict[IPv4Address, Traceroute]] = defaultdict(dict)
-    for pair in pairs:
-        for trace in by_pair[pair]:
-            for hop in trace.hops:
-                if hop is not None and not is_private(hop, plan):
-                    public[pair].setdefault(hop, trace)
     traced = {((t.source.region, t.source.node), (t.target.region, t.target.node)) for t in underlay.traces}
     return conclude(
         expected="no responding hop between two regions has a public address",
         examined=sum(trace.reached for pair in pairs for trace in by_pair[pair]),
         what=f"cross-region traceroutes{coverage_note(traced)}",
         measured=format_values((hop for trace in underlay.traces for hop in trace.hops), "hops"),
-        violations=[
-            Finding(
-                PathRef(RegionRef(a), RegionRef(b)),
-                "only private hops",
-                f"public hop {format_list(hops)} (path {_format_trace(next(iter(hops.values())))})",
-                "the route to the remote VPC targets a gateway instead of the peering",
-            )
-            for (a, b), hops in public.items()
-        ],
+        violations=[finding for pair in pairs for finding in _public_hops(plan, pair, by_pair[pair])],
         gaps=[
             *_missing_traces(pairs, by_pair),
             *gap_findings(underlay.gaps, "traces"),
         ],
     )
+
+
+def _public_hops(plan: Plan, regions: tuple[str, str], traces: Iterable[Traceroute]) -> Iterator[Finding]:
+    public: dict[IPv4Address, Traceroute] = {}
+    for trace in traces:
+        for hop in trace.hops:
+            if hop is not None and not is_private(hop, plan):
+                public.setdefault(hop, trace)
+    if public:
+        source, target = regions
+        first_trace = next(iter(public.values()))
+        yield Finding(
+            PathRef(RegionRef(source), RegionRef(target)),
+            "only private hops",
+            f"public hop {format_list(public)} (path {_format_trace(first_trace)})",
+            cause="the route to the remote VPC targets a gateway instead of the peering",
+        )
 
 
 def is_private(address: IPv4Address, plan: Plan) -> bool:
@@ -209,18 +221,10 @@ def test_required_ports_are_unfiltered(
 ) -> Verdict:
     """Verify that the ports that nodes need, within a cluster and between clusters, are unfiltered (NET-UNDR-011)."""
     port_plan = plan_port_probes(plan, inventory)
-    border_nodes = {
-        (node.region, node.name) for region in plan.regions for node in list_border_nodes(plan, inventory, region.name)
-    }
+    border_nodes = _border_nodes(plan, inventory)
     bgp_outcome = _bgp_outcomes(configuration, routing, underlay, border_nodes)
     results = _port_results(port_plan, underlay, border_nodes, bgp_outcome)
-    outcomes = []
-    undecided = {}
-    for connection, result in results.items():
-        if result:
-            outcomes.append((connection.label, result[0]))
-        if not result or result[0] is ProbeOutcome.INCONCLUSIVE:
-            undecided[connection.source, connection.target] = result
+    outcomes = [(connection.label, result[0]) for connection, result in results.items() if result]
     warnings = port_plan.warnings
     if refused := sum(outcome is ProbeOutcome.REFUSED for _, outcome in outcomes):
         warnings.append(f"{refused} of the connections were refused: unfiltered port, but no listener")
@@ -235,11 +239,25 @@ def test_required_ports_are_unfiltered(
             *gap_findings(inventory.gaps),
             *port_plan.gaps,
             *_reflector_gaps(plan, border_nodes),
-            *_pair_gaps(undecided, inventory, "a connection attempt"),
+            *_pair_gaps(_undecided_pairs(results), inventory, "a connection attempt"),
             *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
         ],
         warnings=warnings,
     )
+
+
+def _border_nodes(plan: Plan, inventory: Inventory) -> set[NodeKey]:
+    return {
+        (node.region, node.name) for region in plan.regions for node in list_border_nodes(plan, inventory, region.name)
+    }
+
+
+def _undecided_pairs(results: Mapping["_Connection", PairResult]) -> dict[NodePair, PairResult]:
+    return {
+        (connection.source, connection.target): result
+        for connection, result in results.items()
+        if not result or result[0] is ProbeOutcome.INCONCLUSIVE
+    }
 
 
 _PATH_DOWN = "pod traffic between these nodes is lost too, so the fault is probably not limited to this port"
@@ -264,27 +282,41 @@ def test_pods_reach_the_mesh_control_plane(
     packets leave with the address of its node. Without it, a failure may be hardening that does not affect the node.
     """
     expected = "the port of the mesh control plane is not filtered between nodes"
-    probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
-    controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
-    results = {_Connection.of(each): (each.outcome, each.detail) for each in probes if each.source in controlled}
+    results = _controlled_pod_probes(underlay)
     gaps = gap_findings(underlay.gaps, "pod_port_probes")
     if not results and not gaps:
         return not_tested(expected, "needs a pod that may connect to a remote mesh control plane", opt_in=True)
     violations = list(_filtered_ports(plan, inventory, Routing((), ()), underlay, results))
-    failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
-    dead = find_dead_paths(reachability)
-    if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
-        violations = [_as_symptom_of_pod_traffic(each) for each in violations]
-    elif failed <= dead:
-        violations = [replace(each, cause=_PATH_DOWN, remedy=_PATH_DOWN_REMEDY) for each in violations]
     return conclude(
         expected=expected,
         examined=len(results),
         what="connections from probe pods to the mesh control plane",
         measured=format_groups((connection.label, outcome.value) for connection, (outcome, _) in results.items()),
-        violations=violations,
+        violations=_blame_dead_paths(plan, violations, results, find_dead_paths(reachability)),
         gaps=gaps,
     )
+
+
+def _controlled_pod_probes(underlay: Underlay) -> dict["_Connection", tuple[ProbeOutcome, str]]:
+    """Return the conclusive results of the pods that reach at least one remote mesh control plane."""
+    probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
+    controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
+    return {_Connection.of(each): (each.outcome, each.detail) for each in probes if each.source in controlled}
+
+
+def _blame_dead_paths(
+    plan: Plan,
+    violations: list[Finding],
+    results: Mapping["_Connection", tuple[ProbeOutcome, str]],
+    dead: Collection[NodePair],
+) -> list[Finding]:
+    """Name lost pod traffic as the cause, if it explains every failed connection."""
+    if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
+        return [_as_symptom_of_pod_traffic(each) for each in violations]
+    failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
+    if failed.issubset(dead):
+        return [replace(each, cause=_PATH_DOWN, remedy=_PATH_DOWN_REMEDY) for each in violations]
+    return violations
 
 
 def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collection[NodePair]) -> bool:
@@ -445,42 +477,48 @@ def _pair_gaps(
 @requirement("NET-UNDR-012", may_need=["node-shell"])
 def test_administrator_reaches_ssh_and_api(plan: Plan, underlay: Underlay) -> Verdict:
     """Verify that an administrator can connect to SSH and the Kubernetes API in every region (NET-UNDR-012)."""
-    services = {PortRole.SSH: "SSH", PortRole.API_SERVER: "the Kubernetes API"}
-    if not any(first <= port <= last for first, last in plan.underlay.open_ports for port in PORTS[PortRole.SSH]):
-        del services[PortRole.SSH]
+    services = _administered_services(plan)
     probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.ADMIN and probe.role in services]
-    conclusive = {(probe.region, probe.role) for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE}
-    reasons = {(probe.region, probe.role): probe.detail for probe in probes}
-    not_probed = "not probed" if probes else "no probe ran from an administrator's host"
-    no_ssh = "not probed: needs the ssh section or nodes with public addresses"
     return conclude(
         expected=f"an administrator can connect to {format_list(services.values())} in every region",
         examined=len(probes),
         what="administrator connections",
         measured=format_counts(f"{probe.role.value} {probe.outcome.value}" for probe in probes),
-        violations=[
-            Finding(
-                f"{services[probe.role]} of " + _target_name(probe) + f" ({probe.address}:{probe.port})",
-                "an open port",
-                OUTCOME_TEXT[probe.outcome],
-                "the port has no listener"
-                if probe.outcome is ProbeOutcome.REFUSED
-                else "a security group does not allow the administrator's address, or the return route is missing",
-            )
-            for probe in probes
-            if probe.outcome not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
-        ],
-        gaps=[
-            Finding(
-                ObjectRef(region.name, name),
-                "a probe from an administrator's host",
-                reasons.get((region.name, role), no_ssh if probes and role is PortRole.SSH else not_probed),
-            )
-            for region in plan.regions
-            for role, name in services.items()
-            if (region.name, role) not in conclusive
-        ],
+        violations=_unreachable_services(services, probes),
+        gaps=_unprobed_services(plan, services, probes),
     )
+
+
+def _administered_services(plan: Plan) -> dict[PortRole, str]:
+    """SSH counts only if the plan opens its port."""
+    services = {PortRole.SSH: "SSH", PortRole.API_SERVER: "the Kubernetes API"}
+    if not any(first <= port <= last for first, last in plan.underlay.open_ports for port in PORTS[PortRole.SSH]):
+        del services[PortRole.SSH]
+    return services
+
+
+def _unreachable_services(services: Mapping[PortRole, str], probes: Iterable[ExternalPortProbe]) -> Iterator[Finding]:
+    for probe in probes:
+        if probe.outcome in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE):
+            continue
+        cause = "a security group does not allow the administrator's address, or the return route is missing"
+        if probe.outcome is ProbeOutcome.REFUSED:
+            cause = "the port has no listener"
+        subject = f"{services[probe.role]} of " + _target_name(probe) + f" ({probe.address}:{probe.port})"
+        yield Finding(subject, "an open port", OUTCOME_TEXT[probe.outcome], cause=cause)
+
+
+def _unprobed_services(
+    plan: Plan, services: Mapping[PortRole, str], probes: Sequence[ExternalPortProbe]
+) -> Iterator[Finding]:
+    conclusive = {(probe.region, probe.role) for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE}
+    reasons = {(probe.region, probe.role): probe.detail for probe in probes}
+    not_probed = "not probed" if probes else "no probe ran from an administrator's host"
+    no_ssh = "not probed: needs the ssh section or nodes with public addresses"
+    for region, role in product(plan.regions, services):
+        if (region.name, role) not in conclusive:
+            reason = reasons.get((region.name, role), no_ssh if probes and role is PortRole.SSH else not_probed)
+            yield Finding(ObjectRef(region.name, services[role]), "a probe from an administrator's host", reason)
 
 
 @requirement("NET-UNDR-014", needs=["outside"])
@@ -496,20 +534,23 @@ def test_internal_ports_are_closed_to_internet(underlay: Underlay, networks: Clo
             gaps=gap_findings(networks.gaps),
             measured="no node has a public address",
         )
-    gaps = list(_unconfirmed_addresses(underlay, probes))
-    if not probes:
-        gaps.append(Finding("the internet", "port probes", _unprobed_reason(underlay)))
-    probed = {probe.region for probe in probes}
-    gaps += gap_findings(
-        gap for gap in underlay.gaps if gap in underlay.gaps_in("outside") or gap.region not in {"", *probed}
-    )
     return conclude(
         expected=expected,
         examined=len(probes),
         what="connection attempts from the internet",
         measured=format_values((probe.port for probe in probes), "filtered ports", limit=12),
         violations=_exposed_ports(probes),
-        gaps=gaps,
+        gaps=_internet_probe_gaps(underlay, probes),
+    )
+
+
+def _internet_probe_gaps(underlay: Underlay, probes: Sequence[ExternalPortProbe]) -> Iterator[Finding]:
+    yield from _unconfirmed_addresses(underlay, probes)
+    if not probes:
+        yield Finding("the internet", "port probes", _unprobed_reason(underlay))
+    probed = {probe.region for probe in probes}
+    yield from gap_findings(
+        gap for gap in underlay.gaps if gap in underlay.gaps_in("outside") or gap.region not in {"", *probed}
     )
 
 
@@ -579,34 +620,34 @@ def test_ip_forwarding_is_persistent(plan: Plan, inventory: Inventory, underlay:
         )
         if not forward.persistence_known:
             unreadable.append(key)
-    if unreadable:
-        gaps.append(
-            Finding(
-                describe_nodes(unreadable, inventory),
-                "the boot-time sysctl configuration",
-                "sysctl files could not be read (needs the ssh section)",
-            )
-        )
+    gaps += _unreadable_sysctl_files(unreadable, inventory)
     return conclude(
         expected="IP forwarding is enabled on every node and persists across reboots",
         examined=examined,
         what="nodes",
         measured=format_groups((setting.name, setting.value) for setting in underlay.settings),
-        warnings=[f"{describe_nodes(left_to_cni, inventory)}: only the CNI enables {IP_FORWARD}"]
-        if left_to_cni
-        else [],
-        violations=[
-            Finding(
-                describe_nodes(nodes, inventory) + f": {name}",
-                required,
-                observed,
-                "a runtime change or an OS image default",
-            )
-            for nodes, group in group_by_location(violations)
-            for name, required, observed in group
-        ],
+        warnings=list(_forwarding_remarks(left_to_cni, inventory)),
+        violations=_wrong_sysctls(violations, inventory),
         gaps=gaps,
     )
+
+
+def _unreadable_sysctl_files(nodes: list[NodeKey], inventory: Inventory) -> Iterator[Finding]:
+    if nodes:
+        reason = "sysctl files could not be read (needs the ssh section)"
+        yield Finding(describe_nodes(nodes, inventory), "the boot-time sysctl configuration", reason)
+
+
+def _forwarding_remarks(left_to_cni: list[NodeKey], inventory: Inventory) -> Iterator[str]:
+    if left_to_cni:
+        yield f"{describe_nodes(left_to_cni, inventory)}: only the CNI enables {IP_FORWARD}"
+
+
+def _wrong_sysctls(deviations: list[tuple[NodeKey, tuple[str, str, str]]], inventory: Inventory) -> Iterator[Finding]:
+    for nodes, group in group_by_location(deviations):
+        for name, required, observed in group:
+            subject = describe_nodes(nodes, inventory) + f": {name}"
+            yield Finding(subject, required, observed, cause="a runtime change or an OS image default")
 
 
 def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
@@ -616,9 +657,11 @@ def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> 
     if forward.persistence_known and forward.persistent != "1":
         observed = "not set at boot" if forward.persistent is None else f"set to {forward.persistent} at boot"
         yield IP_FORWARD, "1 after a reboot", observed
-    if bridge is not None and bridge.value not in ("", "1"):
+    if bridge is None:
+        return
+    if bridge.value not in ("", "1"):
         yield BRIDGE_FILTER, "1, or br_netfilter not loaded", bridge.value
-    if bridge is not None and bridge.persistence_known and bridge.persistent not in (None, "1"):
+    if bridge.persistence_known and bridge.persistent not in (None, "1"):
         yield BRIDGE_FILTER, "1 after a reboot", f"set to {bridge.persistent} at boot"
 
 
