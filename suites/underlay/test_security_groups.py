@@ -3,7 +3,7 @@
 These checks cover every address and port. They complement the probes evaluated in `meshproof.analysis.underlay.nodes`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network
 
@@ -185,32 +185,18 @@ def test_security_groups_deny_internet(plan: Plan, inventory: Inventory, node_ne
 def test_security_groups_are_as_planned(plan: Plan, inventory: Inventory, node_networks: CloudNetworks) -> Verdict:
     """Verify that custom rules allow exactly the planned ports, from administrators only (NET-UNDR-013)."""
     attachments, gaps = group_attachments(plan, inventory, node_networks)
-    # A custom deny rule overrides Azure's default rule for VNet traffic, so custom rules may allow that traffic again.
-    internal = flows(
-        cidr for region in plan.regions for cidr in (*region.underlay_cidrs, *natively_routed_cidrs(plan, region))
-    )
     admins, ports = plan.underlay.administrators, plan.underlay.open_ports
     # Without administrator CIDRs, only the ports can be compared.
     planned = union(flows(admins or [ANYWHERE], TCP, port_range) for port_range in ports)
-    violations = []
+    violations: list[Finding] = []
     examined = 0
     for attached in attachments:
         examined += len(ports)
         if admins:
             violations += _denied_planned_ports(attached, planned)
-        for rule in attached.rules:
-            if rule.builtin or not rule.allow:
-                continue
-            examined += 1
-            if extra := flows_of(rule) - planned - internal:
-                violations.append(
-                    Finding(
-                        attached.name + f", rule {rule.name}",
-                        f"to allow only {planned}",
-                        f"allows {extra if admins else format_list(extra.kinds)}",
-                        "the rule allows any source" if ANYWHERE in rule.sources and admins else None,
-                    )
-                )
+        custom = [rule for rule in attached.rules if rule.allow and not rule.builtin]
+        examined += len(custom)
+        violations += _unplanned_rules(plan, attached.name, custom, planned)
     return conclude(
         expected="custom security group rules allow exactly the planned ports, from administrators only",
         examined=examined,
@@ -219,6 +205,22 @@ def test_security_groups_are_as_planned(plan: Plan, inventory: Inventory, node_n
         violations=violations,
         gaps=[*gaps, *_administrator_gaps(plan)],
     )
+
+
+def _unplanned_rules(plan: Plan, groups: str, rules: Sequence[SecurityRule], planned: FlowSet) -> Iterator[Finding]:
+    # A custom deny rule overrides Azure's default rule for VNet traffic, so custom rules may allow that traffic again.
+    internal = flows(
+        cidr for region in plan.regions for cidr in (*region.underlay_cidrs, *natively_routed_cidrs(plan, region))
+    )
+    admins = plan.underlay.administrators
+    for rule in rules:
+        if extra := flows_of(rule) - planned - internal:
+            yield Finding(
+                groups + f", rule {rule.name}",
+                f"to allow only {planned}",
+                f"allows {extra if admins else format_list(extra.kinds)}",
+                cause="the rule allows any source" if ANYWHERE in rule.sources and admins else None,
+            )
 
 
 def _denied_planned_ports(attached: AttachedGroups, planned: FlowSet) -> list[Finding]:
@@ -242,8 +244,7 @@ def test_administration_is_limited_to_known_addresses(
 ) -> Verdict:
     """Verify that SSH and the Kubernetes API are limited to administrator and mesh CIDRs (NET-UNDR-015)."""
     attachments, gaps = group_attachments(plan, inventory, node_networks)
-    admins = plan.underlay.administrators
-    authorized = flows([*mesh_cidrs(plan), AZURE_PLATFORM_CIDR, *admins])
+    authorized = flows([*mesh_cidrs(plan), AZURE_PLATFORM_CIDR, *plan.underlay.administrators])
     external = union(flows([ANYWHERE], TCP, (port, port)) for ports in ADMIN_PORTS.values() for port in ports)
     if any(decision.allowed for attached in attachments for decision in attached.decide(external - authorized)):
         gaps += _administrator_gaps(plan)
@@ -251,26 +252,11 @@ def test_administration_is_limited_to_known_addresses(
     sources: set[IPv4Network] = set()
     for attached in attachments:
         exposed: dict[SecurityRule, list[str]] = {}
-        for service, ports in ADMIN_PORTS.items():
-            for port in ports:
-                for decision in attached.decide(flows([ANYWHERE], TCP, (port, port))):
-                    sources.update(decision.rule.sources if decision.allowed and decision.rule else ())
-                    if (
-                        decision.allowed
-                        and decision.rule
-                        and may_allow_unauthorized(plan, decision.rule)
-                        and decision.flows - authorized
-                    ):
-                        exposed.setdefault(decision.rule, []).append(service)
-        violations += [
-            Finding(
-                attached.name + f", rule {rule.name}",
-                f"{' and '.join(service)} limited to {format_list(admins) or 'administrators'} and the mesh's CIDRs",
-                f"open to {format_list(rule.sources)}",
-                "the rule allows any source" if ANYWHERE in rule.sources else "the source is wider than planned",
-            )
-            for rule, service in exposed.items()
-        ]
+        for service, rule, allowed in _allowed_administration(attached):
+            sources.update(rule.sources)
+            if may_allow_unauthorized(plan, rule) and allowed - authorized:
+                exposed.setdefault(rule, []).append(service)
+        violations += _exposed_administration(plan, attached, exposed)
     return conclude(
         expected="SSH and the Kubernetes API are allowed only from administrator and mesh CIDRs",
         examined=len(attachments) * len(ADMIN_PORTS),
@@ -279,6 +265,28 @@ def test_administration_is_limited_to_known_addresses(
         violations=violations,
         gaps=gaps,
     )
+
+
+def _allowed_administration(attached: AttachedGroups) -> Iterator[tuple[str, SecurityRule, FlowSet]]:
+    """Yield (service, rule, flows) for each rule that allows a port of SSH or the Kubernetes API."""
+    for service, ports in ADMIN_PORTS.items():
+        for port in ports:
+            for decision in attached.decide(flows([ANYWHERE], TCP, (port, port))):
+                if decision.allowed and decision.rule:
+                    yield service, decision.rule, decision.flows
+
+
+def _exposed_administration(
+    plan: Plan, attached: AttachedGroups, exposed: dict[SecurityRule, list[str]]
+) -> Iterator[Finding]:
+    admins = format_list(plan.underlay.administrators) or "administrators"
+    for rule, services in exposed.items():
+        yield Finding(
+            attached.name + f", rule {rule.name}",
+            f"{' and '.join(services)} limited to {admins} and the mesh's CIDRs",
+            f"open to {format_list(rule.sources)}",
+            cause="the rule allows any source" if ANYWHERE in rule.sources else "the source is wider than planned",
+        )
 
 
 def _administrator_gaps(plan: Plan) -> list[Finding]:

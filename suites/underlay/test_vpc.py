@@ -121,16 +121,13 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
     tables, _ = route_tables(plan, node_networks)
     used: set[CloudRoute] = set()
     for region, other in pairs:
-        local = (table for owner, table in tables if owner is region)
-        routes = dict.fromkeys(
-            route for table in local for _, route in _routes_to(plan, node_networks, table, other) if route
-        )
+        local = [table for owner, table in tables if owner is region]
+        routes = _distinct_routes_to(plan, node_networks, local, other)
         used.update(routes)
         subject = "peering of " + RegionRef(region.name) + " with " + RegionRef(other.name) + f" ({region.name} end)"
         expected_end = f"an active connection to {format_list(other.node_cidrs)}"
-        problems = _connection_problems(plan, node_networks, region, other, list(routes))
+        problems = _connection_problems(plan, node_networks, region, other, routes)
         findings.add(subject, expected_end, problems, Correction(SetupStep.PEERINGS))
-    known = {region.name for region in plan.regions}
     return conclude(
         expected=expected,
         examined=len(pairs),
@@ -138,17 +135,28 @@ def test_vpcs_are_connected(plan: Plan, node_networks: CloudNetworks) -> Verdict
         measured=_next_hops(used) if used else "",
         violations=findings.violations,
         gaps=findings.gaps,
-        warnings=[
-            f"{end.region} is peered with an unplanned VPC: {end.name} ({end.state})"
-            for end in node_networks.peerings
-            if end.peer_region not in known
-        ]
-        + [
-            f"{end.region}: allowForwardedTraffic is off on {end.name}, so it admits only addresses of the remote VNet"
-            for end in node_networks.peerings
-            if end.allows_forwarded is False
-        ],
+        warnings=list(_peering_remarks(plan, node_networks.peerings)),
     )
+
+
+def _distinct_routes_to(
+    plan: Plan, networks: CloudNetworks, tables: Iterable[RouteTable], other: RegionPlan
+) -> list[CloudRoute]:
+    routes = (route for table in tables for _, route in _routes_to(plan, networks, table, other) if route)
+    return list(dict.fromkeys(routes))
+
+
+def _peering_remarks(plan: Plan, ends: Sequence[PeeringEnd]) -> Iterator[str]:
+    known = {region.name for region in plan.regions}
+    for end in ends:
+        if end.peer_region not in known:
+            yield f"{end.region} is peered with an unplanned VPC: {end.name} ({end.state})"
+    for end in ends:
+        if end.allows_forwarded is False:
+            yield (
+                f"{end.region}: allowForwardedTraffic is off on {end.name}, "
+                "so it admits only addresses of the remote VNet"
+            )
 
 
 def _connection_problems(
@@ -156,25 +164,38 @@ def _connection_problems(
 ) -> Iterator[PathProblem]:
     """Examine the peering of two VPCs or, if none is active, the gateways that the routes use instead."""
     ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
-    gateways = (RouteTarget.TRANSIT, *(() if ends else OPAQUE_TARGETS))
-    if active := [end for end in ends if end.active]:
-        for end in active:
-            if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
-                yield PathProblem(f"{end.name} connects to {end.peer_network}")
-            options = {"allowVirtualNetworkAccess": end.allows_traffic}
-            if _sends_foreign_addresses(plan, other):
-                options["allowForwardedTraffic"] = end.allows_forwarded
-            for option, allowed in options.items():
-                if allowed is False:
-                    yield PathProblem(f"{option} is off on {end.name}")
-                elif allowed is None and plan.underlay.cloud == "azure":
-                    yield PathProblem(f"{option} of {end.name} is not in the cloud facts", unknown=True)
-    elif indirect := [route for route in routes if route.target in gateways]:
-        for route in indirect:
-            yield from attachment_problems(networks, region.name, route)
-    else:
-        states = format_list(f"{end.name} is {end.state}" for end in ends)
-        yield PathProblem(states or "no peering, and no route to a transit gateway", _inactive_cause(ends))
+    active = [end for end in ends if end.active]
+    for end in active:
+        yield from _peering_problems(plan, end, other)
+    if not active:
+        yield from _gateway_problems(networks, region, ends, routes)
+
+
+def _peering_problems(plan: Plan, end: PeeringEnd, other: RegionPlan) -> Iterator[PathProblem]:
+    """An active peering must lead to the other region's nodes, and admit their traffic."""
+    if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
+        yield PathProblem(f"{end.name} connects to {end.peer_network}")
+    options = {"allowVirtualNetworkAccess": end.allows_traffic}
+    if _sends_foreign_addresses(plan, other):
+        options["allowForwardedTraffic"] = end.allows_forwarded
+    for option, allowed in options.items():
+        if allowed is False:
+            yield PathProblem(f"{option} is off on {end.name}")
+        elif allowed is None and plan.underlay.cloud == "azure":
+            yield PathProblem(f"{option} of {end.name} is not in the cloud facts", unknown=True)
+
+
+def _gateway_problems(
+    networks: CloudNetworks, region: RegionPlan, inactive: list[PeeringEnd], routes: list[CloudRoute]
+) -> Iterator[PathProblem]:
+    """Without an active peering, the routes must use a gateway that is attached."""
+    gateways = (RouteTarget.TRANSIT, *(() if inactive else OPAQUE_TARGETS))
+    indirect = [route for route in routes if route.target in gateways]
+    for route in indirect:
+        yield from attachment_problems(networks, region.name, route)
+    if not indirect:
+        states = format_list(f"{end.name} is {end.state}" for end in inactive)
+        yield PathProblem(states or "no peering, and no route to a transit gateway", _inactive_cause(inactive))
 
 
 def _sends_foreign_addresses(plan: Plan, region: RegionPlan) -> bool:
@@ -239,22 +260,26 @@ def _add_blackhole_routes(findings: _Findings, plan: Plan, region: RegionPlan, t
     """
     remote_cidrs = [cidr for other in plan.others(region.name) for cidr in other.node_cidrs]
     subject = ObjectRef(region.name, f"route table {table.name}")
-    vpc_cidrs = plan.underlay_cidrs
-    cluster_cidrs = [*plan.pod_cidrs, *(each.service_cidr for each in plan.regions)]
     for route in table.routes:
-        if route.target is not RouteTarget.BLACKHOLE:
+        if route.target is not RouteTarget.BLACKHOLE or _is_best_match(table, route, remote_cidrs):
             continue
-        blackholed = [
-            cidr for cidr in vpc_cidrs for _, best in longest_prefix_matches(table.routes, cidr) if best == route
-        ]
-        remote = any(best == route for cidr in remote_cidrs for _, best in longest_prefix_matches(table.routes, cidr))
-        if remote or (route.destination in AZURE_DEFAULT_BLACKHOLES and not blackholed):
+        drops_vpc_traffic = _is_best_match(table, route, plan.underlay_cidrs)
+        if route.destination in AZURE_DEFAULT_BLACKHOLES and not drops_vpc_traffic:
             continue
-        if blackholed or (plan.encapsulation is Encapsulation.NONE and overlaps(cluster_cidrs, route.destination)):
+        if drops_vpc_traffic or _overlaps_unencapsulated_traffic(plan, route):
             cause = "the route's target was deleted"
-            findings.violations.append(Finding(subject, "no blackhole route", describe_route(route), cause))
+            findings.violations.append(Finding(subject, "no blackhole route", describe_route(route), cause=cause))
         else:
             findings.warnings.append(f"{subject}: {describe_route(route)}, which affects no planned address")
+
+
+def _is_best_match(table: RouteTable, route: CloudRoute, cidrs: Iterable[IPv4Network]) -> bool:
+    return any(best == route for cidr in cidrs for _, best in longest_prefix_matches(table.routes, cidr))
+
+
+def _overlaps_unencapsulated_traffic(plan: Plan, route: CloudRoute) -> bool:
+    cluster_cidrs = [*plan.pod_cidrs, *(each.service_cidr for each in plan.regions)]
+    return plan.encapsulation is Encapsulation.NONE and overlaps(cluster_cidrs, route.destination)
 
 
 @requirement("NET-UNDR-016")
@@ -269,12 +294,9 @@ def test_source_dest_check_permits_pod_traffic(
             *_unseen_instances(plan, node_networks),
         ]
     )
-    cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
     for region in plan.regions:
         instances = [instance for instance in node_networks.instances if instance.region == region.name]
-        # Disabled pools count too: they determine the encapsulation of packets sent to their CIDR.
-        pools = [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
-        found.add(_check_source_dest_settings(plan, region, instances, pools))
+        found.add(_check_source_dest_settings(plan, region, instances, _mesh_pools(plan, addressing, region)))
     return conclude(
         expected="the source/destination check is off on every node, or every pool of its cluster always encapsulates",
         examined=found.examined,
@@ -283,6 +305,12 @@ def test_source_dest_check_permits_pod_traffic(
         violations=found.violations,
         gaps=found.gaps,
     )
+
+
+def _mesh_pools(plan: Plan, addressing: Addressing, region: RegionPlan) -> list[AddressPool]:
+    """Disabled pools count too: they determine the encapsulation of packets sent to their CIDR."""
+    cidrs = [cidr for each in plan.regions for cidr in (*each.pod_cidrs, each.service_cidr)]
+    return [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
 
 
 def _check_source_dest_settings(
@@ -300,19 +328,23 @@ def _check_source_dest_settings(
         return found
     if not pools:
         found.gaps.append(Finding(ClusterRef(region.name), "its pools to be observed", "nothing was observed"))
+    found.violations += _dropped_pod_traffic(plan, region, checked, pools)
+    return found
+
+
+def _dropped_pod_traffic(
+    plan: Plan, region: RegionPlan, checked: Sequence[Instance], pools: Sequence[AddressPool]
+) -> Iterator[Finding]:
     unencapsulated = [pool for pool in pools if not _always_encapsulates(plan, pool)]
     # Addresses that the VPC assigned to the instance's interfaces pass the check.
     if unencapsulated and not (plan.vpc_routes_pods and region.allocates_per_pod):
         names = format_list(instance.node or str(instance.address) for instance in checked)
-        found.violations.append(
-            Finding(
-                ObjectRef(region.name, f"source/destination check of {names}"),
-                "off, or every pool always encapsulated",
-                f"on, and {format_list(_describe_mode(pool) for pool in unencapsulated)}",
-                "the cloud drops every packet with a pod address in its outer header",
-            )
+        yield Finding(
+            ObjectRef(region.name, f"source/destination check of {names}"),
+            "off, or every pool always encapsulated",
+            f"on, and {format_list(_describe_mode(pool) for pool in unencapsulated)}",
+            cause="the cloud drops every packet with a pod address in its outer header",
         )
-    return found
 
 
 def _always_encapsulates(plan: Plan, pool: AddressPool) -> bool:
@@ -369,16 +401,8 @@ def check_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
                 continue
             if phase is PeeringPhase.BEFORE:
                 gaps.append(Finding(subject, "a reply to the control ping", "no reply"))
-            elif replied:
-                cause = "traffic bypasses the peering through a gateway or a third region"
-                violations.append(Finding(subject, "no reply", "a reply", cause))
             else:
-                cause = (
-                    "connectivity did not recover after the peering was restored"
-                    if phase is PeeringPhase.AFTER
-                    else "traffic transits the peering of another pair"
-                )
-                violations.append(Finding(subject, "a reply", "no reply", cause))
+                violations.append(_unexpected_ping_result(subject, phase, replied=replied))
     return conclude(
         expected=f"removing the peering of {loss.a} and {loss.b} disconnects only that pair on the underlay",
         examined=len(loss.pings),
@@ -387,3 +411,13 @@ def check_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
         violations=violations,
         gaps=gaps,
     )
+
+
+def _unexpected_ping_result(subject: str, phase: PeeringPhase, *, replied: bool) -> Finding:
+    if replied:
+        cause = "traffic bypasses the peering through a gateway or a third region"
+        return Finding(subject, "no reply", "a reply", cause=cause)
+    cause = "traffic transits the peering of another pair"
+    if phase is PeeringPhase.AFTER:
+        cause = "connectivity did not recover after the peering was restored"
+    return Finding(subject, "a reply", "no reply", cause=cause)
