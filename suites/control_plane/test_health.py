@@ -87,24 +87,9 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
     """Verify that every CNI component is present, healthy and has all replicas ready (MESH-CP-001)."""
     planned = {region.name for region in plan.regions}
     installed = _discount_absent_nodes([item for item in components.components if item.region in planned], inventory)
-    present: defaultdict[str, set[str]] = defaultdict(set)
-    for item in installed:
-        if not item.node:
-            present[item.name].add(item.region)
     observed_regions = {item.region for item in installed}
-    incomplete = {gap.region for gap in components.gaps}
     violations = list(_health_findings(installed, _down_on_live_nodes(components, inventory)))
-    violations += [
-        Finding(
-            f"{name} in " + RegionRef(region),
-            "installed, as in the other clusters",
-            "not found",
-            f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
-        )
-        for name, regions in sorted(present.items())
-        for region in sorted(observed_regions - regions - incomplete)
-        if 2 * len(regions) > len(observed_regions)
-    ]
+    violations += _missing_components(installed, observed_regions, {gap.region for gap in components.gaps})
     return conclude(
         expected="the CNI components are healthy in every cluster",
         examined=len(installed),
@@ -114,14 +99,34 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
         gaps=[
             *gap_findings(components.gaps),
             *missing_region_gaps(plan, observed_regions, "its components"),
-            *(
-                Finding(_subject(item), "a health status", item.message or "no status reported")
-                for item in installed
-                if item.healthy is None and item.ready is None
-            ),
+            *_unknown_health(installed),
         ],
         warnings=list(_release_remarks(plan, installed)),
     )
+
+
+def _missing_components(installed: Sequence[Component], observed: set[str], incomplete: set[str]) -> Iterator[Finding]:
+    """Report the clusters that lack a component which most clusters have."""
+    present: defaultdict[str, set[str]] = defaultdict(set)
+    for item in installed:
+        if not item.node:
+            present[item.name].add(item.region)
+    for name, regions in sorted(present.items()):
+        if 2 * len(regions) <= len(observed):
+            continue
+        for region in sorted(observed - regions - incomplete):
+            yield Finding(
+                f"{name} in " + RegionRef(region),
+                "installed, as in the other clusters",
+                "not found",
+                cause=f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
+            )
+
+
+def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
+    for item in installed:
+        if item.healthy is None and item.ready is None:
+            yield Finding(_subject(item), "a health status", item.message or "no status reported")
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
@@ -144,16 +149,23 @@ def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
         return False
     if item.desired is None or item.ready >= item.desired:
         return False
-    absent = [each for each in inventory.absent_nodes if each.node.region == item.region]
     if item.name not in NEWEST_RELEASES:
-        return item.ready + sum(each.unready_components.count(item.name) for each in absent) == item.desired
+        return item.ready + _replicas_on_absent_nodes(item, inventory) == item.desired
     # A DaemonSet's status can still count a deleted node, even one to which no pod was bound.
-    nodes = [node for node in inventory.running_nodes if node.region == item.region]
-    pods = [pod for pod in inventory.pods if pod.region == item.region]
-    agents = [pod for pod in pods if ("k8s-app", item.name) in pod.labels]
-    served = {pod.node for pod in agents if pod.ready}
-    verified = {node.name for node in inventory.nodes if node.region == item.region}
-    return bool(verified) and verified <= served and item.ready >= len(nodes)
+    running = sum(node.region == item.region for node in inventory.running_nodes)
+    return _is_ready_on_every_node(item, inventory) and item.ready >= running
+
+
+def _replicas_on_absent_nodes(item: Component, inventory: Inventory) -> int:
+    absent = [each for each in inventory.absent_nodes if each.node.region == item.region]
+    return sum(each.unready_components.count(item.name) for each in absent)
+
+
+def _is_ready_on_every_node(daemon_set: Component, inventory: Inventory) -> bool:
+    pods = [pod for pod in inventory.pods if pod.region == daemon_set.region]
+    served = {pod.node for pod in pods if ("k8s-app", daemon_set.name) in pod.labels and pod.ready}
+    verified = {node.name for node in inventory.nodes if node.region == daemon_set.region}
+    return bool(verified) and verified <= served
 
 
 def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Down]:
@@ -165,21 +177,31 @@ def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Do
 
 def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> Iterator[Finding]:
     """Yield the problems of workloads and agents, and then those that the operator reports about them."""
-    forwarding = {item.region for item in components if item.name == "calico-node"}
-    forwarding -= {item.region for item in components if item.name in CALICO_DATA_PATH and _health_problem(item)}
+    forwarding = _regions_with_healthy_calico(components)
     for item in sorted(components, key=lambda item: item.name.startswith("tigerastatus/")):
         problem = _health_problem(item)
         if problem is None:
             continue
         if item.name == KVSTORE and item.is_missing:
             problem = _without_api_server(problem, components)
-        own = [each for each in down if (each.region, each.workload) == (item.region, item.name) and not item.node]
-        for finding in [_down_component(item, each) for each in own] or [problem]:
+        for finding in _down_replicas(item, down) or [problem]:
             if item.region in forwarding and finding.layer is not Layer.SESSION:
                 # Calico's other components program no route, and need the pod network themselves.
                 yield replace(finding, effects=CONTROLLER_EFFECTS, symptom_of="NET-POD-006")
             else:
                 yield finding
+
+
+def _regions_with_healthy_calico(components: Sequence[Component]) -> set[str]:
+    """Return the regions in which Calico's data path runs without a problem."""
+    installed = {item.region for item in components if item.name == "calico-node"}
+    return installed - {item.region for item in components if item.name in CALICO_DATA_PATH and _health_problem(item)}
+
+
+def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
+    if item.node:
+        return []
+    return [_down_component(item, each) for each in down if (each.region, each.workload) == (item.region, item.name)]
 
 
 def _without_api_server(finding: Finding, components: Sequence[Component]) -> Finding:
@@ -232,31 +254,14 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
     datapaths = [item for item in components.datapaths if item.region in planned]
     settings = Counter(_describe_datapath(item) for item in datapaths)
     prevailing = max(settings, key=lambda setting: (settings[setting], setting), default="")
-    outliers: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
-    for item in datapaths:
-        if _describe_datapath(item) != prevailing:
-            outliers[_describe_datapath(item)].append((item.region, item.node))
     observed = {(item.region, item.node) for item in datapaths}
     versions, remarks, unknown = _compare_versions(plan, components)
-    port = unplanned_tunnel_port(plan, (item for item in datapaths if item.encapsulation == plan.encapsulation.value))
     return conclude(
         expected=f"all nodes use the same datapath{f' ({prevailing})' if prevailing else ''} and compatible versions",
         examined=len(datapaths),
         what="node datapaths",
         measured=prevailing,
-        violations=[
-            *(
-                Finding(
-                    describe_nodes(nodes, inventory),
-                    f"{prevailing}, as on {settings[prevailing]} of {len(datapaths)} nodes",
-                    setting,
-                    "nodes with different tunnel settings cannot decapsulate each other's packets",
-                    setting=port if port and port.region in dict(nodes) else None,
-                )
-                for setting, nodes in sorted(outliers.items())
-            ),
-            *versions,
-        ],
+        violations=[*_deviating_datapaths(plan, inventory, datapaths, prevailing), *versions],
         gaps=[
             *gap_findings(inventory.gaps),
             *missing_node_gaps(planned_nodes(plan, inventory), observed, "its datapath settings", components.gaps),
@@ -266,46 +271,32 @@ def test_datapaths_match(plan: Plan, inventory: Inventory, components: Component
     )
 
 
+def _deviating_datapaths(
+    plan: Plan, inventory: Inventory, datapaths: Sequence[Datapath], prevailing: str
+) -> Iterator[Finding]:
+    nodes_by_setting: defaultdict[str, list[NodeKey]] = defaultdict(list)
+    for item in datapaths:
+        nodes_by_setting[_describe_datapath(item)].append((item.region, item.node))
+    conforming = nodes_by_setting.pop(prevailing, [])
+    port = unplanned_tunnel_port(plan, (item for item in datapaths if item.encapsulation == plan.encapsulation.value))
+    for setting, nodes in sorted(nodes_by_setting.items()):
+        yield Finding(
+            describe_nodes(nodes, inventory),
+            f"{prevailing}, as on {len(conforming)} of {len(datapaths)} nodes",
+            setting,
+            cause="nodes with different tunnel settings cannot decapsulate each other's packets",
+            setting=port if port and port.region in dict(nodes) else None,
+        )
+
+
 @requirement("MESH-CP-017")
 def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that no node has interfaces, pods or settings of a second CNI plugin (MESH-CP-017)."""
     nodes = planned_nodes(plan, inventory)
     observed = {(item.region, item.node): item for item in components.datapaths}
-    violations = [
-        Finding(
-            "node " + qualify_name(key),
-            "no interfaces of another CNI plugin",
-            format_list(item.foreign_devices),
-            "another CNI plugin is running, or left its interfaces behind",
-        )
-        for key, item in sorted(observed.items())
-        if item.foreign_devices
-    ]
-    violations += [
-        Finding(
-            f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node or "no node"),
-            "no other CNI plugin",
-            f"a pod of {plugin}",
-            "two CNI plugins allocate addresses and install routes on the same node",
-        )
-        for pod in inventory.pods
-        if (plugin := cni_plugin_of(pod)) is not None
-        and (plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != PLUGIN_NAMES[plan.cni])
-    ]
+    violations = [*_foreign_interfaces(observed), *_foreign_cni_pods(plan, inventory)]
     for node in nodes:
-        flannel = [name for name, _ in node.annotations if name.startswith(FLANNEL_ANNOTATION)]
-        arguments = dict(node.annotations).get(K3S_ARGUMENTS, "")
-        missing_flags = [(problem, flag) for pattern, problem, flag in K3S_REQUIRED if not pattern.search(arguments)]
-        subject = "node " + NodeRef(node.region, node.name)
-        if flannel:
-            violations.append(
-                Finding(subject, "no Flannel annotation", f"annotation {flannel[0]}", "Flannel is running")
-            )
-        if '"server"' in arguments:
-            violations += [
-                Finding(subject, f"started with {flag}", problem, "k3s was installed with its default CNI")
-                for problem, flag in missing_flags
-            ]
+        violations += _default_cni_settings(node)
     examined = {(node.region, node.name) for node in nodes}
     measured = "no pod or annotation of another plugin"
     if not components.configured_only:
@@ -324,6 +315,46 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
         ],
         warnings=unread_interfaces(components),
     )
+
+
+def _foreign_interfaces(datapaths: Mapping[NodeKey, Datapath]) -> Iterator[Finding]:
+    for key, item in sorted(datapaths.items()):
+        if item.foreign_devices:
+            yield Finding(
+                "node " + qualify_name(key),
+                "no interfaces of another CNI plugin",
+                format_list(item.foreign_devices),
+                cause="another CNI plugin is running, or left its interfaces behind",
+            )
+
+
+def _foreign_cni_pods(plan: Plan, inventory: Inventory) -> Iterator[Finding]:
+    for pod in inventory.pods:
+        plugin = cni_plugin_of(pod)
+        if plugin is None:
+            continue
+        conflicts = plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != PLUGIN_NAMES[plan.cni]
+        if conflicts:
+            yield Finding(
+                f"pod {pod.namespace}/{pod.name} on " + NodeRef(pod.region, pod.node or "no node"),
+                "no other CNI plugin",
+                f"a pod of {plugin}",
+                cause="two CNI plugins allocate addresses and install routes on the same node",
+            )
+
+
+def _default_cni_settings(node: Node) -> Iterator[Finding]:
+    """Report Flannel's annotations, and the flags that a k3s server lacks to disable its own CNI."""
+    subject = "node " + NodeRef(node.region, node.name)
+    flannel = [name for name, _ in node.annotations if name.startswith(FLANNEL_ANNOTATION)]
+    if flannel:
+        yield Finding(subject, "no Flannel annotation", f"annotation {flannel[0]}", cause="Flannel is running")
+    arguments = dict(node.annotations).get(K3S_ARGUMENTS, "")
+    if '"server"' not in arguments:
+        return
+    for pattern, problem, flag in K3S_REQUIRED:
+        if not pattern.search(arguments):
+            yield Finding(subject, f"started with {flag}", problem, cause="k3s was installed with its default CNI")
 
 
 def _subject(item: Component) -> str:
@@ -407,14 +438,7 @@ def test_all_sessions_are_established(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify that every BGP session is declared and Established, and warn of missing passwords (MESH-CP-015)."""
-    planned = {region.name for region in plan.regions}
-    absent = {each.node.internal_ip for each in inventory.absent_nodes if each.node.internal_ip}
-    absent -= {node.internal_ip for node in inventory.running_nodes}  # a successor may have the same address
-    sessions = []
-    for session in routing.sessions:
-        is_down_with_absent_peer = not session.established and session.peer_address in absent
-        if session.region in planned and not is_down_with_absent_peer:
-            sessions.append(session)
+    sessions = list(_expected_sessions(plan, inventory, routing))
     nodes = {(node.region, node.name): node for node in planned_nodes(plan, inventory)}
     observed = {(session.region, session.node) for session in sessions}
     unauthenticated = Counter(peering.region for peering in configuration.peerings if not peering.authenticated)
@@ -434,6 +458,17 @@ def test_all_sessions_are_established(
             for region, number in sorted(unauthenticated.items())
         ],
     )
+
+
+def _expected_sessions(plan: Plan, inventory: Inventory, routing: Routing) -> Iterator[BgpSession]:
+    """Yield the sessions of the planned regions, except those that are down because their peer is absent."""
+    planned = {region.name for region in plan.regions}
+    absent = {each.node.internal_ip for each in inventory.absent_nodes if each.node.internal_ip}
+    absent -= {node.internal_ip for node in inventory.running_nodes}  # a successor may have the same address
+    for session in routing.sessions:
+        is_down_with_absent_peer = not session.established and session.peer_address in absent
+        if session.region in planned and not is_down_with_absent_peer:
+            yield session
 
 
 def _unknown_peer(plan: Plan, inventory: Inventory, session: BgpSession) -> str:
@@ -545,14 +580,24 @@ def _check_health_probes(
                 failure = qualify_name(node), reachable is not None
                 deviations += product(others, [failure])
                 details.setdefault(failure, detail)
+    found.violations += _unreached_nodes(deviations, details, inventory)
+    found.gaps += _pending_probes(pending, inventory)
+    return found
+
+
+def _unreached_nodes(
+    deviations: list[tuple[NodeKey, tuple[str, bool]]], details: Mapping[tuple[str, bool], str], inventory: Inventory
+) -> Iterator[Finding]:
     for agents, failures in group_by_location(deviations):
         for target, probed in failures:
             path = PathRef(describe_nodes(agents, inventory), target)
-            found.violations.append(_unreached_node(path, details[target, probed], probed=probed))
+            yield _unreached_node(path, details[target, probed], probed=probed)
+
+
+def _pending_probes(pending: Mapping[str, list[tuple[NodeKey, NodeKey]]], inventory: Inventory) -> Iterator[Finding]:
     for reason, pairs in sorted(pending.items()):
         for agents, targets in group_by_location(pairs):
-            found.gaps.append(Finding(describe_node_path(agents, targets, inventory), "a current probe result", reason))
-    return found
+            yield Finding(describe_node_path(agents, targets, inventory), "a current probe result", reason)
 
 
 def _unreached_node(path: str, detail: str, *, probed: bool) -> Finding:
