@@ -4,7 +4,7 @@ The datastore is what remote clusters read: the Cluster Mesh kvstore (Cilium) or
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
@@ -23,7 +23,7 @@ from meshproof.model.facts.findings import gap_findings
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list, grouped, missing_region_gaps, pluralize
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Cni, Plan, mesh_name, regions_by_mesh_name
+from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested
 from meshproof.suites import skips
@@ -48,7 +48,6 @@ _NO_EMBEDDED_ETCD = skips.not_applicable_if(
 @requirement("MESH-CP-003")
 def test_datastores_hold_local_state(plan: Plan, federation: Federation) -> Verdict:
     """Verify that every datastore holds its own cluster's state, and remote state only as a cache (MESH-CP-003)."""
-    regions = regions_by_mesh_name(plan)
     entries: defaultdict[str, Counter[str]] = defaultdict(Counter)
     kinds: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     for content in federation.contents:
@@ -56,39 +55,44 @@ def test_datastores_hold_local_state(plan: Plan, federation: Federation) -> Verd
             entries[content.region][content.owner] += content.entries
             kinds[content.region, content.owner].add(content.kind)
     observed = {content.region for content in federation.contents}
+    regions = [region for region in plan.regions if region.name in observed]
     violations: list[Finding] = []
-    for region in plan.regions:
-        if region.name not in observed:
-            continue
-        local_name = mesh_name(region)
-        if not entries[region.name][local_name]:
-            violations.append(
-                Finding(
-                    "datastore of " + RegionRef(region.name),
-                    f"entries of {local_name}",
-                    "no entries of its own cluster",
-                    "its nodes and endpoints are not exported, or are exported under another cluster name",
-                )
-            )
-        violations += [
-            Finding(
-                "datastore of " + RegionRef(region.name),
-                f"entries of {local_name} only",
-                f"{number} of {owner} ({format_list(sorted(kinds[region.name, owner]))})"
-                + ("" if owner in regions else did_you_mean(owner, regions)),
-                "two clusters share a datastore or a cluster name",
-            )
-            for owner, number in sorted(entries[region.name].items())
-            if owner != local_name and number
-        ]
+    for region in regions:
+        violations += _missing_local_entries(region, entries[region.name])
+        violations += _foreign_entries(plan, region, entries[region.name], kinds)
     return conclude(
         expected="every datastore holds the state of its own cluster only",
-        examined=len([region for region in plan.regions if region.name in observed]),
+        examined=len(regions),
         what="datastores",
         measured=format_groups((name, f"{owners.total()} entries") for name, owners in entries.items()),
         violations=violations,
         gaps=gap_findings(federation.gaps, "contents") + missing_region_gaps(plan, observed, "its datastore contents"),
     )
+
+
+def _missing_local_entries(region: RegionPlan, entries: Counter[str]) -> Iterator[Finding]:
+    if not entries[mesh_name(region)]:
+        yield Finding(
+            "datastore of " + RegionRef(region.name),
+            f"entries of {mesh_name(region)}",
+            "no entries of its own cluster",
+            cause="its nodes and endpoints are not exported, or are exported under another cluster name",
+        )
+
+
+def _foreign_entries(
+    plan: Plan, region: RegionPlan, entries: Counter[str], kinds: Mapping[tuple[str, str], set[str]]
+) -> Iterator[Finding]:
+    planned, local_name = regions_by_mesh_name(plan), mesh_name(region)
+    for owner, number in sorted(entries.items()):
+        if owner != local_name and number:
+            suggestion = "" if owner in planned else did_you_mean(owner, planned)
+            yield Finding(
+                "datastore of " + RegionRef(region.name),
+                f"entries of {local_name} only",
+                f"{number} of {owner} ({format_list(sorted(kinds[region.name, owner]))})" + suggestion,
+                cause="two clusters share a datastore or a cluster name",
+            )
 
 
 @requirement("MESH-CP-004")
@@ -107,30 +111,8 @@ def test_remote_access_is_read_only(plan: Plan, federation: Federation) -> Verdi
         read = trials.get((source.name, target.name, AccessKind.READ))
         write = trials.get((source.name, target.name, AccessKind.WRITE))
         examined += read is not None and write is not None
-        if read is not None and read.allowed is False:
-            violations.append(
-                Finding(
-                    subject,
-                    "read allowed",
-                    f"read denied{_detail_suffix(read)}",
-                    "the remote user lacks its role",
-                    symptom_of="MESH-CP-008",
-                )
-            )
-        if write is not None and write.allowed:
-            violations.append(
-                Finding(
-                    subject,
-                    "write denied",
-                    f"write allowed{_detail_suffix(write)}",
-                    "the remote user's role has write permissions",
-                )
-            )
-        gaps += [
-            Finding(subject, f"a conclusive {access.value} attempt", trial.detail if trial else "not attempted")
-            for access, trial in ((AccessKind.READ, read), (AccessKind.WRITE, write))
-            if trial is None or trial.allowed is None
-        ]
+        violations += _wrong_permissions(subject, read, write)
+        gaps += _inconclusive_access(subject, read, write)
     return conclude(
         expected="every cluster has read-only access to all remote datastores",
         examined=examined,
@@ -139,6 +121,21 @@ def test_remote_access_is_read_only(plan: Plan, federation: Federation) -> Verdi
         violations=violations,
         gaps=gaps,
     )
+
+
+def _wrong_permissions(subject: str, read: AccessTrial | None, write: AccessTrial | None) -> Iterator[Finding]:
+    if read is not None and read.allowed is False:
+        observed, cause = f"read denied{_detail_suffix(read)}", "the remote user lacks its role"
+        yield Finding(subject, "read allowed", observed, cause=cause, symptom_of="MESH-CP-008")
+    if write is not None and write.allowed:
+        observed, cause = f"write allowed{_detail_suffix(write)}", "the remote user's role has write permissions"
+        yield Finding(subject, "write denied", observed, cause=cause)
+
+
+def _inconclusive_access(subject: str, read: AccessTrial | None, write: AccessTrial | None) -> Iterator[Finding]:
+    for access, trial in ((AccessKind.READ, read), (AccessKind.WRITE, write)):
+        if trial is None or trial.allowed is None:
+            yield Finding(subject, f"a conclusive {access.value} attempt", trial.detail if trial else "not attempted")
 
 
 @requirement("MESH-CP-005", may_need=["node-probes"])
@@ -171,52 +168,61 @@ def _check_rejected(subject: str, trials: Sequence[AccessTrial], control_passed:
         return Findings(gaps=[Finding(subject, "a connection attempt", "not attempted")])
     accepted = [trial for trial in trials if trial.allowed]
     if accepted:
-        sources = format_list(sorted({trial.tried_from for trial in accepted}))
-        observed = f"accepted from {sources}{_detail_suffix(accepted[0])}"
-        cause = "any client that reaches the port can read or modify the cluster's state"
-        return Findings(examined=1, violations=[Finding(subject, "rejected", observed, cause)])
+        return Findings(examined=1, violations=[_accepted_client(subject, accepted)])
     for trial in trials:
         if trial.allowed is False and (trial.region, trial.tried_from) in control_passed:
             return Findings(examined=1)
+    return Findings(gaps=[_unproven_rejection(subject, trials)])
+
+
+def _accepted_client(subject: str, accepted: Sequence[AccessTrial]) -> Finding:
+    sources = format_list(sorted({trial.tried_from for trial in accepted}))
+    observed = f"accepted from {sources}{_detail_suffix(accepted[0])}"
+    cause = "any client that reaches the port can read or modify the cluster's state"
+    return Finding(subject, "rejected", observed, cause=cause)
+
+
+def _unproven_rejection(subject: str, trials: Sequence[AccessTrial]) -> Finding:
     reason = next((trial.detail for trial in trials if trial.allowed is None and trial.detail), "")
     observed = reason or "the control failed: valid credentials were not accepted from the same region"
-    return Findings(gaps=[Finding(subject, "rejected, while valid credentials are accepted", observed)])
+    return Finding(subject, "rejected, while valid credentials are accepted", observed)
 
 
 @requirement("MESH-CP-006", needs=["cilium-agents"], may_need=["node-probes"])
 def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     """Verify every datastore's certificate with each remote cluster's CAs and host name (MESH-CP-006)."""
     certificates = {(item.seen_from, item.region): item for item in federation.certificates}
-    violations: list[Finding] = []
-    gaps = gap_findings(federation.gaps, "certificates")
-    examined = 0
+    found = Findings(gaps=gap_findings(federation.gaps, "certificates"))
     for source, target in plan.ordered_pairs():
-        subject = PathRef(RegionRef(source.name), "datastore of " + RegionRef(target.name))
-        certificate = certificates.get((source.name, target.name))
-        if certificate is None or certificate.verified is None:
-            problem = certificate.problem if certificate else ""
-            gaps.append(Finding(subject, "a server certificate to verify", problem or "none was observed"))
-            continue
-        examined += 1
-        if not certificate.verified:
-            violations.append(
-                Finding(
-                    subject + f" ({certificate.host})",
-                    f"a certificate valid for {certificate.host} from a CA that {source.name} trusts",
-                    f"{certificate.problem or 'verification failed'}; valid for "
-                    f"{format_list(certificate.names) or 'no name'}, issued by {certificate.issuer or 'an unknown CA'}",
-                    _verification_cause(certificate),
-                )
-            )
+        found.add(_check_verified(source.name, target.name, certificates.get((source.name, target.name))))
+    found.violations += _invalid_dates(plan, (each for each in certificates.values() if each.verified))
     return conclude(
         expected="remote clusters can verify every datastore's certificate for the configured host name",
-        examined=examined,
+        examined=found.examined,
         what="server certificate verifications",
         measured=format_values(f"{c.host} until {c.not_after or 'an unknown date'}" for c in certificates.values()),
-        violations=[*violations, *_invalid_dates(plan, (each for each in certificates.values() if each.verified))],
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
         warnings=_renewal_remarks(plan, federation.certificates),
     )
+
+
+def _check_verified(source: str, target: str, certificate: DatastoreCertificate | None) -> Findings:
+    """Check the certificate that the datastore of one region presents to another."""
+    subject = PathRef(RegionRef(source), "datastore of " + RegionRef(target))
+    if certificate is None or certificate.verified is None:
+        problem = certificate.problem if certificate else ""
+        return Findings(gaps=[Finding(subject, "a server certificate to verify", problem or "none was observed")])
+    if certificate.verified:
+        return Findings(examined=1)
+    violation = Finding(
+        subject + f" ({certificate.host})",
+        f"a certificate valid for {certificate.host} from a CA that {source} trusts",
+        f"{certificate.problem or 'verification failed'}; valid for "
+        f"{format_list(certificate.names) or 'no name'}, issued by {certificate.issuer or 'an unknown CA'}",
+        cause=_verification_cause(certificate),
+    )
+    return Findings(examined=1, violations=[violation])
 
 
 @requirement("MESH-CP-006", needs=["cilium"], supplementary=True, skip_if=[skips.agents_are_queried])

@@ -2,7 +2,7 @@
 
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, Subject, not_tested, requirement
@@ -17,6 +17,7 @@ from meshproof.analysis.cni_state import (
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import (
+    DatastoreProbe,
     Federation,
     GlobalService,
     Inventory,
@@ -32,7 +33,7 @@ from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.sampling import coverage_note
 from meshproof.model.suggestions import did_you_mean
-from meshproof.model.verdict import Finding, Verdict, conclude
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod
 from meshproof.scenarios.global_service import GlobalServiceScenario
@@ -80,13 +81,17 @@ def _connection_failures(subject: str, links: Sequence[RemoteCluster]) -> Iterat
     if not links:
         yield Finding(subject, "a connection", "not configured")
     elif down:
-        message = refused or next((link.message for link in down if link.message), "")
-        summary = f"{len(down)} of {pluralize(len(links), 'connection')} are down" if len(links) > 1 else "down"
-        yield Finding(
-            subject, "connected", f"{summary}: {message}" if message else summary, disconnection_cause(message)
-        )
+        yield _connections_down(subject, down, len(links), refused)
     elif refused:
-        yield Finding(subject, "a new connection", f"{CANNOT_RECONNECT}: {refused}", disconnection_cause(refused))
+        observed = f"{CANNOT_RECONNECT}: {refused}"
+        yield Finding(subject, "a new connection", observed, cause=disconnection_cause(refused))
+
+
+def _connections_down(subject: str, down: Sequence[RemoteCluster], total: int, reconnect_error: str) -> Finding:
+    message = reconnect_error or next((link.message for link in down if link.message), "")
+    summary = f"{len(down)} of {pluralize(total, 'connection')} are down" if total > 1 else "down"
+    observed = f"{summary}: {message}" if message else summary
+    return Finding(subject, "connected", observed, cause=disconnection_cause(message))
 
 
 @requirement("MESH-CP-008")
@@ -97,54 +102,67 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
         settings[setting.region][setting.remote] = setting
     observed = _observed_regions(federation) | set(settings)
     unread = {gap.region for gap in federation.gaps_naming("settings")}
-    violations: list[Finding] = []
-    gaps = gap_findings(federation.gaps, "settings")
-    examined = 0
+    found = Findings(gaps=gap_findings(federation.gaps, "settings"))
     for region in plan.regions:
         if region.name not in observed:
             continue
         expected = {mesh_name(other) for other in plan.others(region.name)}
         present = settings[region.name]
-        examined += len(expected)
-        violations += [
-            Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured")
-            for name in sorted(expected - present.keys() if region.name not in unread else ())
-        ]
-        violations += [
-            Finding(
-                ClusterRef(region.name),
-                "configurations for planned clusters only",
-                f"configuration for {name}{did_you_mean(name, expected)}",
-                "the name is misspelled, or the cluster has left the mesh",
-            )
-            for name in sorted(present.keys() - expected - {mesh_name(region)})
-        ]
+        found.examined += len(expected)
+        if region.name not in unread:
+            found.violations += _unconfigured_clusters(region, expected, present)
+        found.violations += _unplanned_clusters(region, expected, present)
         for name in sorted(expected & present.keys()):
-            subject, credentials = ClusterRef(region.name) + f": configuration for {name}", present[name].credentials
-            if not (present[name].host and present[name].port):
-                violations.append(Finding(subject, "a host and port", "no endpoint"))
-            if credentials is None:
-                gaps.append(Finding(subject, "credentials", "not observed"))
-                continue
-            needed = ("ca",) if "token" in credentials else ("ca", "certificate", "key")
-            if missing := [kind for kind in needed if kind not in credentials]:
-                found = f"; found {format_list(credentials)}" if credentials else ""
-                violations.append(
-                    Finding(
-                        subject,
-                        "a CA certificate, and a client key pair or a token",
-                        f"no {' and no '.join(missing)}{found}",
-                        "a Secret is missing or empty",
-                    )
-                )
+            found.add(_check_endpoint_and_credentials(region, present[name]))
     return conclude(
         expected="every cluster has an endpoint and credentials for exactly the planned remote clusters",
-        examined=examined,
+        examined=found.examined,
         what="remote cluster configurations",
         measured=format_groups((each.remote, f"{each.host}:{each.port}") for each in federation.settings),
-        violations=violations,
-        gaps=gaps + missing_region_gaps(plan, observed, "its remote cluster configurations"),
+        violations=found.violations,
+        gaps=found.gaps + missing_region_gaps(plan, observed, "its remote cluster configurations"),
     )
+
+
+def _unconfigured_clusters(
+    region: RegionPlan, expected: set[str], present: Mapping[str, RemoteClusterConfig]
+) -> Iterator[Finding]:
+    for name in sorted(expected - present.keys()):
+        yield Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured")
+
+
+def _unplanned_clusters(
+    region: RegionPlan, expected: set[str], present: Mapping[str, RemoteClusterConfig]
+) -> Iterator[Finding]:
+    for name in sorted(present.keys() - expected - {mesh_name(region)}):
+        yield Finding(
+            ClusterRef(region.name),
+            "configurations for planned clusters only",
+            f"configuration for {name}{did_you_mean(name, expected)}",
+            cause="the name is misspelled, or the cluster has left the mesh",
+        )
+
+
+def _check_endpoint_and_credentials(region: RegionPlan, config: RemoteClusterConfig) -> Findings:
+    subject, credentials = ClusterRef(region.name) + f": configuration for {config.remote}", config.credentials
+    found = Findings()
+    if not (config.host and config.port):
+        found.violations.append(Finding(subject, "a host and port", "no endpoint"))
+    if credentials is None:
+        found.gaps.append(Finding(subject, "credentials", "not observed"))
+        return found
+    needed = ("ca",) if "token" in credentials else ("ca", "certificate", "key")
+    if missing := [kind for kind in needed if kind not in credentials]:
+        present = f"; found {format_list(credentials)}" if credentials else ""
+        found.violations.append(
+            Finding(
+                subject,
+                "a CA certificate, and a client key pair or a token",
+                f"no {' and no '.join(missing)}{present}",
+                cause="a Secret is missing or empty",
+            )
+        )
+    return found
 
 
 @requirement("MESH-CP-012", needs=["node-probes"])
@@ -154,52 +172,53 @@ def test_mesh_endpoints_are_open(plan: Plan, inventory: Inventory, federation: F
     probes = [
         probe for probe in federation.connects if probe.remote in regions and regions[probe.remote].name != probe.region
     ]
-    probed = {(probe.region, probe.node, probe.remote) for probe in probes}
     conclusive = [probe for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
-    closed = [
-        ((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}", OUTCOME_TEXT[probe.outcome]))
-        for probe in conclusive
-        if probe.outcome is not ProbeOutcome.OPEN
-    ]
-    gaps = gap_findings(inventory.gaps)
-    gaps += [
-        Finding(
-            PathRef(
-                NodeRef(probe.region, probe.node),
-                remote_ref(plan, probe.remote) + f" ({probe.address}:{probe.port})",
-            ),
-            "a conclusive connection attempt",
-            probe.detail,
-        )
-        for probe in probes
-        if probe.outcome is ProbeOutcome.INCONCLUSIVE
-    ]
-    gaps += [
-        node_gap(node, f"a connection to the datastore of {mesh_name(remote)}", federation.gaps)
-        for node in planned_nodes(plan, inventory)
-        for remote in plan.others(node.region)
-        if (node.region, node.name, mesh_name(remote)) not in probed
-    ]
     pairs = {((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}")) for probe in probes}
     return conclude(
         expected="every node can connect to all configured addresses of the remote datastores",
         examined=len(conclusive),
         what=f"TCP connections to remote datastores{coverage_note(pairs)}",
         measured=format_values(f"{probe.address}:{probe.port} {probe.outcome.value}" for probe in conclusive),
-        violations=[
-            Finding(
-                PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote) + f" ({endpoint})"),
-                "an open port",
-                outcome,
-                "the datastore is down or listens on another port"
-                if outcome == OUTCOME_TEXT[ProbeOutcome.REFUSED]
-                else "a firewall drops the packets, or the node with that address is down",
-            )
-            for nodes, failures in group_by_location(closed)
-            for remote, endpoint, outcome in failures
+        violations=_closed_endpoints(plan, inventory, conclusive),
+        gaps=[
+            *gap_findings(inventory.gaps),
+            *_inconclusive_connections(plan, probes),
+            *_unprobed_datastores(plan, inventory, federation, probes),
         ],
-        gaps=gaps,
     )
+
+
+def _closed_endpoints(plan: Plan, inventory: Inventory, conclusive: Iterable[DatastoreProbe]) -> Iterator[Finding]:
+    closed = [
+        ((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}", OUTCOME_TEXT[probe.outcome]))
+        for probe in conclusive
+        if probe.outcome is not ProbeOutcome.OPEN
+    ]
+    for nodes, failures in group_by_location(closed):
+        for remote, endpoint, outcome in failures:
+            cause = "a firewall drops the packets, or the node with that address is down"
+            if outcome == OUTCOME_TEXT[ProbeOutcome.REFUSED]:
+                cause = "the datastore is down or listens on another port"
+            path = PathRef(describe_nodes(nodes, inventory), remote_ref(plan, remote) + f" ({endpoint})")
+            yield Finding(path, "an open port", outcome, cause=cause)
+
+
+def _inconclusive_connections(plan: Plan, probes: Iterable[DatastoreProbe]) -> Iterator[Finding]:
+    for probe in probes:
+        if probe.outcome is ProbeOutcome.INCONCLUSIVE:
+            target = remote_ref(plan, probe.remote) + f" ({probe.address}:{probe.port})"
+            path = PathRef(NodeRef(probe.region, probe.node), target)
+            yield Finding(path, "a conclusive connection attempt", probe.detail)
+
+
+def _unprobed_datastores(
+    plan: Plan, inventory: Inventory, federation: Federation, probes: Iterable[DatastoreProbe]
+) -> Iterator[Finding]:
+    probed = {(probe.region, probe.node, probe.remote) for probe in probes}
+    for node in planned_nodes(plan, inventory):
+        for remote in plan.others(node.region):
+            if (node.region, node.name, mesh_name(remote)) not in probed:
+                yield node_gap(node, f"a connection to the datastore of {mesh_name(remote)}", federation.gaps)
 
 
 def _observed_regions(federation: Federation) -> set[str]:
@@ -224,11 +243,7 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
     violations = list(_wrong_service_scopes(plan, federation.services))
     by_name = grouped(((each.namespace, each.name), each) for each in federation.services if each.annotated)
     for name in sorted(by_name):
-        by_region = {view.region: view for view in by_name[name]}
-        views = [by_region[region] for region in sorted(by_region)]
-        violations += _single_cluster_backends(views)
-        violations += _missing_shared_backends(views, _exporting_clusters(plan, by_name[name]))
-        violations += _unplanned_backends(plan, views)
+        violations += _wrong_backends(plan, by_name[name])
     return conclude(
         expected=expected,
         examined=len(federation.services),
@@ -268,6 +283,15 @@ def _wrong_service_scopes(plan: Plan, services: Iterable[GlobalService]) -> Iter
                 "the Service is global",
                 "connections to a regional name can reach database nodes of other regions",
             )
+
+
+def _wrong_backends(plan: Plan, services: Sequence[GlobalService]) -> Iterator[Finding]:
+    """Examine each cluster's view of one global Service."""
+    by_region = {view.region: view for view in services}
+    views = [by_region[region] for region in sorted(by_region)]
+    yield from _single_cluster_backends(views)
+    yield from _missing_shared_backends(views, _exporting_clusters(plan, services))
+    yield from _unplanned_backends(plan, views)
 
 
 def _single_cluster_backends(views: Sequence[GlobalService]) -> Iterator[Finding]:
@@ -333,14 +357,7 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
     violations: list[Finding] = []
     examined = 0
     for trial in federation.balance:
-        connected = ready_remotes(federation.remotes, trial.region, trial.node)
-        if federation.without_agents:
-            connected = frozenset(map(mesh_name, plan.regions))
-        targets = [
-            region
-            for region in plan.regions
-            if region.name in trial.direct and (region.name == trial.region or mesh_name(region) in connected)
-        ]
+        targets = _regions_to_reach(plan, federation, trial)
         examined += len(targets) > 1
         reached = {name for name, _ in trial.served_by}
         violations += [
@@ -357,6 +374,18 @@ def test_connections_reach_all_clusters(plan: Plan, federation: Federation) -> V
         gaps=gap_findings(federation.gaps, "balance", "remotes")
         + missing_region_gaps(plan, (trial.region for trial in federation.balance), "connections to a global Service"),
     )
+
+
+def _regions_to_reach(plan: Plan, federation: Federation, trial: LoadBalancingTrial) -> list[RegionPlan]:
+    """Return the client's own region and the connected ones, if it reaches their pods directly."""
+    connected = ready_remotes(federation.remotes, trial.region, trial.node)
+    if federation.without_agents:
+        connected = frozenset(map(mesh_name, plan.regions))
+    return [
+        region
+        for region in plan.regions
+        if region.name in trial.direct and (region.name == trial.region or mesh_name(region) in connected)
+    ]
 
 
 def _unreached_region(trial: LoadBalancingTrial, region: str, cause: str) -> Finding:
