@@ -43,24 +43,35 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
     expected = f"port {database.console_port} requires HTTPS and presents a certificate from the CA declared for it"
     handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.CONSOLE]
     plain = [login for login in tls.logins if login.port is DatabasePort.CONSOLE]
-    gaps = [_handshake_gap(handshake) for handshake in handshakes if handshake.verified is None]
-    for login in plain:
-        if login.accepted is None:
-            gaps.append(Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail))
-    gaps += _coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}, [database.console_port])
-    gaps += gap_findings(gap for gap in tls.gaps if "console_cas" in gap.parts)
-    declared = handshakes
-    if not tls.console_cas:
-        declared = [handshake for handshake in handshakes if not _is_separate(tls, handshake)]
+    declared = _with_declared_ca(tls, handshakes)
     return conclude(
         expected=expected,
         examined=sum(bool(handshake.chain) for handshake in handshakes),
         what="TLS handshakes with the console port",
         measured=format_values(f"{each.version} issued by {each.chain[0].issuer}" for each in handshakes if each.chain),
         violations=_insecure_consoles(tls, declared, plain),
-        gaps=gaps,
-        warnings=list(_console_remarks(tls, (each for each in handshakes if each not in declared))),
+        gaps=_console_gaps(plan, tls, handshakes, plain),
+        warnings=list(_console_remarks(tls, handshakes, declared)),
     )
+
+
+def _with_declared_ca(tls: Tls, handshakes: list[PresentedChain]) -> list[PresentedChain]:
+    """A separate console certificate has a declared CA only with `console_ca_file`."""
+    if tls.console_cas:
+        return handshakes
+    return [handshake for handshake in handshakes if not _is_separate(tls, handshake)]
+
+
+def _console_gaps(plan: Plan, tls: Tls, handshakes: list[PresentedChain], plain: list[Login]) -> Iterator[Finding]:
+    for handshake in handshakes:
+        if handshake.verified is None:
+            yield _handshake_gap(handshake)
+    for login in plain:
+        if login.accepted is None:
+            yield Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail)
+    probed = {handshake.region for handshake in handshakes}
+    yield from _coverage_gaps(plan, tls, probed, [database_of(plan).console_port])
+    yield from gap_findings(gap for gap in tls.gaps if "console_cas" in gap.parts)
 
 
 def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
@@ -82,9 +93,10 @@ def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
     return ""
 
 
-def _console_remarks(tls: Tls, handshakes: Iterable[PresentedChain]) -> Iterator[str]:
+def _console_remarks(tls: Tls, handshakes: list[PresentedChain], declared: list[PresentedChain]) -> Iterator[str]:
     """Describe each defect of a separate certificate once. The database works regardless."""
-    for defect, affected in grouped((_console_defect(tls, each), each) for each in handshakes).items():
+    separate = [each for each in handshakes if each not in declared]
+    for defect, affected in grouped((_console_defect(tls, each), each) for each in separate).items():
         if not defect:
             continue
         advice = "to verify it, set database.access.console_ca_file"
@@ -187,11 +199,7 @@ def _check_logins_rejected(
 
 
 def _control_gaps(tls: Tls, logins: list[Login]) -> Iterator[Finding]:
-    ports = {DatabasePort.SQL, *(login.port for login in logins)}
-    authorized: dict[tuple[str, str, str], list[Login]] = {}
-    for login in tls.logins:
-        if login.attempt is LoginKind.AUTHORIZED and login.port in ports:
-            authorized.setdefault((login.source, login.region, login.pod), []).append(login)
+    authorized = _control_logins(tls, {DatabasePort.SQL, *(login.port for login in logins)})
     for key in dict.fromkeys((login.source, login.region, login.pod) for login in logins):
         source, region, pod = key
         subject, expected = PodRef(region, pod) + f", from {source}", "a successful control login"
@@ -201,6 +209,12 @@ def _control_gaps(tls: Tls, logins: list[Login]) -> Iterator[Finding]:
             yield Finding(subject, expected, failed.detail)
         elif not controls:
             yield Finding(subject, expected, "control login not attempted")
+
+
+def _control_logins(tls: Tls, ports: set[DatabasePort]) -> dict[tuple[str, str, str], list[Login]]:
+    """Return the logins with valid credentials by source, region and pod."""
+    controls = (login for login in tls.logins if login.attempt is LoginKind.AUTHORIZED and login.port in ports)
+    return grouped(((login.source, login.region, login.pod), login) for login in controls)
 
 
 def _describe_client(login: Login) -> str:

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_renewal import min_leaf_validity
@@ -13,7 +13,16 @@ from meshproof.analysis.formation.corrections import create_node_command
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
-from meshproof.model.facts import COCKROACHDB, Certificate, DatabasePort, MountedFile, SecretEntry, Tls, Workloads
+from meshproof.model.facts import (
+    COCKROACHDB,
+    Certificate,
+    DatabasePort,
+    MountedFile,
+    PresentedChain,
+    SecretEntry,
+    Tls,
+    Workloads,
+)
 from meshproof.model.formatting import format_list, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import DatabasePlan
@@ -42,13 +51,7 @@ def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
     """Verify that the Secrets of all regions hold exactly the planned CA certificates."""
     if tls.handshakes_only:
         return _check_served_issuers(plan, tls)
-    entries = (entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY)
-    bundles = [(entry.region, _describe_entry(entry), entry.certificates) for entry in entries]
-    bundles += [
-        (file.region, PodRef(file.region, file.pod) + f": {file.path}", file.ca_bundle)
-        for file in tls.files
-        if file.ca_bundle
-    ]
+    bundles = list(_ca_bundles(plan, tls))
     violations = [
         Finding(location, _describe_bundle(tls.trusted_cas), _describe_bundle(bundle))
         for _, location, bundle in bundles
@@ -66,6 +69,16 @@ def test_all_regions_trust_planned_ca(plan: Plan, tls: Tls) -> Verdict:
             *missing_region_gaps(plan, {region for region, *_ in bundles}, CA_ENTRY),
         ],
     )
+
+
+def _ca_bundles(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Sequence[Certificate]]]:
+    """Yield (region, location, bundle) from the Secrets, then from the pods."""
+    for entry in _planned_entries(plan, tls):
+        if entry.entry == CA_ENTRY:
+            yield entry.region, _describe_entry(entry), entry.certificates
+    for file in tls.files:
+        if file.ca_bundle:
+            yield file.region, PodRef(file.region, file.pod) + f": {file.path}", file.ca_bundle
 
 
 def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
@@ -122,9 +135,7 @@ def _describe_bundle(bundle: Sequence[Certificate]) -> str:
 @requirement("SEC-TLS-004")
 def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Workloads) -> Verdict:
     """Verify that node certificates are valid for the names that peers and clients dial."""
-    pods = {(pod.region, pod.name) for pod in workloads.pods} | {(each.region, each.pod) for each in tls.presented}
-    existing = (PlannedMember(region, pod, database_of(plan).pod_fqdn(region, pod)) for region, pod in pods)
-    dialled, found = dialled_names(plan, workloads, (*planned_members(plan, pods), *existing)), Findings()
+    dialled, found = _dialled_names_by_pod(plan, tls, workloads), Findings()
     for location, region, certificate in _node_certificates(plan, tls):
         found.examined += 1
         holders = _holders(tls, certificate, [member for member in dialled if member.region == region])
@@ -134,6 +145,28 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
     gaps = [*gap_findings(tls.gaps, "secrets", "presented"), *_without_node_certificate(plan, tls)]
     if database_of(plan).engine == COCKROACHDB:  # the stand-in has no join list
         gaps += gap_findings(workloads.gaps, "stateful_sets", "pods", "services")
+    verified = _check_pod_name_verification(plan, tls)
+    return conclude(
+        expected="every node certificate is valid for the names that peers and clients dial",
+        examined=found.examined,
+        what="node certificates",
+        measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
+        violations=[*found.violations, *verified.violations, *rejected_by_go(tls)],
+        warnings=[*_left_out(tls), *found.warnings],
+        gaps=gaps + verified.gaps,
+    )
+
+
+def _dialled_names_by_pod(plan: Plan, tls: Tls, workloads: Workloads) -> dict[PlannedMember, set[str]]:
+    """Cover the planned pods and those that exist."""
+    pods = {(pod.region, pod.name) for pod in workloads.pods} | {(each.region, each.pod) for each in tls.presented}
+    existing = (PlannedMember(region, pod, database_of(plan).pod_fqdn(region, pod)) for region, pod in pods)
+    return dialled_names(plan, workloads, (*planned_members(plan, pods), *existing))
+
+
+def _check_pod_name_verification(plan: Plan, tls: Tls) -> Findings:
+    """Check that a client which dials a pod by its own name can verify the certificate."""
+    gaps = []
     rejected: dict[str, Finding] = {}
     for handshake in tls.presented:
         if handshake.port is DatabasePort.CONSOLE:  # it has the same certificate, or one that SEC-TLS-002 covers
@@ -147,15 +180,7 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
             names = format_list(handshake.chain[0].names) or "none"
             observed = f"from {handshake.source}: {handshake.detail}; DNS SANs: {names}"
             rejected.setdefault(subject, Finding(subject, f"successful verification as {handshake.name}", observed))
-    return conclude(
-        expected="every node certificate is valid for the names that peers and clients dial",
-        examined=found.examined,
-        what="node certificates",
-        measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
-        violations=[*found.violations, *rejected.values(), *rejected_by_go(tls)],
-        warnings=[*_left_out(tls), *found.warnings],
-        gaps=gaps,
-    )
+    return Findings(violations=list(rejected.values()), gaps=gaps)
 
 
 def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
@@ -184,14 +209,18 @@ def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate
         finding = Finding(location, "a SAN for each name that peers and clients dial", observed)
         remedy = f"Reissue the node certificate of {region}: {create_node_command(plan, region, missing)}."
         return Findings(violations=[replace(finding, remedy=remedy, correction=_REISSUE)])
+    return Findings(warnings=list(_usual_san_remarks(plan, location, region, certificate)))
+
+
+def _usual_san_remarks(plan: Plan, location: str, region: str, certificate: Certificate) -> Iterator[str]:
     usual = [name for name in planned_sans(plan, region) if not matches_hostname(certificate, name)]
     # With cert-manager, the Helm chart requests the address as a DNS name.
     has_loopback_address = any(address.is_loopback for address in certificate.addresses)
     if "127.0.0.1" not in certificate.names and not has_loopback_address:
         usual.append("127.0.0.1")
-    harm = "an added pod" if database.pod_fqdn(region, "*") in usual else "a client that uses such a name"
-    remark = f"{location}: {format_list(usual, limit=8)} missing, so {harm} would fail verification"
-    return Findings(warnings=[remark] if usual else [])
+    if usual:
+        harm = "an added pod" if database_of(plan).pod_fqdn(region, "*") in usual else "a client that uses such a name"
+        yield f"{location}: {format_list(usual, limit=8)} missing, so {harm} would fail verification"
 
 
 def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:
@@ -205,114 +234,130 @@ def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:
 def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
     """Verify that no region's node certificate can impersonate another region."""
     database = database_of(plan)
-    regions_by_key: defaultdict[str, set[str]] = defaultdict(set)
-    violations: list[Finding] = []
     certificates = list(_node_certificates(plan, tls))
-    for location, region, certificate in certificates:
-        regions_by_key[certificate.key].add(region)
-        for other in plan.others(region):
-            if name := next(
-                (
-                    host
-                    for host in _exclusive_names(plan, tls, other.name, region)
-                    if matches_hostname(certificate, host)
-                ),
-                "",
-            ):
-                violations.append(Finding(location, f"SANs of {region} only", f"also valid for {name}"))
-    for regions in regions_by_key.values():
-        if len(regions) > 1:
-            finding = Finding(
-                "node certificates of " + format_list(map(RegionRef, sorted(regions))),
-                "one key per region",
-                "shared key",
-            )
-            violations.append(finding)
     impersonations = [
         handshake
         for handshake in tls.presented
         if not handshake.name.endswith(f".{database.pod_domain(handshake.region)}")
     ]
-    for handshake in impersonations:
-        if handshake.verified:
-            location, observed = (
-                PodRef(handshake.region, handshake.pod),
-                f"verified as {handshake.name} from {handshake.source}",
-            )
-            violations.append(Finding(location, "a hostname mismatch for another region's name", observed))
     return conclude(
         expected="every region has its own node key, and no SAN matches another region's names",
         examined=len(certificates) + len(impersonations),
         what="node certificates and impersonation attempts",
         measured=format_groups(((region, each.key[:16]) for _, region, each in certificates), "public key digest"),
         warnings=_left_out(tls),
-        violations=violations,
+        violations=[
+            *_sans_of_other_regions(plan, tls, certificates),
+            *_shared_node_keys(certificates),
+            *_successful_impersonations(impersonations),
+        ],
         gaps=[
             *gap_findings(tls.gaps, "secrets"),
             *_without_node_certificate(plan, tls),
             *gap_findings(tls.gaps, "presented"),
-            *(
-                Finding(
-                    PodRef(handshake.region, handshake.pod) + f", from {handshake.source}",
-                    "a presented certificate",
-                    handshake.detail,
-                )
-                for handshake in impersonations
-                if not handshake.chain
-            ),
+            *_unanswered_impersonations(impersonations),
         ],
     )
+
+
+def _sans_of_other_regions(
+    plan: Plan, tls: Tls, certificates: Iterable[tuple[str, str, Certificate]]
+) -> Iterator[Finding]:
+    for location, region, certificate in certificates:
+        for other in plan.others(region):
+            hosts = _exclusive_names(plan, tls, other.name, region)
+            if name := next((host for host in hosts if matches_hostname(certificate, host)), ""):
+                yield Finding(location, f"SANs of {region} only", f"also valid for {name}")
+
+
+def _shared_node_keys(certificates: Iterable[tuple[str, str, Certificate]]) -> Iterator[Finding]:
+    regions_by_key: defaultdict[str, set[str]] = defaultdict(set)
+    for _, region, certificate in certificates:
+        regions_by_key[certificate.key].add(region)
+    for regions in regions_by_key.values():
+        if len(regions) > 1:
+            subject = "node certificates of " + format_list(map(RegionRef, sorted(regions)))
+            yield Finding(subject, "one key per region", "shared key")
+
+
+def _successful_impersonations(handshakes: Iterable[PresentedChain]) -> Iterator[Finding]:
+    for handshake in handshakes:
+        if handshake.verified:
+            yield Finding(
+                PodRef(handshake.region, handshake.pod),
+                "a hostname mismatch for another region's name",
+                f"verified as {handshake.name} from {handshake.source}",
+            )
+
+
+def _unanswered_impersonations(handshakes: Iterable[PresentedChain]) -> Iterator[Finding]:
+    for handshake in handshakes:
+        if not handshake.chain:
+            subject = PodRef(handshake.region, handshake.pod) + f", from {handshake.source}"
+            yield Finding(subject, "a presented certificate", handshake.detail)
 
 
 @requirement("SEC-TLS-007")
 def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads) -> Verdict:
     """Verify the principals and extended key usages of node and client certificates."""
     database = database_of(plan)
-    violations, examined = [], 0
-    gaps = [*gap_findings(tls.gaps, "secrets"), *_without_node_certificate(plan, tls)]
+    found = Findings(gaps=[*gap_findings(tls.gaps, "secrets"), *_without_node_certificate(plan, tls)])
     split = {(entry.region, entry.secret) for entry in tls.secrets if entry.entry == f"client.{NODE}.crt"}
-    for entry in _planned_entries(plan, tls):
-        if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or entry.entry.startswith("ca-") or not entry.certificates:
-            continue
-        examined += 1
-        certificate, is_node = entry.certificates[0], _is_node_certificate(database, tls, entry)
-        expected = NODE if is_node else entry.entry.removeprefix("client.").removesuffix(".crt")
-        if entry.secret == secret_names(database, tls.secrets, entry.region)[1]:
-            expected = ROOT
+    for entry in filter(_holds_node_or_client_certificate, _planned_entries(plan, tls)):
+        found.examined += 1
+        is_node = _is_node_certificate(database, tls, entry)
         only_serves = is_node and (entry.region, entry.secret) in split
         mapping = _principal_map(workloads, entry.region)
-        if not only_serves and expected not in principals(certificate, mapping):
-            finding = Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject)
-            if mapping is None:
-                gaps.append(replace(finding, observed=f"{finding.observed}, and {PRINCIPAL_MAP} is unknown"))
-            else:
-                violations.append(finding)
-        missing = [
-            usage
-            for usage, allowed in (
-                ("serverAuth", certificate.server or not is_node),
-                ("clientAuth", certificate.client or only_serves),
-            )
-            if not allowed
-        ]
-        if missing:
-            violations.append(
-                Finding(
-                    _describe_entry(entry),
-                    f"extended key usage {format_list(missing)}",
-                    f"{format_list(missing)} missing",
-                )
-            )
+        if not only_serves:
+            found.add(_check_principal(entry, _expected_principal(database, tls, entry), mapping))
+        found.violations += _missing_key_usages(entry, is_server=is_node, is_client=not only_serves)
     return conclude(
         expected=f"node certificates have CN={NODE}, serverAuth and clientAuth; the client has CN={ROOT}, clientAuth",
-        examined=examined,
+        examined=found.examined,
         what="node and client certificates",
         measured=format_counts(
             f"CN={each.certificates[0].subject}" for each in _planned_entries(plan, tls) if each.certificates
         ),
-        violations=violations,
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
     )
+
+
+def _holds_node_or_client_certificate(entry: SecretEntry) -> bool:
+    if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or entry.entry.startswith("ca-"):
+        return False
+    return bool(entry.certificates)
+
+
+def _expected_principal(database: DatabasePlan, tls: Tls, entry: SecretEntry) -> str:
+    _, client_secret = secret_names(database, tls.secrets, entry.region)
+    if entry.secret == client_secret:
+        return ROOT
+    if _is_node_certificate(database, tls, entry):
+        return NODE
+    return entry.entry.removeprefix("client.").removesuffix(".crt")
+
+
+def _check_principal(entry: SecretEntry, expected: str, mapping: Mapping[str, str] | None) -> Findings:
+    certificate = entry.certificates[0]
+    if expected in principals(certificate, mapping):
+        return Findings()
+    finding = Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject)
+    if mapping is None:
+        return Findings(gaps=[replace(finding, observed=f"{finding.observed}, and {PRINCIPAL_MAP} is unknown")])
+    return Findings(violations=[finding])
+
+
+def _missing_key_usages(entry: SecretEntry, *, is_server: bool, is_client: bool) -> Iterator[Finding]:
+    certificate = entry.certificates[0]
+    missing = []
+    if is_server and not certificate.server:
+        missing.append("serverAuth")
+    if is_client and not certificate.client:
+        missing.append("clientAuth")
+    if missing:
+        usages = format_list(missing)
+        yield Finding(_describe_entry(entry), f"extended key usage {usages}", f"{usages} missing")
 
 
 def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
@@ -327,8 +372,7 @@ def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
 @requirement("SEC-TLS-008")
 def test_privileged_keys_are_not_exposed(plan: Plan, tls: Tls) -> Verdict:
     """Verify that no CA key is in the database's namespaces, and no CA or root key in its pods."""
-    certificates = [*tls.trusted_cas, *(cert for entry in tls.secrets for cert in entry.certificates)]
-    ca_names = {cert.key: cert.subject for cert in certificates if cert.is_ca}
+    ca_names = _ca_names_by_key(tls)
     keys = [entry for entry in tls.secrets if entry.private_key]
     mounted = [file for file in tls.files if file.private_key]
     found = Findings(
@@ -353,6 +397,11 @@ def test_privileged_keys_are_not_exposed(plan: Plan, tls: Tls) -> Verdict:
         violations=found.violations,
         gaps=found.gaps,
     )
+
+
+def _ca_names_by_key(tls: Tls) -> dict[str, str]:
+    certificates = [*tls.trusted_cas, *(cert for entry in tls.secrets for cert in entry.certificates)]
+    return {cert.key: cert.subject for cert in certificates if cert.is_ca}
 
 
 def _root_client_keys(plan: Plan, tls: Tls) -> Iterator[str]:
@@ -386,31 +435,46 @@ def test_node_and_client_secrets_exist(plan: Plan, tls: Tls) -> Verdict:
     database = database_of(plan)
     unobserved = {gap.region for gap in tls.gaps_in("secrets")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
-    violations: list[Finding] = []
-    gaps = gap_findings(tls.gaps, "secrets")
+    found = Findings(gaps=gap_findings(tls.gaps, "secrets"))
     for region in regions:
-        # The operator takes the CA from a ConfigMap.
-        mounts_ca = any(file.ca_bundle for file in tls.files if file.region == region)
-        unread = gap_findings(gap for gap in tls.gaps_in("files") if gap.region == region)
-        for secret, stem in zip(secret_names(database, tls.secrets, region), (NODE, f"client.{ROOT}"), strict=True):
-            entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
-            location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)
-            if entries:
-                violations += _secret_defects(location, entries, stem, needs_ca=not (mounts_ca or unread))
-            else:
-                declared = database.client_secret != DatabasePlan.client_secret
-                needed = stem == NODE or declared or _mounts_deleted_root_key(tls, region)
-                violations.append(Finding(location, "to exist", "not found", advisory=not needed))
-            if not mounts_ca and CA_ENTRY not in entries:
-                gaps += unread
+        found.add(_check_secrets(database, tls, region))
     return conclude(
         expected="each region has a CA certificate, and Secrets with the node's and the root client's key pairs",
         examined=2 * len(regions),
         what="Secrets",
         measured=format_groups((entry.secret, entry.entry) for entry in _planned_entries(plan, tls)),
-        violations=violations,
-        gaps=gaps,
+        violations=found.violations,
+        gaps=found.gaps,
     )
+
+
+def _check_secrets(database: DatabasePlan, tls: Tls, region: str) -> Findings:
+    """Check a region's node Secret and root client Secret."""
+    mounts_ca = _mounts_ca(tls, region)
+    unread = gap_findings(gap for gap in tls.gaps_in("files") if gap.region == region)
+    found = Findings()
+    for secret, stem in zip(secret_names(database, tls.secrets, region), (NODE, f"client.{ROOT}"), strict=True):
+        entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
+        location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)
+        if entries:
+            found.violations += _secret_defects(location, entries, stem, needs_ca=not (mounts_ca or unread))
+        else:
+            needed = _is_secret_needed(database, tls, region, stem)
+            found.violations.append(Finding(location, "to exist", "not found", advisory=not needed))
+        if not mounts_ca and CA_ENTRY not in entries:
+            found.gaps += unread
+    return found
+
+
+def _mounts_ca(tls: Tls, region: str) -> bool:
+    """The operator takes the CA from a ConfigMap."""
+    return any(file.ca_bundle for file in tls.files if file.region == region)
+
+
+def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) -> bool:
+    """The root client's Secret is optional, unless the plan names it or pods mount its key."""
+    declared = database.client_secret != DatabasePlan.client_secret
+    return stem == NODE or declared or _mounts_deleted_root_key(tls, region)
 
 
 def _mounts_deleted_root_key(tls: Tls, region: str) -> bool:
@@ -465,41 +529,52 @@ def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
 def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
     """Verify that every certificate is valid and not about to expire."""
     budget = plan.budgets.certificate
-    renewed = {leaf.fingerprint for entry in tls.secrets if entry.renewed for leaf in entry.certificates[:1]}
-    violations: dict[str, Finding] = {}
     certificates = list(_all_certificates(tls))
-    for location, certificate in certificates:
-        may_be_renewed = certificate.fingerprint in renewed or tls.handshakes_only
-        min_validity = _min_validity(certificate, budget, renewed=may_be_renewed)
-        if certificate.not_before > tls.at:
-            observed = f"not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
-        elif certificate.not_after < tls.at:
-            observed = f"expired at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
-        elif certificate.not_after < tls.at + min_validity:
-            observed = f"expires at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
-        else:
-            continue
-        expected = f"valid until {tls.at + min_validity:%Y-%m-%d}"
-        violations.setdefault(
-            certificate.fingerprint, Finding(location + f" ({certificate.subject})", expected, observed)
-        )
-    regions = {entry.region for entry in tls.secrets if entry.certificates}
-    unread = _unread_pods(tls) if tls.handshakes_only else []
-    if tls.handshakes_only:
-        regions = {handshake.region for handshake in tls.presented if handshake.chain}
     return conclude(
         expected=f"every certificate is valid now and for {budget.days} days, or is not overdue for renewal",
         examined=len({certificate.fingerprint for _, certificate in certificates}),
         measured=f"earliest expiry {tls.first_expiry or tls.at:%Y-%m-%d}",
         what="certificates",
-        violations=violations.values(),
+        violations=_invalid_certificates(tls, certificates, budget),
         gaps=[
             *gap_findings(tls.gaps, "secrets", "other_secrets", "presented", "files"),
-            *_unread_regions(plan, tls, regions, "its certificates"),
-            *unread,
+            *_unread_regions(plan, tls, _regions_with_certificates(tls), "its certificates"),
+            *(_unread_pods(tls) if tls.handshakes_only else []),
         ],
         warnings=[*_renewal_remarks(tls, budget), *_left_out(tls)],
     )
+
+
+def _invalid_certificates(
+    tls: Tls, certificates: Iterable[tuple[str, Certificate]], budget: timedelta
+) -> list[Finding]:
+    """Report each certificate once, at the first location that has it."""
+    renewed = {leaf.fingerprint for entry in tls.secrets if entry.renewed for leaf in entry.certificates[:1]}
+    violations: dict[str, Finding] = {}
+    for location, certificate in certificates:
+        may_be_renewed = certificate.fingerprint in renewed or tls.handshakes_only
+        min_validity = _min_validity(certificate, budget, renewed=may_be_renewed)
+        if observed := _date_problem(certificate, tls.at, min_validity):
+            expected = f"valid until {tls.at + min_validity:%Y-%m-%d}"
+            finding = Finding(location + f" ({certificate.subject})", expected, observed)
+            violations.setdefault(certificate.fingerprint, finding)
+    return list(violations.values())
+
+
+def _date_problem(certificate: Certificate, now: datetime, min_validity: timedelta) -> str:
+    if certificate.not_before > now:
+        return f"not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
+    if certificate.not_after < now:
+        return f"expired at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
+    if certificate.not_after < now + min_validity:
+        return f"expires at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
+    return ""
+
+
+def _regions_with_certificates(tls: Tls) -> set[str]:
+    if tls.handshakes_only:
+        return {handshake.region for handshake in tls.presented if handshake.chain}
+    return {entry.region for entry in tls.secrets if entry.certificates}
 
 
 def _renewal_remarks(tls: Tls, budget: timedelta) -> Iterator[str]:
@@ -613,12 +688,25 @@ def secret_names(database: DatabasePlan, secrets: Iterable[SecretEntry], region:
     """
     entries = [entry for entry in secrets if entry.region == region]
     existing = {entry.secret for entry in entries}
-    leaves = [(entry, leaf) for entry in entries for leaf in entry.certificates[:1] if not leaf.is_ca]
+    leaves = _leaf_certificates(entries)
     node, client = database.node_secret, database.client_secret
     if node == DatabasePlan.node_secret and node not in existing:
-        node = next((entry.secret for entry, leaf in leaves if entry.mounted and NODE in principals(leaf)), node)
+        node = _mounted_node_secret(leaves, default=node)
     if client == DatabasePlan.client_secret and client not in existing:
-        issuers = {leaf.issuer for entry, leaf in leaves if entry.secret == node}
-        leaves.sort(key=lambda each: (not each[0].mounted, each[1].issuer not in issuers))
-        client = next((entry.secret for entry, leaf in leaves if leaf.subject == ROOT and entry.secret != node), client)
+        client = _root_client_secret(leaves, node, default=client)
     return node, client
+
+
+def _leaf_certificates(entries: Iterable[SecretEntry]) -> list[tuple[SecretEntry, Certificate]]:
+    return [(entry, leaf) for entry in entries for leaf in entry.certificates[:1] if not leaf.is_ca]
+
+
+def _mounted_node_secret(leaves: Sequence[tuple[SecretEntry, Certificate]], *, default: str) -> str:
+    return next((entry.secret for entry, leaf in leaves if entry.mounted and NODE in principals(leaf)), default)
+
+
+def _root_client_secret(leaves: Sequence[tuple[SecretEntry, Certificate]], node_secret: str, *, default: str) -> str:
+    issuers = {leaf.issuer for entry, leaf in leaves if entry.secret == node_secret}
+    preferred = sorted(leaves, key=lambda each: (not each[0].mounted, each[1].issuer not in issuers))
+    names = (entry.secret for entry, leaf in preferred if leaf.subject == ROOT and entry.secret != node_secret)
+    return next(names, default)
