@@ -1,1 +1,1 @@
-"""The lab's small Kubernetes: API server, kubelet and controllers, which know each other only through the API."""
+"""Access to the API of the lab's clusters: clients, the shape of objects, and credentials."""

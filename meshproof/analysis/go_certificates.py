@@ -60,7 +60,9 @@ def rejected_by_go(tls: Tls) -> list[Finding]:
             reason = go_rejection(certificate, is_anchor=certificate in tls.trusted_cas)
             if reason := reason or _rejection_in_chain(certificate, handshake, tls):
                 observed = f"the certificate {certificate.subject} has {reason}"
-                finding = Finding(PodRef(handshake.region, handshake.pod), "a chain that Go accepts", observed, _CAUSE)
+                finding = Finding(
+                    PodRef(handshake.region, handshake.pod), "a chain that Go accepts", observed, cause=_CAUSE
+                )
                 findings.setdefault(certificate.fingerprint, finding)
     return list(findings.values())
 

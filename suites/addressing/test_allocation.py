@@ -82,7 +82,7 @@ def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdic
                 "the VPCs of " + RegionRef(region) + " and " + RegionRef(other),
                 "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
-                "VPC peering cannot route between overlapping CIDRs",
+                cause="VPC peering cannot route between overlapping CIDRs",
                 remedy=f"Move {other} from {nested} to a VPC outside {cidr}.",
                 correction=DISTINCT_CIDRS,
             )
@@ -292,7 +292,7 @@ def _blocks_outside_cidr(plan: Plan, blocks: Iterable[IpamBlock]) -> Iterator[Fi
                 f"block {block.cidr} of " + RegionRef(block.region) + f", owned by {block.node or 'no node'}",
                 f"inside {format_list(cidrs)}",
                 _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
-                "the IP pool for a remote CIDR is not disabled" if covers(plan.pod_cidrs, block.cidr) else None,
+                cause="the IP pool for a remote CIDR is not disabled" if covers(plan.pod_cidrs, block.cidr) else None,
             )
 
 
@@ -305,7 +305,8 @@ def _pods_outside_cidr(plan: Plan, pods: Iterable[Pod]) -> Iterator[Finding]:
             f"pod {pod.namespace}/{pod.name} in " + RegionRef(pod.region) + f", on {pod.node}",
             f"an IP address in {format_list(cidrs)}",
             str(pod.ip),
-            _describe_containing_cidr(plan, IPv4Network(pod.ip)) or "the pod predates the CNI or uses another IP pool",
+            cause=_describe_containing_cidr(plan, IPv4Network(pod.ip))
+            or "the pod predates the CNI or uses another IP pool",
         )
 
 
@@ -369,7 +370,7 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
                 "node " + NodeRef(node.region, node.name),
                 f"an InternalIP in {format_list(cidrs[node.region])}",
                 str(node.internal_ip or "no InternalIP"),
-                _describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
+                cause=_describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
             )
             for node in nodes
             if not covers(cidrs[node.region], node.internal_ip)
@@ -387,7 +388,7 @@ def _addresses_in_several_clusters(nodes: Iterable[Node]) -> list[Finding]:
             subject = "nodes " + format_list(NodeRef(node.region, node.name) for node in holders)
             cause = "the clusters are in separate networks with the same CIDR"
             remedy = f"Move the nodes of {holders[-1].region} to a subnet that does not contain {address}."
-            finding = Finding(subject, "distinct InternalIPs", f"each has {address}", cause)
+            finding = Finding(subject, "distinct InternalIPs", f"each has {address}", cause=cause)
             findings.append(replace(finding, remedy=remedy, correction=DISTINCT_CIDRS))
     return findings
 
@@ -410,7 +411,7 @@ def test_blocks_have_one_owner(plan: Plan, addressing: Addressing) -> Verdict:
                 f"block {cidr}",
                 "a single owner across all clusters",
                 f"claimed by {format_list(map(qualify_name, sorted(claimants)))}",
-                "the block is routed to one of the nodes, so pods on the other are unreachable",
+                cause="the block is routed to one of the nodes, so pods on the other are unreachable",
             )
             for cidr, claimants in owners.items()
         ],
@@ -432,7 +433,7 @@ def test_node_names_are_unique(plan: Plan, inventory: Inventory) -> Verdict:
                 f"node name {name}",
                 "one node",
                 f"used in {format_list(sorted(clusters))}",
-                "federation and monitoring cannot distinguish the nodes",
+                cause="federation and monitoring cannot distinguish the nodes",
             )
             for name, clusters in sorted(regions.items())
             if len(clusters) > 1

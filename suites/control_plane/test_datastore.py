@@ -313,7 +313,9 @@ def _check_servers_vote(servers: Sequence[Node]) -> Findings:
             found.gaps.append(Finding(subject, f"condition {ETCD_VOTER}", "no node conditions"))
         elif not _is_voter(node):
             cause = "the server did not join the etcd cluster, or is still a learner"
-            found.violations.append(Finding(subject, "a voting member of its cluster's etcd", _membership(node), cause))
+            found.violations.append(
+                Finding(subject, "a voting member of its cluster's etcd", _membership(node), cause=cause)
+            )
     return found
 
 
@@ -326,7 +328,7 @@ def _quorum_at_risk(region: str, servers: Sequence[Node]) -> Iterator[Finding]:
             "etcd of " + RegionRef(region),
             "quorum after the loss of one more member",
             f"{pluralize(len(voters), 'voting member')}, {ready} of them Ready, {quorum} needed",
-            "the loss of one more server stops the cluster's control plane",
+            cause="the loss of one more server stops the cluster's control plane",
         )
 
 

@@ -420,8 +420,8 @@ def _compare_versions(plan: Plan, components: Components) -> tuple[list[Finding]
                     name,
                     f"a skew of at most {MAX_MINOR_SKEW} minor version",
                     text,
-                    "an upgrade was not completed in all clusters",
-                    Layer.CONTROL,
+                    cause="an upgrade was not completed in all clusters",
+                    layer=Layer.CONTROL,
                 )
             )
     return violations, remarks, unknown
@@ -505,11 +505,13 @@ def _undeclared_or_down_sessions(
             PathRef(describe_nodes(affected, inventory), peer_name),
             "only sessions that a BGPPeer declares",
             f"undeclared session: {state}",
-            "the session was added to BIRD manually, or its BGPPeer was deleted",
-            Layer.SESSION,
+            cause="the session was added to BIRD manually, or its BGPPeer was deleted",
+            layer=Layer.SESSION,
         )
     for (peer_name, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1])):
-        yield Finding(PathRef(describe_nodes(affected, inventory), peer_name), "an Established session", state, cause)
+        yield Finding(
+            PathRef(describe_nodes(affected, inventory), peer_name), "an Established session", state, cause=cause
+        )
 
 
 def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | None, address: IPv4Address) -> bool:
@@ -607,7 +609,7 @@ def _unreached_node(path: str, detail: str, *, probed: bool) -> Finding:
     else:
         state = "not a probe target"
         cause = "the node is missing from the agent's list: see NET-ROUTE-019"
-    return Finding(path, "reachable by cilium-health", f"{state}: {detail}" if detail else state, cause)
+    return Finding(path, "reachable by cilium-health", f"{state}: {detail}" if detail else state, cause=cause)
 
 
 @requirement("MESH-CP-001", supplementary=True)

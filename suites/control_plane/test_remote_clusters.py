@@ -274,14 +274,14 @@ def _wrong_service_scopes(plan: Plan, services: Iterable[GlobalService]) -> Iter
                 _service_ref(service),
                 "the annotation service.cilium.io/global, as in other clusters",
                 "the Service is not global",
-                "this cluster uses only its own backends, and no other cluster uses them",
+                cause="this cluster uses only its own backends, and no other cluster uses them",
             )
         elif (service.region, service.namespace) in database_namespaces:
             yield Finding(
                 _service_ref(service),
                 "only cluster-local Services in the database namespace",
                 "the Service is global",
-                "connections to a regional name can reach database nodes of other regions",
+                cause="connections to a regional name can reach database nodes of other regions",
             )
 
 
@@ -302,7 +302,7 @@ def _single_cluster_backends(views: Sequence[GlobalService]) -> Iterator[Finding
                 _service_ref(view),
                 "backends in more than one cluster",
                 f"backends in {format_list(named)} only" if named else "no backends",
-                "the remote clusters lack the Service, do not share it, or are disconnected",
+                cause="the remote clusters lack the Service, do not share it, or are disconnected",
             )
 
 
@@ -324,7 +324,7 @@ def _missing_shared_backends(views: Sequence[GlobalService], exporters: set[str]
                 _service_ref(view),
                 "the backends of every cluster that shares the Service",
                 f"no backends in {format_list(sorted(missing))}",
-                "the cluster is disconnected, or does not export the namespace",
+                cause="the cluster is disconnected, or does not export the namespace",
             )
 
 
@@ -396,7 +396,7 @@ def _unreached_region(trial: LoadBalancingTrial, region: str, cause: str) -> Fin
         "global Service from " + NodeRef(trial.region, trial.node),
         f"some connections to reach {region}, whose pods are directly reachable",
         f"of {pluralize(total, 'connection')}, {format_list([*served, *failed], limit=6)}",
-        cause,
+        cause=cause,
     )
 
 

@@ -134,7 +134,7 @@ def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> F
     else:
         controls = () if _fails_after_restart(plan, dns, client, owner, match) else None
         found.violations.append(
-            Finding(subject, expected, "no server block", _describe_handling(match), controls=controls)
+            Finding(subject, expected, "no server block", cause=_describe_handling(match), controls=controls)
         )
     return found
 
@@ -336,7 +336,7 @@ def test_forwarding_config_is_persistent(plan: Plan, dns: Dns) -> Verdict:
                 zone_ref(plan, region, rule.zone) + f" ({rule.forward.position})",
                 "a persistent server block",
                 f"defined in a ConfigMap that {reconciled[region, rule.zone]} overwrites",
-                "the next restart, upgrade or reconciliation removes the server block",
+                cause="the next restart, upgrade or reconciliation removes the server block",
             )
             for region, rule in forwards
             if (region, rule.zone) in reconciled
@@ -609,7 +609,7 @@ def _servers_on_too_few_nodes(plan: Plan, dns: Dns) -> Iterator[Finding]:
                 ClusterRef(region.name),
                 f"Ready DNS servers on at least {MIN_DNS_NODES} nodes",
                 f"Ready DNS servers only on {format_list(sorted(hosts))}" if hosts else "no Ready DNS server",
-                "a single node failure stops resolution until a DNS pod is rescheduled",
+                cause="a single node failure stops resolution until a DNS pod is rescheduled",
                 advisory=True,
             )
 
@@ -637,7 +637,7 @@ def test_caches_expire_within_budget(plan: Plan, dns: Dns) -> Verdict:
                     zone_ref(plan, region.name, rule.zone),
                     f"records cached for at most {limit:g} s",
                     f"cached for up to {remote_s} s in {other.name} plus {local_s} s in {region.name}",
-                    f"the record TTL ({ttl} s) and the cache settings allow stale records beyond the budget",
+                    cause=f"the record TTL ({ttl} s) and the cache settings allow stale records beyond the budget",
                     advisory=rejoins_in_time and not plan.budgets.declares("dns_change"),
                 )
             )

@@ -302,7 +302,7 @@ def _check_fqdn(plan: Plan, subject: str, member: DatabasePodDns) -> Findings:
     elif member.full_name not in (planned, aliased):
         reason = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
         expected = f"`hostname -f` to print {planned}"
-        found.violations.append(Finding(subject, expected, member.full_name, reason, refutes=()))
+        found.violations.append(Finding(subject, expected, member.full_name, cause=reason, refutes=()))
     return found
 
 

@@ -141,7 +141,7 @@ def _check_cross_region_read(subject: str, read: CrossRegionRead) -> Findings:
     if read.seen is False:
         delay = f" {read.latency * 1000:.0f} ms after the commit" if read.latency is not None else ""
         cause = "the read is stale, or went to a different database cluster"
-        found.violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
+        found.violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause=cause))
     elif read.seen is None:
         reason = "not attempted"
         if read.detail:

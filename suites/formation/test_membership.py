@@ -159,7 +159,7 @@ def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Ver
                 "database in " + format_list(map(RegionRef, regions)),
                 f"cluster {majority}, as in {format_list(ids[majority])}",
                 f"cluster {cluster}",
-                "these nodes were initialised separately before they joined the others",
+                cause="these nodes were initialised separately before they joined the others",
             )
             for cluster, regions in ids.items()
             if cluster != majority
@@ -226,7 +226,9 @@ def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Fin
         regions = sorted(set(located) - {""})
         if len(regions) > 1:
             observed = f"nodes in {format_list(regions)} have the same locality, {locality!r}"
-            return Finding(subject, "to differ by region", observed, "nothing spreads replicas over these regions")
+            return Finding(
+                subject, "to differ by region", observed, cause="nothing spreads replicas over these regions"
+            )
     observed = f"none names a planned region: {format_list(map(repr, by_locality))}"
     return Finding(subject, "a region tier with the name of the region", observed, advisory=True)
 
@@ -484,7 +486,7 @@ def _check_cluster_names(starts: Mapping[str, StartCommand]) -> Iterator[Finding
         for subject, name in names.items():
             if name != usual:
                 cause = "nodes with different cluster names reject each other"
-                finding = Finding(subject, f"{CLUSTER_NAME} {usual!r}", f"{CLUSTER_NAME} {name!r}", cause)
+                finding = Finding(subject, f"{CLUSTER_NAME} {usual!r}", f"{CLUSTER_NAME} {name!r}", cause=cause)
                 remedy = f"Start the nodes of all regions with the same {CLUSTER_NAME}, or all without one."
                 yield replace(finding, remedy=remedy, correction=Correction(SetupStep.JOIN_LIST))
 

@@ -166,12 +166,12 @@ def _too_few_regions_finding(
         missing = [RegionRef(each.name) for each in plan.regions if each.name not in layout.regions]
         is_still_down = not any(node.live and node.region in missing for node in database.nodes)
         subject = Subject(subject, *missing) if is_still_down else Subject(subject, subject, *missing)
-    return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause)
+    return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause=cause)
 
 
 def _quorum_loss_finding(layout: ReplicaLayout, units: Sequence[Placement], regions: Sequence[str]) -> Finding:
     cause = "the entire cluster depends on this system data" if any(unit.system for unit in units) else None
-    return Finding(_subject(units, regions), f"to survive the loss of {format_list(regions)}", str(layout), cause)
+    return Finding(_subject(units, regions), f"to survive the loss of {format_list(regions)}", str(layout), cause=cause)
 
 
 def _subject(units: Sequence[Placement], regions: Iterable[str]) -> str:

@@ -160,7 +160,7 @@ def _ephemeral_stores(workloads: Workloads) -> Iterator[Finding]:
                 PodRef(pod.region, pod.name),
                 "stores that outlive the pod",
                 "a store is lost with the pod, so recreating several pods can lose data",
-                "the store is in memory, on an emptyDir or ephemeral volume, or on no volume",
+                cause="the store is in memory, on an emptyDir or ephemeral volume, or on no volume",
                 effects=(),
             )
 
@@ -357,7 +357,7 @@ def _capacity_shortfall(
         "nodes of " + RegionRef(region),
         f"capacity for {pluralize(replicas, 'pod')} of {_format_resources(cpu, memory)}",
         f"capacity for {pluralize(fitting, 'pod')}; {best.node} has {free} left",
-        "the nodes are too small for the requests" if undersized else "other pods have reserved the capacity",
+        cause="the nodes are too small for the requests" if undersized else "other pods have reserved the capacity",
     )
 
 
@@ -409,7 +409,7 @@ def _pods_without_one_budget(pods: Iterable[DatabasePod], budgets: Sequence[Disr
             yield Finding(subject, "a disruption budget with maxUnavailable 1", "no PodDisruptionBudget selects it")
         elif len(selecting) > 1:
             cause = "the Eviction API rejects pods that have more than one budget"
-            yield Finding(subject, "one disruption budget", format_list(selecting), cause)
+            yield Finding(subject, "one disruption budget", format_list(selecting), cause=cause)
 
 
 def _separate_budgets(region: str, budgets: Sequence[DisruptionBudget]) -> Iterator[Finding]:

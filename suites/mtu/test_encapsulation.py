@@ -168,7 +168,7 @@ def _routed_paths(inventory: Inventory, hops: Mapping[tuple[NodeKey, NodeKey], i
                 describe_node_path(senders, receivers, inventory),
                 f"at most {limit} hops, because a tunnel hides the routers between the nodes",
                 f"{count} hops, by the TTL of echo replies",
-                "a route on the sending node bypasses the tunnel, or leads to a third node",
+                cause="a route on the sending node bypasses the tunnel, or leads to a third node",
             )
 
 
@@ -262,7 +262,7 @@ def _undeclared_cross_subnet_pools(plan: Plan, addressing: Addressing) -> Iterat
                 ObjectRef(pool.region, f"pool {pool.name} ({pool.cidr})"),
                 "mode Always",
                 "mode CrossSubnet: packets between nodes of one subnet are not encapsulated",
-                "if this is the design, the environment file lacks `cni.cross_subnet: true`",
+                cause="if this is the design, the environment file lacks `cni.cross_subnet: true`",
             )
 
 
@@ -345,7 +345,7 @@ def _delivered_packets(external: Sequence[CraftedTunnelPacket]) -> Iterator[Find
             PathRef(sender, format_list(sorted({NodeRef(packet.region, packet.node) for packet in delivered}))),
             "external tunnel packets to be dropped",
             f"delivered to pods via {format_list(sorted({str(packet.address) for packet in delivered}))}",
-            "neither the security groups nor the nodes restrict the source of tunnel packets",
+            cause="neither the security groups nor the nodes restrict the source of tunnel packets",
         )
 
 

@@ -338,7 +338,7 @@ def _nodes_with_other_encapsulation(planned: str, nodes: Sequence[Datapath], inv
     conforming = by_kind.pop(planned, [])
     expected = f"{planned}, as on {len(conforming)} of {len(nodes)} nodes"
     for kind, affected in sorted(by_kind.items()):
-        yield Finding(describe_nodes(affected, inventory), expected, kind, cause)
+        yield Finding(describe_nodes(affected, inventory), expected, kind, cause=cause)
 
 
 def _incompatible_datapaths(plan: Plan, inventory: Inventory, components: Components) -> Iterable[Finding]:
@@ -361,7 +361,7 @@ def _pools_with_other_mode(planned: str, pools: Sequence[AddressPool]) -> Iterat
             yield Finding(subject, planned, observed)
         elif pool.encapsulation != planned or pool.encapsulation_mode != majority_mode:
             cause = "forward and return traffic would be encapsulated differently"
-            yield Finding(subject, f"{planned} {majority_mode}, as in the other clusters", observed, cause)
+            yield Finding(subject, f"{planned} {majority_mode}, as in the other clusters", observed, cause=cause)
 
 
 @requirement("NET-MTU-008")
@@ -566,7 +566,7 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
             "the connection to close",
             f"all {format_megabytes(transfer.requested)} arrived{exception}, but the connection did not close "
             f"within {transfer.longest_stall:.1f} s",
-            "a packet filter or a middlebox drops segments with the flag FIN",
+            cause="a packet filter or a middlebox drops segments with the flag FIN",
             remedy="Look for rules that match TCP flags or the conntrack state, on both nodes and between them.",
         )
     elif has_stalled:
@@ -574,14 +574,14 @@ def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Findin
             subject,
             f"no stall over {budget:g} s",
             f"stalled for {transfer.longest_stall:.1f} s: {progress}{retransmits}",
-            "full-size segments are lost repeatedly: a PMTU black hole or a traffic policer",
+            cause="full-size segments are lost repeatedly: a PMTU black hole or a traffic policer",
         )
     elif transfer.sent < transfer.requested:
         yield Finding(
             subject,
             f"{format_megabytes(transfer.requested)} to arrive",
             f"{progress}{retransmits}",
-            "throughput is too low",
+            cause="throughput is too low",
             remedy="Check the path for packet loss and bandwidth limits (`tc -s qdisc`).",
         )
 
@@ -635,7 +635,7 @@ def _merge_deviations(
         targets = describe((path.target for path in affected), (path.target for path in probed[pair]))
         pairs[deviation].append((sources, targets))
     return [
-        Finding(_format_pairs(ends), expected, observed, cause or None)
+        Finding(_format_pairs(ends), expected, observed, cause=cause or None)
         for (expected, observed, cause), ends in sorted(pairs.items(), key=lambda entry: -len(entry[1]))
     ]
 

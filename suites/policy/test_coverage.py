@@ -128,7 +128,7 @@ def _explain_missing_policy(
         f"{_directions(plan)} policy that selects the database pods of {region}",
         _describe_mismatch(plan, policies, snapshot, local, pod)
         or f"none of {len(local)} policies selects the database pod {pod.name} for {uncovered}",
-        "policies are not replicated between clusters" if not local and not snapshot.ignored else None,
+        cause="policies are not replicated between clusters" if not local and not snapshot.ignored else None,
         setting=_staged_policy(policies, snapshot, pod, missing),
         refutes=None if Direction.INGRESS in missing else (),
     )
@@ -398,7 +398,7 @@ def _reassigned_addresses(subject: str, view: RemoteEndpoints, others: Iterable[
     if unrelated:
         names = format_list(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
         cause = "a former database pod address was reassigned, and the new pod inherits its access"
-        yield Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause)
+        yield Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause=cause)
 
 
 def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[RemoteEndpoints]]) -> Iterator[Finding]:
@@ -406,7 +406,7 @@ def _missing_addresses(subject: str, lacking: Mapping[tuple[str, str], Sequence[
     for (source, absent), views in lacking.items():
         nodes = format_list(view.node for view in views if view.node)
         origin = f"{source} on {nodes}" if nodes else source
-        yield Finding(subject, "all database pod addresses", f"{origin} lacks {absent}", _CAUSES[source])
+        yield Finding(subject, "all database pod addresses", f"{origin} lacks {absent}", cause=_CAUSES[source])
 
 
 def _merge_network_sets(views: Iterable[RemoteEndpoints]) -> Iterator[RemoteEndpoints]:

@@ -190,7 +190,7 @@ def _findings(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule], ex
         # A policy that selects nothing may have been meant for the database; one that selects other pods was not.
         is_for_others = bool(prefix) and not _selects_mesh_pods(plan, snapshot, cluster, policy)
         effects = ("NET-FLOW-001", "NET-FLOW-002") if is_for_others else None
-        yield Finding(ObjectRef(cluster, policy), expected, f"{prefix}{explanation}", cause, effects=effects)
+        yield Finding(ObjectRef(cluster, policy), expected, f"{prefix}{explanation}", cause=cause, effects=effects)
 
 
 def _selects_mesh_pods(plan: Plan, snapshot: PolicySnapshot, cluster: str, path: str) -> bool:
@@ -300,7 +300,7 @@ def _namespace_violations(peer: _PeerSelector, namespaces: set[str] | None) -> I
     if named is None and not implied and not peer.section.endswith("Deny"):
         cause = "a pod in any namespace can set the selected labels"
         observed = "no namespace label; selects every namespace"
-        yield Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause)
+        yield Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause=cause)
     elif named and namespaces and (unknown := sorted(named - namespaces)):
         guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
         yield Finding(peer.subject, "namespaces that exist in some cluster", guesses)

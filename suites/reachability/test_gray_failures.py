@@ -216,7 +216,7 @@ def _lossy_places(loss: PacketLoss, budget: float, *, skip: set[_Link]) -> Itera
             observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
             layer = path_layer(in_underlay(place, cells, packets * budget))
             subject = Subject(place.name, place.name, what)
-            yield Finding(subject, f"at most {budget:.2%} in each direction", observed, cause, layer)
+            yield Finding(subject, f"at most {budget:.2%} in each direction", observed, cause=cause, layer=layer)
             explained.update(map(_ends, place.pairs))
 
 
@@ -265,8 +265,8 @@ def _blocked_source_ports(samples: Sequence[LossSample]) -> Iterator[Finding]:
             place.name,
             "connections from every ephemeral port",
             f"connections from the source ports {ports} fail ({share:.0%} of those tried); other ports work",
-            "a stateless filter, such as a network ACL, allows only a part of the ephemeral ports",
-            path_layer(in_underlay(place, cells, 0)),
+            cause="a stateless filter, such as a network ACL, allows only a part of the ephemeral ports",
+            layer=path_layer(in_underlay(place, cells, 0)),
             remedy="Allow all of `net.ipv4.ip_local_port_range` in the stateless filters of both directions.",
         )
 
@@ -304,7 +304,7 @@ def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding]
             place.name,
             "no blackout during the run",
             _describe_blackouts(max((answered[pair] for pair in place.pairs), key=lambda each: len(each.blackouts))),
-            "a flapping route or link, a tunnel that is rekeyed, or a filter that is reloaded",
+            cause="a flapping route or link, a tunnel that is rekeyed, or a filter that is reloaded",
         )
         for place in localize({pair: (pair in confirmed, 1) for pair in answered}, directed=False)
     ]
@@ -369,8 +369,8 @@ def _expired_connections(tested: Mapping[NodePair, IdleSample], *, on_host: bool
             "idle connections to stay usable",
             f"connections between {ends} were {failure} after {seconds:.0f} s idle "
             f"on {pluralize(len(found), 'node pair')}; new ones work",
-            "conntrack, a NAT gateway or a stateful firewall expires idle flows",
-            path_layer(on_host),
+            cause="conntrack, a NAT gateway or a stateful firewall expires idle flows",
+            layer=path_layer(on_host),
         )
 
 
@@ -420,7 +420,7 @@ def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Findi
             f"the TCP timeout of {table.name} is {table.timeout} s"
             if table.bpf_map
             else f"nf_conntrack_tcp_timeout_established is {table.timeout} s (tcp_loose={table.loose:d})",
-            "the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
+            cause="the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
             advisory=table.timeout > SHORT_KEEPALIVE_S and not budgets.declares("keepalive"),
         )
     if table.limit and table.entries > MAX_TABLE_USE * table.limit:
@@ -428,7 +428,7 @@ def _table_violations(table: ConntrackTable, budgets: Budgets) -> Iterator[Findi
             node,
             f"a conntrack table that is at most {MAX_TABLE_USE:.0%} full",
             f"{table.entries} of {table.limit} entries of {table.name} in use",
-            "a full map evicts idle connections" if table.bpf_map else "a full table drops new connections",
+            cause="a full map evicts idle connections" if table.bpf_map else "a full table drops new connections",
             advisory=table.entries < FULL_TABLE_USE * table.limit,
         )
 
@@ -514,7 +514,7 @@ def _loss_between_members(plan: Plan, exchanges: Sequence[PayloadExchange]) -> I
             place.name + Subject("", Traffic("TCP", exchanges[0].port)),
             f"at most {plan.budgets.loss:.2%} loss",
             f"{place.failures} of {place.trials} segments between the database's pods lost",
-            "a policer or filter for the sending pod, or a faulty link",
+            cause="a policer or filter for the sending pod, or a faulty link",
         )
 
 
@@ -540,7 +540,7 @@ def _limited_pods(database_ports: DatabasePorts) -> Iterator[Finding]:
             format_list(pods),
             "no limit on the traffic of a database pod",
             f"limited by the annotation `{limit}`",
-            "a CNI that supports the annotation also applies it to replication and recovery",
+            cause="a CNI that supports the annotation also applies it to replication and recovery",
             effects=(),
             advisory=True,
             remedy="Remove the annotation from the pod template, unless its limit suffices for the recovery of a node.",
@@ -664,8 +664,8 @@ def _small_veths(exchanges: Sequence[PayloadExchange]) -> list[Finding]:
             PodRef(each.pair.target[0], each.pod),
             "the same MTU at both ends of its veth",
             f"its node forwards at most {_learned_mtu(each)} bytes to it, but the pod agrees to larger segments",
-            "the node's end of the veth has the smaller MTU, and drops replies that nearly fill one segment",
-            Layer.MTU,
+            cause="the node's end of the veth has the smaller MTU, and drops replies that nearly fill one segment",
+            layer=Layer.MTU,
         )
         for each in local.values()
     ]

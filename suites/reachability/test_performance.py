@@ -60,7 +60,7 @@ def test_latency_overhead_within_budget(plan: Plan, performance: PathPerformance
                     _subject(pair),
                     f"at most {_ms(budget)} above the node RTT of {_ms(pair.node_rtt)}",
                     f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} in the fastest of {pair.samples} probes",
-                    "pod traffic takes a longer path, or a node on the path is overloaded",
+                    cause="pod traffic takes a longer path, or a node on the path is overloaded",
                     advisory=not plan.budgets.declares("rtt_overhead"),
                 )
             )
@@ -95,7 +95,7 @@ def test_throughput_ratio_within_budget(plan: Plan, performance: PathPerformance
                     _subject(pair),
                     f"at least {min_ratio:.0%} of the {_mb(pair.node_throughput)} between nodes",
                     f"{_mb(pair.pod_throughput)}, {ratio:.0%} of node throughput",
-                    "encapsulation without offload, fragmentation, or traffic shaping on the tunnel device",
+                    cause="encapsulation without offload, fragmentation, or traffic shaping on the tunnel device",
                     advisory=not plan.budgets.declares("throughput_ratio"),
                 )
             )
@@ -304,7 +304,7 @@ def _slow_places(
         rtts = [rtt for pair in place.pairs for rtt in samples[pair].microseconds]
         observed = f"{place.failures} of {place.trials} round trips over the limit; {_percentiles(rtts)}"
         layer = path_layer(in_underlay(place, cells, share))
-        findings.append(Finding(place.name, expected, observed, cause, layer, advisory=advisory))
+        findings.append(Finding(place.name, expected, observed, cause=cause, layer=layer, advisory=advisory))
     return findings
 
 

@@ -134,7 +134,7 @@ def _untranslated_reply(probe: ServiceProbe) -> Finding:
         ),
         "a DNS response",
         f"the reply came from {probe.other_sender}, so the client discards it",
-        "the reply bypasses the node that translated the ClusterIP, because the backend is on another node",
+        cause="the reply bypasses the node that translated the ClusterIP, because the backend is on another node",
         remedy=f"Forward to the DNS of {probe.target_region} through a load balancer or a NodePort. Or run its DNS "
         "pods on one node, and advertise the service CIDR only from that node.",
     )
@@ -202,7 +202,7 @@ def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Findin
     for sources, failures in group_by_location(failed):
         for target, observed, cause, symptom_of in failures:
             subject = PathRef(format_list(sorted(sources)), target)
-            yield Finding(subject, "a response from the local DNS", observed, cause, symptom_of=symptom_of)
+            yield Finding(subject, "a response from the local DNS", observed, cause=cause, symptom_of=symptom_of)
 
 
 def _attribution_gaps(local: Sequence[ServiceProbe]) -> Iterator[Finding]:

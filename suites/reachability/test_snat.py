@@ -87,5 +87,5 @@ def _check_ingress(evaluator: Evaluator, flows: list[Flow], nodes: list[Endpoint
         policy = format_list(denial.isolated_by) or denial.decider
         observed = f"SNAT to {first.address}, which {policy} does not admit to TCP {flow.port} of the database"
         cause = "policy identifies remote database pods by their addresses, which are not exempt from masquerading"
-        return Findings(violations=[Finding(subject, "the pod IP as source address", observed, cause)])
+        return Findings(violations=[Finding(subject, "the pod IP as source address", observed, cause=cause)])
     return Findings()

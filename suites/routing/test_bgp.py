@@ -448,7 +448,7 @@ def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Findin
     expected = f"the InternalIP of a remote {role}"
     if owner is None:
         observed = f"peerIP {peering.peer_ip or 'is empty'}, which belongs to no node"
-        return Finding(subject, expected, observed, f"the {role} was replaced, or peerIP was never set")
+        return Finding(subject, expected, observed, cause=f"the {role} was replaced, or peerIP was never set")
     observed = f"peerIP {peering.peer_ip} is node {NodeRef(owner.region, owner.name)}, not a remote {role}"
     return Finding(subject, expected, observed)
 
@@ -611,8 +611,8 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             ),
             fault.expected,
             fault.observed,
-            fault.cause,
-            Layer.SESSION,
+            cause=fault.cause,
+            layer=Layer.SESSION,
             remedy=fault.remedy,
             refutes=fault.refutes,
             correction=fault.correction,

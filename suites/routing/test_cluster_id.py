@@ -128,7 +128,7 @@ def _shared_identifiers(plan: Plan, clusters_by_id: Mapping[tuple[str, str], set
             format_list(map(RegionRef, sorted(clusters))),
             "distinct identifiers",
             f"share {kind} {shared}",
-            "AS path loop detection drops the routes of the other cluster"
+            cause="AS path loop detection drops the routes of the other cluster"
             if kind == AS
             else "each cluster treats the other's nodes and security identities as local",
             correction=None if kind == AS else Correction(SetupStep.CLUSTER_IDS),

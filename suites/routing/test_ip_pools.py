@@ -182,7 +182,7 @@ def _check_extra_pools(plan: Plan, unplanned: Sequence[AddressPool]) -> Findings
         if pool.encapsulation != Encapsulation.NONE.value and overlaps(plan.node_cidrs, pool.cidr):
             cause = "BGP can route the tunnel's own endpoints into the tunnel"
             found.violations.append(
-                Finding(extra, "no node address in an encapsulated pool", "it overlaps a node subnet", cause)
+                Finding(extra, "no node address in an encapsulated pool", "it overlaps a node subnet", cause=cause)
             )
         else:
             found.warnings.append(
@@ -324,7 +324,7 @@ def _translated_sources(reachability: ReachabilityMatrix) -> Iterator[Finding]:
                 PathRef(format_list(sorted(map(qualify_name, affected))), "pods of " + RegionRef(region)),
                 "the pod IP as source address",
                 f"SNAT to {seen}",
-                "the node masquerades packets before they enter the tunnel",
+                cause="the node masquerades packets before they enter the tunnel",
                 advisory=True,
             )
 
@@ -448,7 +448,7 @@ def _packet_filter_deviations(
     for (expected, observed, cause), affected in by_deviation.items():
         subject = "the packet filter of " + format_list(sorted(map(qualify_name, affected)))
         remedy = "Read the log of calico-node there, and look for other settings of Felix that apply to these nodes."
-        yield Finding(subject, expected, observed, cause, remedy=remedy)
+        yield Finding(subject, expected, observed, cause=cause, remedy=remedy)
 
 
 def _pool_deviations(
@@ -457,10 +457,10 @@ def _pool_deviations(
     """Yield a finding for each incorrect setting of a remote CIDR's pool."""
     if not pool.disabled:
         cause = "the cluster can allocate addresses that belong to another cluster"
-        yield Finding(subject, "disabled: true", "enabled", cause, Layer.ADDRESSING)
+        yield Finding(subject, "disabled: true", "enabled", cause=cause, layer=Layer.ADDRESSING)
     if pool.nat_outgoing:
         cause = "traffic from the CIDR can be masqueraded to a node IP"
-        yield Finding(subject, "natOutgoing: false", "natOutgoing: true", cause, Layer.NAT)
+        yield Finding(subject, "natOutgoing: false", "natOutgoing: true", cause=cause, layer=Layer.NAT)
     kind, mode = _encapsulation(plan, owner, addressing)
     as_remote = replace(pool, encapsulation_mode=mode)
     if pool.encapsulation != kind or effective_mode(plan, pool) != effective_mode(plan, as_remote):
@@ -468,8 +468,8 @@ def _pool_deviations(
             subject,
             f"{kind} {mode}, as in the remote cluster",
             f"{pool.encapsulation} {pool.encapsulation_mode}",
-            "the remote cluster or the underlay drops packets with this encapsulation",
-            Layer.ENCAPSULATION,
+            cause="the remote cluster or the underlay drops packets with this encapsulation",
+            layer=Layer.ENCAPSULATION,
             setting=pool_without_tunnel(addressing, pool.region, pool.cidr),
         )
 
@@ -493,7 +493,7 @@ def _source_deviations(
             subject,
             f"tunnel packets allowed from {subnet}, the node subnet of {name}",
             f"allowed tunnel sources: {format_list(accepted) or 'none'}",
-            f"all tunnel packets from {name} are dropped on ingress",
+            cause=f"all tunnel packets from {name} are dropped on ingress",
         )
         for subnet, name in _missing_sources(accepted, plan, inventory, region).items()
     ]
@@ -502,7 +502,7 @@ def _source_deviations(
             subject,
             "tunnel sources within the planned node subnets",
             f"unplanned tunnel source {source}",
-            "hosts outside the mesh can inject packets into the pod network",
+            cause="hosts outside the mesh can inject packets into the pod network",
         )
         for source in accepted
         if not covers(collapse_addresses(plan.node_cidrs), source)

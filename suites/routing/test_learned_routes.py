@@ -193,7 +193,13 @@ def _wrong_routes(routes: _BlockRoutes, settings: RouteSettings) -> Iterator[Fin
             if problem in (_NO_ROUTE, _NOT_INSTALLED):
                 setting = setting or routes.left_to_felix.get(min(nodes)[0])
             yield Finding(
-                subject, "a unicast route", problem.text, cause, problem.layer, setting=setting, remedy=problem.remedy
+                subject,
+                "a unicast route",
+                problem.text,
+                cause=cause,
+                layer=problem.layer,
+                setting=setting,
+                remedy=problem.remedy,
             )
 
 

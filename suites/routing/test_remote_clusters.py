@@ -82,7 +82,7 @@ def _check_apiserver_deployed(regions: Sequence[str], desired: Mapping[str, int 
                     ClusterRef(name),
                     f"a running {CLUSTERMESH_APISERVER}",
                     "0 replicas desired" if name in desired else f"{CLUSTERMESH_APISERVER} not found",
-                    "remote clusters receive no updates from this cluster",
+                    cause="remote clusters receive no updates from this cluster",
                 )
             )
     return found
@@ -97,7 +97,7 @@ def _too_few_replicas(deployments: Sequence[Component]) -> Iterator[Finding]:
                 else ClusterRef(item.region),
                 f"{RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
                 f"{item.ready or 0} of {item.desired} replicas ready, expected {RECOMMENDED_REPLICAS}",
-                "remote clusters receive no updates while no replica is running",
+                cause="remote clusters receive no updates while no replica is running",
             )
 
 
@@ -122,7 +122,8 @@ def _check_replica_spread(deployments: Sequence[Component], inventory: Inventory
                     ClusterRef(item.region),
                     f"ready replicas of {CLUSTERMESH_APISERVER} on {RECOMMENDED_REPLICAS} nodes",
                     f"all ready replicas are on {format_list(nodes)}",
-                    "the chart only prefers different nodes; if this one fails, remote clusters receive no updates",
+                    cause="the chart only prefers different nodes; "
+                    "if this one fails, remote clusters receive no updates",
                 )
             )
     return found
@@ -357,7 +358,7 @@ def _wrong_port(inventory: Inventory, subject: str, setting: RemoteClusterConfig
                 subject,
                 f"port {format_list(ports) or 'of a NodePort or LoadBalancer Service'}",
                 f"port {setting.port}",
-                "that cluster's Service clustermesh-apiserver now has another NodePort",
+                cause="that cluster's Service clustermesh-apiserver now has another NodePort",
             )
     elif services:
         yield Finding(ClusterRef(remote), f"a Service {CLUSTERMESH_APISERVER}", f"{CLUSTERMESH_APISERVER} not found")

@@ -475,8 +475,9 @@ def _transit_path_findings(
                 PathRef(describe_nodes(nodes, inventory), f"{format_list(sorted(prefixes))}, " + RegionRef(owner)),
                 "an AS path of length 1, or an empty one within an AS",
                 f"AS path {' '.join(map(str, path)) or 'empty'}",
-                "the direct session is Established, but its route is filtered or less preferred than the transit path",
-                Layer.FIB if redistributed.keys() >= set(prefixes) else None,
+                cause="the direct session is Established, "
+                "but its route is filtered or less preferred than the transit path",
+                layer=Layer.FIB if redistributed.keys() >= set(prefixes) else None,
             )
 
 

@@ -225,7 +225,7 @@ def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Fi
             return [], [Finding(subject, expected, "replication mode unknown")]
         cause = "synchronous_mode is off, so a failover can lose acknowledged writes (RPO > 0)"
         observed = "writes are acknowledged before a second region has them"
-        return [] if database.synchronous else [Finding(subject, expected, observed, cause)], []
+        return [] if database.synchronous else [Finding(subject, expected, observed, cause=cause)], []
     goals = check_zone_goals(plan, database)
     violations = list(goals.violations)
     gaps = [finding for finding in goals.findings if finding not in violations]
@@ -236,7 +236,7 @@ def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Fi
         gaps.append(Finding(subject, expected, "the statement could not be run"))
     elif not database.accepts_region_goal:
         cause = "the cluster has fewer than three regions, or lacks the licence that this version requires"
-        violations.append(Finding(subject, expected, "SURVIVE REGION FAILURE rejected", cause))
+        violations.append(Finding(subject, expected, "SURVIVE REGION FAILURE rejected", cause=cause))
     return violations, gaps
 
 

@@ -181,7 +181,9 @@ def _check_logins_rejected(
         if login.accepted:
             key = (login.region, login.pod, login.attempt, login.user)
             observed = f"{_describe_client(login)} is accepted from {login.source}: {login.detail}"
-            violations.setdefault(key, Finding(_pod(login), f"rejection of {_describe_client(login)}", observed, cause))
+            violations.setdefault(
+                key, Finding(_pod(login), f"rejection of {_describe_client(login)}", observed, cause=cause)
+            )
         elif login.accepted is None:
             gaps.append(Finding(_pod(login), f"a login result for {_describe_client(login)}", login.detail))
     return conclude(

@@ -423,7 +423,7 @@ def _check_mounted_keys(plan: Plan, tls: Tls, mounted: Iterable[MountedFile]) ->
             found.violations.append(Finding(subject, "no CA private key", "a CA private key"))
         elif file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key"):
             cause = "the operator mounts it, or the node Secret was created from the entire certificate directory"
-            found.violations.append(Finding(subject, "no root client key", "the root client key", cause))
+            found.violations.append(Finding(subject, "no root client key", "the root client key", cause=cause))
         elif not root_keys and file.key not in identified:
             found.gaps.append(Finding(subject, "a key of a known certificate", "unidentified key"))
     return found

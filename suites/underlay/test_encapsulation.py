@@ -81,7 +81,8 @@ def _check_captures(encapsulation: EncapsulationFacts, external: Iterable[Crafte
                 PathRef(sender, format_list(sorted(map(qualify_name, nodes)))),
                 "external tunnel packets to be filtered before the node",
                 "tunnel packets captured on the node",
-                "a security group allows the tunnel protocol from the internet; only the host firewall can drop it",
+                cause="a security group allows the tunnel protocol from the internet; "
+                "only the host firewall can drop it",
             )
         )
     return found
@@ -132,7 +133,7 @@ def _lost_in_transit(
             describe_node_path(sources, targets, inventory),
             f"{ENCAPSULATION_NAMES[plan.encapsulation]} packets to pass",
             "tunnel packets lost in transit",
-            "a security group, or a firewall on the sender or on the path, blocks the tunnel protocol",
+            cause="a security group, or a firewall on the sender or on the path, blocks the tunnel protocol",
         )
 
 

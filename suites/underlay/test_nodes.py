@@ -146,7 +146,7 @@ def _failed_pings(
     sources, targets, outcome = group
     subject = describe_node_path(sources, targets, inventory)
     cause = "a route, peering or security group blocks traffic between the VPCs, or the node is down"
-    violation = Finding(subject, "an ICMP echo reply", OUTCOME_TEXT[outcome], cause)
+    violation = Finding(subject, "an ICMP echo reply", OUTCOME_TEXT[outcome], cause=cause)
     # To conntrack, both directions of such a tunnel are one flow. VXLAN and Geneve have one for each direction.
     is_one_flow = plan.encapsulation is Encapsulation.IPIP or plan.encrypted
     blocked = closed.intersection(product(sources, targets))
@@ -390,7 +390,7 @@ def _filtered_ports(
                 PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory) + f" ({port})"),
                 "an unfiltered port",
                 OUTCOME_TEXT[outcome],
-                "a security group or host firewall blocks the port",
+                cause="a security group or host firewall blocks the port",
                 effects=blocked_port_effects(
                     plan,
                     routing,
@@ -565,7 +565,7 @@ def _exposed_ports(probes: Iterable[ExternalPortProbe]) -> Iterator[Finding]:
                 format_list(sorted(map(qualify_name, nodes))) + f": {port}",
                 "closed to the internet",
                 "open" if outcome is ProbeOutcome.OPEN else "unfiltered, but no listener",
-                "a security group allows this port from the internet",
+                cause="a security group allows this port from the internet",
             )
 
 
@@ -699,7 +699,7 @@ def test_clock_offsets_are_within_budget(plan: Plan, inventory: Inventory, under
                 f"less than {limit} from every other node",
                 f"{_format_offset(clock.offset - median_offset)} the "
                 f"median (uncertainty {clock.uncertainty * 1000:.0f} ms)",
-                "NTP is not running on the node, or uses a different time source",
+                cause="NTP is not running on the node, or uses a different time source",
                 advisory=not plan.budgets.declares("clock_offset"),
             )
             for key, clock in skewed.items()

@@ -233,7 +233,7 @@ def _denied_planned_ports(attached: AttachedGroups, planned: FlowSet) -> list[Fi
             attached.name,
             f"to allow {planned}",
             f"denies {union(decision.flows for decision in denied)}",
-            f"rule {format_list(names)} denies it" if names else "the rule is missing, or narrower than planned",
+            cause=f"rule {format_list(names)} denies it" if names else "the rule is missing, or narrower than planned",
         )
     ]
 

@@ -61,9 +61,11 @@ class _Findings:
     ) -> None:
         for each in problems:
             if each.unknown:
-                self.gaps.append(Finding(subject, expected, each.observed, each.cause))
+                self.gaps.append(Finding(subject, expected, each.observed, cause=each.cause))
             else:
-                self.violations.append(Finding(subject, expected, each.observed, each.cause, correction=correction))
+                self.violations.append(
+                    Finding(subject, expected, each.observed, cause=each.cause, correction=correction)
+                )
 
 
 def _observed_regions(networks: CloudNetworks) -> set[str]:
@@ -90,7 +92,7 @@ def test_node_subnets_route_to_internet(plan: Plan, node_networks: CloudNetworks
                     _instance_name(instance),
                     "a public address, which the internet gateway requires",
                     f"only the private address {instance.address}",
-                    "the subnet neither assigns public addresses nor routes to a NAT gateway",
+                    cause="the subnet neither assigns public addresses nor routes to a NAT gateway",
                 )
                 for instance in node_networks.instances
                 if instance.public_address is None and covers(table.subnets, instance.address)

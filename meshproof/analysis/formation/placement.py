@@ -206,7 +206,9 @@ def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Seque
     found = Findings()
     if undeclared:
         observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
-        found.violations.append(Finding(subject, "to survive the loss of any region", observed, undeclared[0].why))
+        found.violations.append(
+            Finding(subject, "to survive the loss of any region", observed, cause=undeclared[0].why)
+        )
     elif _needs_region_goal(plan, database, goal):
         observed = 'its goal is "zone", so nothing keeps a quorum of its voters outside its primary region'
         found.violations.append(Finding(subject, "a goal that covers the loss of any region", observed))

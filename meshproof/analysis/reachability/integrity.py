@@ -81,8 +81,8 @@ def corruption_finding(subject: str, *, changed: int, compared: int, layer: Laye
         subject,
         "the bytes that were sent",
         f"{changed:,} of {compared:,} bytes arrived changed, which would end a TLS connection",
-        "a middlebox, a faulty NIC or an offload changes the payload where the TCP checksum does not detect it",
-        layer,
+        cause="a middlebox, a faulty NIC or an offload changes the payload where the TCP checksum does not detect it",
+        layer=layer,
         remedy="Check the middleboxes on this path, and the filters (`nft list ruleset`) and offloads (`ethtool -k`) "
         "of the nodes at its ends.",
     )

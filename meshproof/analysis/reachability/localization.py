@@ -155,14 +155,14 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
                 cause = "it, or one of its backends, is faulty or cannot reach its upstream"
                 remedy = "Read the logs of the pods behind this address, and check the packet filters of their nodes."
                 subject = ObjectRef(region, target)
-                violations.append(Finding(subject, expected, _describe(clients[0]), cause, remedy=remedy))
+                violations.append(Finding(subject, expected, _describe(clients[0]), cause=cause, remedy=remedy))
                 broken_servers |= {region} if kind is SampleKind.SERVER else set()
             elif kind is not SampleKind.RESOLVER or region not in broken_servers:  # the Service leads to that server
                 cause = "a filter, packet loss or stale Service rules on this node"
                 remedy = "Check the node's packet filters and Service rules (`nft list ruleset`, `iptables-save`)."
                 for each in clients:
                     violations.append(
-                        Finding(qualify_name(each.source), expected, _describe(each), cause, remedy=remedy)
+                        Finding(qualify_name(each.source), expected, _describe(each), cause=cause, remedy=remedy)
                     )
     return violations, warnings
 

@@ -70,7 +70,7 @@ def check_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
                     PathRef(view.describe(sources), RegionRef(region)),
                     "the pod IP as source address",
                     f"SNAT to {translated}",
-                    "the source cluster does not exempt the remote pod CIDR from masquerading"
+                    cause="the source cluster does not exempt the remote pod CIDR from masquerading"
                     if "node" in translated
                     else "a rule on the source node, or a device on the path, performs SNAT",
                     advisory=True,
@@ -183,7 +183,7 @@ class MatrixView:
                     + Subject(f" ({names})" if len(protocols) < len(tallies) else "", *traffic),
                     f"a response over {names}",
                     _summarize_failures([probe for pair in pairs for probe in failures[pair]]),
-                    hint.cause,
+                    cause=hint.cause,
                     remedy=hint.remedy,
                 )
             )

@@ -29,10 +29,12 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
         stale = [each for each in regional if each.failure and not each.control_failure]
         if len(stale) == len(regional) > 1:
             subject = ObjectRef(region, "all DNS pods" if stale[0].pod else "all nodes")
-            findings.append(Finding(subject, expected, _describe(stale[0]), _STALE_CLUSTER, remedy=_RESTORE_CLUSTER))
+            findings.append(
+                Finding(subject, expected, _describe(stale[0]), cause=_STALE_CLUSTER, remedy=_RESTORE_CLUSTER)
+            )
             continue
         for each in stale:
-            finding = Finding(_subject(each), expected, _describe(each), _STALE_NODE, remedy=_RESTORE_NODE)
+            finding = Finding(_subject(each), expected, _describe(each), cause=_STALE_NODE, remedy=_RESTORE_NODE)
             if each.pod:
                 finding = replace(finding, cause=_STALE_SERVER, effects=_STALE_RECORDS, remedy=_RESTORE_SERVER)
             findings.append(finding)

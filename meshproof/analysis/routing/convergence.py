@@ -159,8 +159,8 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
                 change.subject + " at " + format_list(sorted(set(names))),
                 "no interruption" if change.is_invariant else deadline,
                 observed,
-                change.cause,
-                change.layer,
+                cause=change.cause,
+                layer=change.layer,
             )
             for observed, names in failures.items()
         ]

@@ -117,7 +117,7 @@ def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
         dead = format_list(describe_database_node(plan, node) for node in nodes[region, False])
         observed = pluralize(live, "live node") + (f"; {dead} not live" if dead else "")
         cause = "a pod is down or cannot reach its peers"
-        yield Finding("database in " + RegionRef(region), pluralize(planned, "live node"), observed, cause)
+        yield Finding("database in " + RegionRef(region), pluralize(planned, "live node"), observed, cause=cause)
 
 
 def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
@@ -187,7 +187,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
             observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
             detail = f": {broken[0].detail}" if broken[0].detail else ""
             cause = "traffic in this direction is blocked, or a node is down"
-            violations.append(Finding(subject, "healthy connections", observed + detail, cause))
+            violations.append(Finding(subject, "healthy connections", observed + detail, cause=cause))
         elif unreported:
             missing.append(
                 Finding(subject, "the status of every connection", f"{unreported} of {len(links)} not reported")
@@ -249,7 +249,7 @@ def check_ranges(plan: Plan, database: Database) -> Findings:
         elif symptom is UNDER_REPLICATED and moving:
             found.gaps.append(Finding(subject, "stable replica placement", "rebalancing in progress"))
         else:
-            found.violations.append(Finding(subject, expected, f"{symptom.what}: {value}", symptom.cause))
+            found.violations.append(Finding(subject, expected, f"{symptom.what}: {value}", cause=symptom.cause))
     if not missing:
         found.add(_check_leaders(counts))
     has_only_breakers = len(found.violations) == sum(bool(count.tripped) for count in counts)
@@ -292,7 +292,7 @@ def _check_leaders(counts: Sequence[ReplicationCount]) -> Findings:
         found.gaps.append(Finding(subject, expected, "a node does not report its ranges, leaders or replicas"))
     elif leaderless:
         observed = f"{pluralize(leaderless, 'range')} {'has' if leaderless == 1 else 'have'} no leader"
-        found.violations.append(Finding(subject, expected, observed, _NO_PROGRESS))
+        found.violations.append(Finding(subject, expected, observed, cause=_NO_PROGRESS))
     elif not any(count.ranges for count in counts):
         found.gaps.append(Finding(subject, expected, "no node reports a range"))
     return found
@@ -340,7 +340,7 @@ def check_canaries(plan: Plan, results: Sequence[CanaryResult]) -> Findings:
             found.gaps.append(Finding(subject, expected, observed))
         else:
             cause = "a range of its tables is unavailable, a transaction holds a lock, or the query reads too much"
-            found.violations.append(Finding(subject, expected, describe_failure(result), cause))
+            found.violations.append(Finding(subject, expected, describe_failure(result), cause=cause))
     return found
 
 

@@ -127,7 +127,7 @@ def _missing_route_table(networks: CloudNetworks, region: RegionPlan, subnet: IP
         ObjectRef(region.name, f"subnet {subnet}"),
         "an associated route table",
         f"none of {format_list(tables)} is associated with it",
-        "the subnet falls back to the VPC's main table, which has no peering routes",
+        cause="the subnet falls back to the VPC's main table, which has no peering routes",
     )
 
 

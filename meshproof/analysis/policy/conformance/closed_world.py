@@ -170,7 +170,7 @@ def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe 
         _subject(pod.cluster, excess.direction) + f": {allows} undeclared {witness.extent}",
         _EXPECTED,
         f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
-        cause,
+        cause=cause,
         setting=allowing_rule(snapshot, pod.cluster, excess.rule),
     )
 

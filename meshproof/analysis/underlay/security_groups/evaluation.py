@@ -292,7 +292,7 @@ def blocked_flows(attachments: Sequence[AttachedGroups], required: Sequence[Requ
                         attached.name,
                         f"{ingress.purpose} allowed: {ingress.flows}",
                         f"{union(decision.flows for decision in denied)} denied by {_rule_names(denied)}",
-                        _denial_cause(attached, ingress, denied),
+                        cause=_denial_cause(attached, ingress, denied),
                         layer=Layer.UNDERLAY,
                         effects=ingress.effects,
                     )
@@ -380,7 +380,7 @@ def exposed_flows(plan: Plan, attachments: Sequence[AttachedGroups], port_plan: 
                 attached.name,
                 "tunnel, BGP, etcd, kubelet, CNI and database ports closed to the internet",
                 f"rule {rule.name} allows {format_list(kinds, limit=12)} from {format_list(rule.sources)}",
-                "the rule allows any source" if ANYWHERE in rule.sources else None,
+                cause="the rule allows any source" if ANYWHERE in rule.sources else None,
             )
             for rule, kinds in exposed.items()
         ]
