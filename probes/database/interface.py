@@ -15,10 +15,13 @@ from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, NodeLoad, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import OperationResult, OperationType
-from meshproof.model.plan import Canary
+from meshproof.model.plan import Canary, Plan
 
 OPERATION_TIMEOUTS = {COCKROACHDB: timedelta(seconds=10), POSTGRESQL: timedelta(seconds=3)}
 """A client abandons an operation after this time, and its result is unknown."""
+
+STAND_IN_RTO = timedelta(seconds=40)
+"""The budget for which the timeouts of PostgreSQL's clients are chosen."""
 
 LOGIN_TIMEOUT = timedelta(seconds=20)
 """For a login that decides whether the database is available, and that need not fail over as quickly as a workload.
@@ -28,6 +31,19 @@ A login takes about ten round trips through the tunnel, which took from 0.9 to 4
 
 HOST_SHARE = 0.25
 """A canary's login waits for one host for this share of its timeout, or for the engine's minimum if that is longer."""
+
+
+def stand_in_factor(plan: Plan) -> float:
+    """Return the factor, 1 or more, by which the clients of PostgreSQL wait longer because the plan's RTO is longer.
+
+    A lab on a slow host has such a budget. A login that is abandoned too early only adds to the load of that host.
+    """
+    return max(1.0, plan.budgets.rto / STAND_IN_RTO)
+
+
+def workload_timeout(plan: Plan, engine: str) -> timedelta:
+    """Return how long a client of the outage workload waits for a login or an operation."""
+    return OPERATION_TIMEOUTS[engine] * (stand_in_factor(plan) if engine == POSTGRESQL else 1)
 
 
 @dataclass(frozen=True)

@@ -41,11 +41,11 @@ from meshproof.model.plan import Plan
 from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
 from meshproof.probes.database.interface import (
-    OPERATION_TIMEOUTS,
     DatabaseAdapter,
     DatabaseError,
     DatabaseSession,
     SessionError,
+    workload_timeout,
 )
 from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
 from meshproof.scenarios.preconditions import LAST_CHECK, read_load, require_healthy, require_survival
@@ -188,7 +188,7 @@ class OutageRunner:
         if self._workload is None:
             self._remark = database.prepare()
             names = [region.name for region in context.plan.regions]
-            canaries, timeout = database_of(context.plan).canaries, OPERATION_TIMEOUTS[database.engine]
+            canaries, timeout = database_of(context.plan).canaries, workload_timeout(context.plan, database.engine)
             self._workload = SqlWorkload(database, names, canaries, timeout, context.rate)
         remarks = [self._remark] if self._remark else []
         keys = WorkloadKeys.of(experiment.name)
@@ -225,7 +225,7 @@ class _ExperimentRun:
         self._terminations: tuple[PodTermination, ...] = ()
         self._durations = FaultDurations.of(context.plan, experiment)
         self._takes_majority = takes_majority(context.plan, experiment)
-        self._timeout = OPERATION_TIMEOUTS[context.database.engine]
+        self._timeout = workload_timeout(context.plan, context.database.engine)
         self._multi_active = context.database.engine == COCKROACHDB
         self._impact = Impact()
         self._first_action: float | None = None

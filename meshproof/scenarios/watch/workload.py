@@ -20,7 +20,7 @@ from meshproof.model.facts.outage import CheckedHistory
 from meshproof.model.formatting import pluralize
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
-from meshproof.probes.database.interface import OPERATION_TIMEOUTS, DatabaseAdapter, OperationResponse, SessionError
+from meshproof.probes.database.interface import DatabaseAdapter, OperationResponse, SessionError, workload_timeout
 from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.workload import SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
 
@@ -64,7 +64,7 @@ class RotatingWorkload:
         self.database = database
         self._folder = folder
         self._regions = [region.name for region in plan.regions]
-        self._timeout = OPERATION_TIMEOUTS[database.engine]
+        self._timeout = workload_timeout(plan, database.engine)
         self.clients = SqlWorkload(database, self._regions, database_of(plan).canaries, self._timeout, RATE)
         self.completed: list[Operation] = []
         self.checked = CheckedHistory()

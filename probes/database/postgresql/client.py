@@ -23,6 +23,7 @@ from meshproof.probes.database.interface import (
     DatabaseError,
     Dialer,
     SessionError,
+    stand_in_factor,
 )
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.postgresql import patroni, sql_status
@@ -76,6 +77,10 @@ class PatroniClient:
         self._names: dict[str, str] = {}
         self._settings: patroni.PatroniConfig | None = None
 
+    @property
+    def _factor(self) -> float:
+        return self.timeout_factor * stand_in_factor(self.fleet.plan)
+
     # --- sessions -----------------------------------------------------------------------------------------------
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
@@ -108,7 +113,7 @@ class PatroniClient:
             SessionError: no member accepted before the timeout.
         """
         order, deadline = self._host_orders[region], time.monotonic() + within.total_seconds()
-        host_timeout = max(HOST_TIMEOUT_S * self.timeout_factor, share * within.total_seconds())
+        host_timeout = max(HOST_TIMEOUT_S * self._factor, share * within.total_seconds())
         parameters = {**self._login, "dbname": database}
         if write:
             parameters["target_session_attrs"] = "read-write"
@@ -162,9 +167,7 @@ class PatroniClient:
         for region in self.regions:
             try:
                 members = self._host_orders[region].members()
-                session = self.session(
-                    region, members, database, within=3 * REQUEST_TIMEOUT * self.timeout_factor, write=True
-                )
+                session = self.session(region, members, database, within=3 * REQUEST_TIMEOUT * self._factor, write=True)
             except SessionError as error:
                 errors.append(f"from {region}: {error}")
                 codes.append(error.code)
@@ -228,7 +231,7 @@ class PatroniClient:
             self.plan.console_port,
             path,
             self._ca_file,
-            within=REQUEST_TIMEOUT * self.timeout_factor,
+            within=REQUEST_TIMEOUT * self._factor,
         )
 
     def request_all(self, members: Iterable[PlannedMember], path: str) -> list[tuple[PlannedMember, HttpsResponse]]:

@@ -12,6 +12,7 @@ from meshproof.lab.runtime import speed
 from meshproof.lab.topology import aws_calico, azure_cilium, topology_from_spec
 from meshproof.model.plan import Budgets
 from meshproof.model.section import keys
+from meshproof.probes.database.interface import workload_timeout
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.provider import resolve_environment
 from meshproof.provision.providers.lab import LabProvider, scaling_note, with_scaled_defaults
@@ -95,6 +96,13 @@ def test_a_slow_host_declares_no_further_budget():
     fast, slow = aws_calico("fast").budgets, with_scaled_defaults(SLOW, SLOW.budgets)
     assert [key for key in keys(Budgets) if slow.declares(key) != fast.declares(key)] == []
     assert with_scaled_defaults(SLOW, Budgets(jitter=ms(7))).declares("jitter")
+
+
+@pytest.mark.parametrize(
+    ("slowdown", "engine", "seconds"), [(1, "postgresql", 3), (2.5, "postgresql", 7.5), (2.5, "cockroachdb", 10)]
+)
+def test_clients_of_the_stand_in_wait_longer_on_a_slow_host(slowdown, engine, seconds):
+    assert workload_timeout(replace(SLOW, slowdown=slowdown).plan, engine) == timedelta(seconds=seconds)
 
 
 def test_the_note_names_the_factor_and_only_the_scaled_budgets():
