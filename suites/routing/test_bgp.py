@@ -440,7 +440,8 @@ def _observed_regions(inventory: Inventory, configuration: MeshConfiguration) ->
 
 def _named_pairs(peerings: Iterable[BgpPeering], owners: Mapping[IPv4Address, Node]) -> set[RegionPair]:
     """Return the pairs of regions of which the first has a BGPPeer for any node of the second."""
-    return {(each.region, owners[each.peer_ip].region) for each in peerings if each.peer_ip in owners}
+    addressed = ((each.region, each.peer_ip) for each in peerings if each.peer_ip)
+    return {(region, owners[address].region) for region, address in addressed if address in owners}
 
 
 def _wrong_peer_ip(peering: BgpPeering, owner: Node | None, role: str) -> Finding:
