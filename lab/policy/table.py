@@ -168,14 +168,7 @@ def _conditions(match: PacketMatch, peer_field: str, sets: _Sets) -> Iterator[st
         yield f"ip {peer_field} @{sets[match.peers]}"
     if match.not_peers:
         yield f"ip {peer_field} != @{sets[match.not_peers]}"
-    by_port = match.ports is not None or match.not_ports or match.source_ports is not None
-    if match.protocol is not None:
-        yield f"meta l4proto {match.protocol}"
-    elif by_port:
-        # Otherwise nft would read the first header bytes of any protocol as ports.
-        yield f"meta l4proto {_PORT_PROTOCOLS}"
-    if match.not_protocol is not None:
-        yield f"meta l4proto != {match.not_protocol}"
+    yield from _protocol_conditions(match)
     if match.ports is not None:
         yield f"th dport {_port_set(match.ports)}"
     if match.not_ports:
@@ -186,6 +179,17 @@ def _conditions(match: PacketMatch, peer_field: str, sets: _Sets) -> Iterator[st
         yield f"icmp type {match.icmp_type}"
     if match.icmp_code is not None:
         yield f"icmp code {match.icmp_code}"
+
+
+def _protocol_conditions(match: PacketMatch) -> Iterator[str]:
+    by_port = match.ports is not None or match.not_ports or match.source_ports is not None
+    if match.protocol is not None:
+        yield f"meta l4proto {match.protocol}"
+    elif by_port:
+        # Otherwise nft would read the first header bytes of any protocol as ports.
+        yield f"meta l4proto {_PORT_PROTOCOLS}"
+    if match.not_protocol is not None:
+        yield f"meta l4proto != {match.not_protocol}"
 
 
 def _port_set(ranges: Iterable[tuple[int, int]]) -> str:

@@ -715,16 +715,7 @@ def _interrupt(*_: object) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
-    parser = _parser()
-    options = parser.parse_args(arguments)
-    options.default_tier |= options.incidents
-    if (options.default_tier or options.setup) and (options.narrow or options.batch > 1):
-        parser.error("--default-tier runs all checks, so it excludes --narrow and --batch")
-    if options.seeds:
-        seeds = range(min(options.seeds), max(options.seeds) + 1)
-        options.fault = [*(options.fault or ()), *(f"{PREFIX}{seed}" for seed in seeds)]
-    if not options.default_tier:
-        options.narrow |= options.batch > 1 or bool(_seeds(options.fault))  # a generated fault has no `follows`
+    options = _parse_options(arguments)
     try:
         faults = _select_faults(options)
         record = ProofRecord(options.reports, list(faults))
@@ -768,6 +759,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     judges_layers = data["layers_right"] is not None and not options.narrow  # a narrow run has too few violations
     misdiagnosed = judges_layers and data["layers_right"] < MIN_LAYER_ACCURACY
     return 1 if misdiagnosed or record.pending else 0
+
+
+def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    options.default_tier |= options.incidents
+    if (options.default_tier or options.setup) and (options.narrow or options.batch > 1):
+        parser.error("--default-tier runs all checks, so it excludes --narrow and --batch")
+    if options.seeds:
+        seeds = range(min(options.seeds), max(options.seeds) + 1)
+        options.fault = [*(options.fault or ()), *(f"{PREFIX}{seed}" for seed in seeds)]
+    if not options.default_tier:
+        options.narrow |= options.batch > 1 or bool(_seeds(options.fault))  # a generated fault has no `follows`
+    return options
 
 
 if __name__ == "__main__":

@@ -196,6 +196,11 @@ class FlowEvaluator:
             if len(routes) < 2:
                 return FlowLayer.PATH, f"{broken}; only host-network probes can read their routes"
             return FlowLayer.TUNNEL, f"{broken}, although both have a route ({routes[0].route})"
+        return self._locate_drop(probe)
+
+    def _locate_drop(self, probe: ObservedFlow) -> tuple[FlowLayer, str]:
+        """Return the layer and the evidence if no route or path is known to be broken."""
+        detail = probe.trial.detail
         prediction = self._prediction(probe)
         filtered = FlowLayer.FILTER if prediction else FlowLayer.POLICY_OR_FILTER
         if witnesses := self._witnesses(probe):

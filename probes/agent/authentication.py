@@ -52,7 +52,6 @@ def attempt_login(target: HandshakeTarget, timeout: float, deadline: float) -> H
         SSLRequest, unless "S"), `verify_error` (why the server's certificate is not trusted) and `stalled`.
     """
     import base64
-    import ssl
 
     chain: list[bytes] = []
     timeout = max(0.001, min(timeout, deadline - time.monotonic()))
@@ -77,23 +76,31 @@ def attempt_login(target: HandshakeTarget, timeout: float, deadline: float) -> H
             response = receive_within(sock, timeout)
             result["closed"] = response == b""
             result["response"] = base64.b64encode(response or b"").decode("ascii")
-    except ssl.SSLCertVerificationError as error:
-        result["verify_error"] = error.verify_message
-    except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
-        result["closed"], result["detail"] = True, "connection closed without a TLS alert"
-    except ssl.SSLError as error:
-        message = "%s: %s" % (error.reason, error) if error.reason else str(error)
-        result["alert" if "ALERT" in (error.reason or str(error)) else "detail"] = message
-    except EOFError:
-        result["closed"] = True
-    except socket.timeout:
-        result.update({"stalled": True, "closed": False, "detail": "timed out"})
-    except OSError as error:
-        result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
-        result["detail"] = str(error)
-    except (KeyError, ValueError, OverflowError, struct.error) as error:
-        result["detail"] = "malformed authentication message (%s)" % type(error).__name__
+    except (OSError, EOFError, KeyError, ValueError, OverflowError, struct.error) as error:
+        record_login_error(error, result)
     finally:
         sock.close()
         result["chain"] = [base64.b64encode(certificate).decode("ascii") for certificate in chain]
     return result
+
+
+def record_login_error(error: Exception, result: Handshake) -> None:
+    """Record in `result` how the error ended the attempt."""
+    import ssl
+
+    if isinstance(error, ssl.SSLCertVerificationError):
+        result["verify_error"] = error.verify_message
+    elif isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
+        result["closed"], result["detail"] = True, "connection closed without a TLS alert"
+    elif isinstance(error, ssl.SSLError):
+        message = "%s: %s" % (error.reason, error) if error.reason else str(error)
+        result["alert" if "ALERT" in (error.reason or str(error)) else "detail"] = message
+    elif isinstance(error, EOFError):
+        result["closed"] = True
+    elif isinstance(error, socket.timeout):
+        result.update({"stalled": True, "closed": False, "detail": "timed out"})
+    elif isinstance(error, OSError):
+        result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
+        result["detail"] = str(error)
+    else:
+        result["detail"] = "malformed authentication message (%s)" % type(error).__name__

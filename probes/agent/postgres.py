@@ -24,8 +24,7 @@ def log_in(sock: Any, startup: dict[str, str], password: str, result: Handshake)
     parameters = b"".join(text.encode("utf-8") + b"\0" for pair in startup.items() for text in pair)
     body = struct.pack("!i", PG_VERSION) + parameters + b"\0"
     sock.sendall(struct.pack("!i", len(body) + 4) + body)
-    methods: list[str] = []
-    result["auth_methods"] = methods
+    result["auth_methods"] = []
     scram: list[str] = []  # the client nonce, once SCRAM has started
     for _ in range(PG_MAX_MESSAGES):
         kind, body = read_message(sock)
@@ -38,25 +37,35 @@ def log_in(sock: Any, startup: dict[str, str], password: str, result: Handshake)
             return
         if kind != b"R":
             continue  # ParameterStatus, NoticeResponse, BackendKeyData
-        request = struct.unpack("!i", body[:4])[0]
-        if request == PG_OK:
-            result["authenticated"] = True
-        elif request == PG_PASSWORD:
-            methods.append("password")
-            send_auth_response(sock, password.encode("utf-8") + b"\0")
-        elif request == PG_MD5:
-            methods.append("md5")
-            send_auth_response(sock, md5_response(startup["user"], password, body[4:8]))
-        elif request == PG_SASL and SCRAM.encode() in body[4:].split(b"\0"):
-            methods.append(SCRAM)
-            scram.append(new_nonce())
-            first = ("n,,n=,r=%s" % scram[0]).encode("ascii")
-            send_auth_response(sock, SCRAM.encode() + b"\0" + struct.pack("!i", len(first)) + first)
-        elif request == PG_SASL_CONTINUE and scram:
-            send_auth_response(sock, scram_response(scram[0], body[4:].decode("ascii"), password))
-        elif request != PG_SASL_FINAL:
-            methods.append("authentication %d" % request)
+        if not answer_auth_request(sock, body, startup, password, scram, result):
             return
+
+
+def answer_auth_request(
+    sock: Any, body: bytes, startup: dict[str, str], password: str, scram: list[str], result: Handshake
+) -> bool:
+    """Answer an Authentication message and record it in `result`. Return False if its method is unsupported."""
+    methods = result["auth_methods"]
+    request = struct.unpack("!i", body[:4])[0]
+    if request == PG_OK:
+        result["authenticated"] = True
+    elif request == PG_PASSWORD:
+        methods.append("password")
+        send_auth_response(sock, password.encode("utf-8") + b"\0")
+    elif request == PG_MD5:
+        methods.append("md5")
+        send_auth_response(sock, md5_response(startup["user"], password, body[4:8]))
+    elif request == PG_SASL and SCRAM.encode() in body[4:].split(b"\0"):
+        methods.append(SCRAM)
+        scram.append(new_nonce())
+        first = ("n,,n=,r=%s" % scram[0]).encode("ascii")
+        send_auth_response(sock, SCRAM.encode() + b"\0" + struct.pack("!i", len(first)) + first)
+    elif request == PG_SASL_CONTINUE and scram:
+        send_auth_response(sock, scram_response(scram[0], body[4:].decode("ascii"), password))
+    elif request != PG_SASL_FINAL:
+        methods.append("authentication %d" % request)
+        return False
+    return True
 
 
 def read_message(sock: Any) -> tuple[bytes, bytes]:

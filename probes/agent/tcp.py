@@ -97,17 +97,7 @@ class TcpBatch(Batch):
         """Handle a socket error, a completed handshake or incoming data."""
         index, sock, _started = self.in_flight[fd]
         if mask & select.EPOLLERR:
-            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            entry = read_error_queue(sock)
-            icmp_error = entry[2] if entry else None
-            if icmp_error:
-                outcome, detail = classify_icmp_error(icmp_error, self.targets[index][0])
-                self.close_probe(
-                    fd, outcome, detail=detail, icmp=icmp_error.type_and_code, offender=icmp_error.offender
-                )
-            elif code:
-                outcome, detail = classify_errno(code)
-                self.close_probe(fd, outcome, detail=detail)
+            self.on_socket_error(fd)
             return
         if mask & select.EPOLLOUT:
             request = self.exchange.request(index, self.targets[index])
@@ -134,6 +124,19 @@ class TcpBatch(Batch):
             self.received[fd] = received
         else:
             self.close_probe(fd, INCONCLUSIVE, detail="connected, but closed after %d bytes" % len(received))
+
+    def on_socket_error(self, fd: int) -> None:
+        """End the probe with the outcome of its ICMP error or, without one, of its errno."""
+        index, sock, _started = self.in_flight[fd]
+        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        entry = read_error_queue(sock)
+        icmp_error = entry[2] if entry else None
+        if icmp_error:
+            outcome, detail = classify_icmp_error(icmp_error, self.targets[index][0])
+            self.close_probe(fd, outcome, detail=detail, icmp=icmp_error.type_and_code, offender=icmp_error.offender)
+        elif code:
+            outcome, detail = classify_errno(code)
+            self.close_probe(fd, outcome, detail=detail)
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
         """Record the outcome of a completed exchange, with its RTT."""

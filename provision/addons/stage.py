@@ -23,6 +23,7 @@ from meshproof.model.plan import (
     Cni,
     DatabasePlan,
     Encapsulation,
+    Plan,
     RegionPlan,
 )
 from meshproof.model.quantity import parse_bytes, parse_millicores
@@ -37,6 +38,7 @@ from meshproof.provision.pki import LIFETIME
 from meshproof.provision.steps import Step, StepContext, StepRunner, require_tools
 
 T = TypeVar("T")
+_Unsupported = tuple[Addon, str, str]
 
 STEP_TIMEOUT = 600
 """Seconds; most steps wait for image pulls."""
@@ -221,10 +223,20 @@ def _certain_violations(environment: Environment) -> Iterator[tuple[str, str, st
         yield "DB-FORM-004", cause, "install it yourself and list cockroachdb in addons.skip"
 
 
-def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
+def _unsupported(environment: Environment) -> Iterator[_Unsupported]:
     """Yield (add-on, key, supported value) for each setting that an add-on cannot honor."""
     plan = environment.plan()
     database = database_of(plan)
+    yield from _unsupported_cni(environment, plan)
+    yield from _unsupported_resolvers(plan)
+    yield from _unsupported_database_traffic(plan, database)
+    yield from _unsupported_address_ranges(plan)
+    yield from _unsupported_roles(plan, database)
+    yield from _unsupported_zones(plan, database)
+    yield from _unsupported_database(database)
+
+
+def _unsupported_cni(environment: Environment, plan: Plan) -> Iterator[_Unsupported]:
     if plan.encapsulation not in (supported := _ENCAPSULATIONS.get(plan.cni, ())):
         yield "cni", "cni.encapsulation", " or ".join(each.value for each in supported)
     elif plan.encapsulation is Encapsulation.NONE and isinstance(environment.provider, CloudSettings):
@@ -242,19 +254,31 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cni", "regions[].block_size", "20 to 32"
     if plan.cni is Cni.CILIUM_CLUSTERMESH and any(region.block_size > 28 for region in plan.regions):
         yield "cni", "regions[].block_size", "at most 28, because Cilium gives each node only one block"
+
+
+def _unsupported_resolvers(plan: Plan) -> Iterator[_Unsupported]:
     if (plan.dns.namespace, plan.dns.deployment) != (dns.NAMESPACE, "coredns"):
         yield "dns", "dns.namespace, dns.deployment", "the defaults"
     if any(region.node_local_dns for region in plan.regions):
         yield "dns", "regions[].node_local_dns", "unset"
+
+
+def _unsupported_database_traffic(plan: Plan, database: DatabasePlan) -> Iterator[_Unsupported]:
     ends = [(DATABASE, region.name) for region in plan.regions]
     if plan.policy and any(database.rpc_port not in plan.policy.ports(a, b) for a in ends for b in ends):
         yield "policy", "policy.allow", f"port {database.rpc_port} between the database pods of all regions"
+
+
+def _unsupported_address_ranges(plan: Plan) -> Iterator[_Unsupported]:
     if len(plan.pod_cidrs) > len(plan.regions):
         yield "cni", "regions[].pod_cidr", "one CIDR per region"
         if plan.cni is Cni.CALICO_BGP:
             yield "policy", "regions[].pod_cidr", "one CIDR per region"
     if plan.cni is Cni.CILIUM_CLUSTERMESH and plan.services_routed:
         yield "cni", "cni.services_routed", "false"
+
+
+def _unsupported_roles(plan: Plan, database: DatabasePlan) -> Iterator[_Unsupported]:
     if plan.policy and plan.cni is not Cni.CILIUM_CLUSTERMESH and any(each.dns_names for each in plan.policy.external):
         yield "policy", "policy.roles.*.dns_name", "a cidr instead, because only Cilium matches DNS names"
     if plan.policy and plan.cni is Cni.NATIVE and any(role.service_account for role in plan.policy.roles):
@@ -267,11 +291,17 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
             yield "policy", "policy.roles.database.namespace", "unset, or the database's namespaces in all regions"
         if role.name == DATABASE and role.service_account and role.service_account != database.service_account:
             yield "cockroachdb", "policy.roles.database.service_account", f"unset, or {database.service_account}"
+
+
+def _unsupported_zones(plan: Plan, database: DatabasePlan) -> Iterator[_Unsupported]:
     if plan.uses_clusterset:
         yield "dns", "regions[].clusterset_id", "unset"
         yield "cockroachdb", "regions[].clusterset_id", "unset"
     elif len({database.zone(region.name) for region in plan.regions}) < len(plan.regions):
         yield "dns", "database.namespaces", "a different namespace in each region, or a different cluster_domain"
+
+
+def _unsupported_database(database: DatabasePlan) -> Iterator[_Unsupported]:
     if not database.service[0].isalpha() or len(database.service) > 52:
         yield "cockroachdb", "database.service", "a letter first, and at most the 52 characters of a StatefulSet's name"
     if database.public_service != f"{database.service}-public":

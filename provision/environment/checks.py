@@ -336,22 +336,7 @@ def _check_blocks(environment: Environment, region: RegionPlan, at: Location) ->
 def _check_mesh_identity(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
     kind = environment.cni
     if kind is Cni.CALICO_BGP:
-        if region.as_number is None and environment.bgp is not BgpTopology.NONE:
-            yield Problem((*at, "as_number"), "is missing", "the cluster's ASN, like as_number: 64512")
-        elif region.as_number in RESERVED_ASNS:
-            yield Problem(
-                (*at, "as_number"),
-                f"is reserved ({RESERVED_ASNS[region.as_number]})",
-                "a private ASN: 64512 to 65534, or 4200000000 to 4294967294",
-                str(region.as_number),
-            )
-        if region.cluster_id is not None and parse_ipv4(region.cluster_id) is None:
-            yield Problem(
-                (*at, "cluster_id"),
-                "is not a route reflector cluster id",
-                "dotted-quad notation, like 244.0.0.1",
-                region.cluster_id,
-            )
+        yield from _check_bgp_identity(environment, region, at)
         return
     if region.as_number is not None:
         yield Problem((*at, "as_number"), f"has no effect with {kind.value}", "no as_number", str(region.as_number))
@@ -363,6 +348,25 @@ def _check_mesh_identity(environment: Environment, region: RegionPlan, at: Locat
         yield Problem((*at, "cluster_id"), "is missing", "the Cluster Mesh id, like cluster_id: 1")
     elif not region.cluster_id.isdecimal() or int(region.cluster_id) not in CILIUM_CLUSTER_IDS:
         yield Problem((*at, "cluster_id"), "is not a Cilium cluster id", "a number from 1 to 511", region.cluster_id)
+
+
+def _check_bgp_identity(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:
+    if region.as_number is None and environment.bgp is not BgpTopology.NONE:
+        yield Problem((*at, "as_number"), "is missing", "the cluster's ASN, like as_number: 64512")
+    elif region.as_number in RESERVED_ASNS:
+        yield Problem(
+            (*at, "as_number"),
+            f"is reserved ({RESERVED_ASNS[region.as_number]})",
+            "a private ASN: 64512 to 65534, or 4200000000 to 4294967294",
+            str(region.as_number),
+        )
+    if region.cluster_id is not None and parse_ipv4(region.cluster_id) is None:
+        yield Problem(
+            (*at, "cluster_id"),
+            "is not a route reflector cluster id",
+            "dotted-quad notation, like 244.0.0.1",
+            region.cluster_id,
+        )
 
 
 def _check_reflectors(environment: Environment, region: RegionPlan, at: Location) -> Iterator[Problem]:

@@ -110,6 +110,10 @@ def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[
             yield Problem(("underlay", "open_ports"), f"lacks {port}", "22 and 6443, which provisioning uses")
     if provider.kind == "azure" and environment.encapsulation is Encapsulation.NONE:
         yield Problem(("cni",), "has no encapsulation, and provider azure creates no pod routes", "VXLAN or Geneve")
+    yield from _check_cloud_cidrs(environment, provider)
+
+
+def _check_cloud_cidrs(environment: Environment, provider: CloudSettings) -> Iterator[Problem]:
     for index, region in enumerate(environment.regions):
         cidrs = {"network": region.networks, "node_cidr": region.node_cidrs, "pod_cidr": region.pod_cidrs}
         for key, declared in (cidrs | {"service_cidr": (region.service_cidr,)}).items():

@@ -106,10 +106,7 @@ class PolicyCompiler:
             return
         peers = self._peers(remote)
         excluded = remote.not_nets | (self._select_nets(remote.not_selector) if remote.not_selector else frozenset())
-        source_ports = _numeric_ports(rule.source.ports) if rule.source.ports is not None else None
-        if rule.source.not_ports:
-            allowed = _complement(_numeric_ports(rule.source.not_ports))
-            source_ports = allowed if source_ports is None else _intersect_ports(source_ports, allowed)
+        source_ports = _source_ports(rule.source)
         not_ports = _numeric_ports(rule.target.not_ports)
         kind, code = rule.icmp
         match = partial(
@@ -188,6 +185,14 @@ def _intersect_nets(
     return frozenset(
         inner for left in a for right in b for inner, outer in ((left, right), (right, left)) if inner.subnet_of(outer)
     )
+
+
+def _source_ports(source: FelixEntityRule) -> tuple[tuple[int, int], ...] | None:
+    ports = _numeric_ports(source.ports) if source.ports is not None else None
+    if not source.not_ports:
+        return ports
+    allowed = _complement(_numeric_ports(source.not_ports))
+    return allowed if ports is None else _intersect_ports(ports, allowed)
 
 
 def _numeric_ports(ports: Iterable[PortSpec] | None) -> tuple[tuple[int, int], ...]:

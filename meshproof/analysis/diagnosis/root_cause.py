@@ -436,6 +436,11 @@ def _explains(cause: Violation, effect: Violation) -> bool:
         return False
     if effect.symptom_of:
         return effect.symptom_of in _broken_by(cause.requirement) and not _is_elsewhere(cause, effect)
+    return _is_upstream(cause, effect)
+
+
+def _is_upstream(cause: Violation, effect: Violation) -> bool:
+    """Whether the cause precedes the effect, by a direct link or else by its layer."""
     if _directly_linked(effect, cause):
         return False
     if _directly_linked(cause, effect) or _hides_new_pods(cause, effect):

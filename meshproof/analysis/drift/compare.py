@@ -139,14 +139,10 @@ def _differences(
                     earlier.routes, later.routes, lambda route: route.prefix, is_compared, replaced
                 )
                 earlier, later = replace(earlier, routes=old_routes), replace(later, routes=new_routes)
-            if family == "routing" and earlier.from_node_status != later.from_node_status:
-                continue
-            if family == "routing" and (earlier.unsampled or later.unsampled):  # each run draws another sample
+            if not _are_comparable(family, earlier, later):
                 continue
             if family == "tls" and earlier.handshakes_only != later.handshakes_only:
                 earlier, later = replace(earlier, secrets=()), replace(later, secrets=())
-            if family == "federation" and earlier.without_agents != later.without_agents:
-                continue
             old_values = _by_key(read(earlier, contexts[0]))
             new_values = _by_key(read(later, contexts[1]))
             for key in old_values | new_values:
@@ -154,6 +150,16 @@ def _differences(
                 unknown = (old < new and _in_gap(key, earlier)) or (new < old and _in_gap(key, later))
                 if old != new and not unknown and (not key.optional or (old and new)):
                     yield key, old, new
+
+
+def _are_comparable(family: str, earlier: Any, later: Any) -> bool:
+    """Whether both runs gathered the family's facts in the same way."""
+    if family == "routing":
+        is_sampled = earlier.unsampled or later.unsampled  # each run draws another sample
+        return bool(earlier.from_node_status == later.from_node_status) and not is_sampled
+    if family == "federation":
+        return bool(earlier.without_agents == later.without_agents)
+    return True
 
 
 def _by_key(pairs: Settings) -> defaultdict[Key, set[str]]:

@@ -125,12 +125,9 @@ def rbac(
     Its header says what the ServiceAccount can do. No cluster is contacted without --apply, which creates network
     policies only where another policy restricts the probes. Nothing is changed while an outage may be in effect.
     """
-    if apply and revoke:
-        raise click.UsageError("Pass either --apply or --revoke.")
-    if outage and not disruption:
-        raise click.UsageError("--outage needs --disruption.")
-    if serviceaccount and disruption:
-        raise click.UsageError("Disruption has its own ServiceAccount, so it cannot be bound with --serviceaccount.")
+    _require_compatible_options(
+        apply=apply, revoke=revoke, disruption=disruption, outage=outage, serviceaccount=serviceaccount
+    )
     environment = load_environment(file, kubeconfigs=False)
     fleet = planned_fleet(environment)
     if disruption:
@@ -141,8 +138,7 @@ def rbac(
     handles = [each for each in cluster_handles(environment, kubeconfig_path) if region in (None, each.region)]
     if kubeconfig_path:
         _require_distinct_contexts(handles)
-    if not handles:
-        raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
+    _require_known_region(handles, region, choices)
     if revoke:
         _revoke(handles, account)
         return
@@ -168,34 +164,67 @@ def rbac(
 
     warning = list(_warning(fleet, restricted=not no_admission_policy))
     if not apply:
-        first, *others = (printed(each.region) for each in handles)
-        if any(each != first for each in others):
-            raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
-        if not no_network_policy:
-            warning.append("Network policies can override Deny rules. Only --apply checks that, and asks for consent.")
-        click.echo("\n".join(f"# {line}" for line in warning))
-        click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
+        manifests = [printed(each.region) for each in handles]
+        _print_manifest(manifests, warning, choices, has_network_policies=not no_network_policy)
         return
     _require_no_outage(handles)
     click.echo("\n".join(warning))
     for handle in handles:
         with administrator(handle) as cluster:
-            if not (no_admission_policy or manifest.serves_admission_policies(cluster)):
-                raise ProvisionError(
-                    "the API server has no ValidatingAdmissionPolicy",
-                    where=handle.region,
-                    expected="Kubernetes 1.30 or later",
-                    remedy="pass --no-admission-policy",
-                )
-            if disruption:
-                _require_outage_namespaces(cluster, fleet, creates=not no_namespace)
-            elif not no_namespace:
-                _require_own_namespace(cluster, fleet.probe_namespace)
+            if not no_admission_policy:
+                _require_admission_policies(cluster, handle.region)
+            _require_namespaces(cluster, fleet, disruption=disruption, creates=not no_namespace)
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
             applied = objects(handle.region, agents, _granted_names(fleet, cluster))
             deleted = manifest.apply(cluster, account.namespace, applied)
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *dict.fromkeys(deleted)]))
     _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy, consent=override_deny)
+
+
+def _require_compatible_options(
+    *, apply: bool, revoke: bool, disruption: bool, outage: Sequence[str], serviceaccount: manifest.Account | None
+) -> None:
+    if apply and revoke:
+        raise click.UsageError("Pass either --apply or --revoke.")
+    if outage and not disruption:
+        raise click.UsageError("--outage needs --disruption.")
+    if serviceaccount and disruption:
+        raise click.UsageError("Disruption has its own ServiceAccount, so it cannot be bound with --serviceaccount.")
+
+
+def _print_manifest(
+    manifests: Sequence[list[KubeObject]], warning: list[str], choices: str, *, has_network_policies: bool
+) -> None:
+    """Print the manifest that all regions share, with the warning as its header."""
+    first, *others = manifests
+    if any(each != first for each in others):
+        raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
+    if has_network_policies:
+        warning.append("Network policies can override Deny rules. Only --apply checks that, and asks for consent.")
+    click.echo("\n".join(f"# {line}" for line in warning))
+    click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
+
+
+def _require_admission_policies(cluster: Cluster, region: str) -> None:
+    if not manifest.serves_admission_policies(cluster):
+        raise ProvisionError(
+            "the API server has no ValidatingAdmissionPolicy",
+            where=region,
+            expected="Kubernetes 1.30 or later",
+            remedy="pass --no-admission-policy",
+        )
+
+
+def _require_namespaces(cluster: Cluster, fleet: Fleet, *, disruption: bool, creates: bool) -> None:
+    if disruption:
+        _require_outage_namespaces(cluster, fleet, creates=creates)
+    elif creates:
+        _require_own_namespace(cluster, fleet.probe_namespace)
+
+
+def _require_known_region(handles: Sequence[ClusterHandle], region: str | None, choices: str) -> None:
+    if not handles:
+        raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
 
 
 def _granted_names(fleet: Fleet, cluster: Cluster) -> DatabaseNames:

@@ -133,20 +133,7 @@ def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **para
 
 def delete_all(ec2: Ec2, run_id: str) -> None:
     """Delete the run's resources in the region, the billed ones first, and wait until a scan finds none."""
-    errors, terminated, billed = [], [], {}
-    # One at a time: a protected instance would fail the call for all.
-    for instance in (each["InstanceId"] for each in find(ec2, INSTANCE, run_id)):
-        try:
-            ec2.call(INSTANCE.delete, InstanceIds=[instance])
-            terminated.append(instance)
-        except AwsError as error:
-            errors.append(error)
-            billed[instance] = f"{instance}, which could not be stopped either"
-            with ignore_errors(f"stopping {instance}", AwsError):
-                ec2.call("stop_instances", InstanceIds=[instance])
-                billed[instance] = f"the volume and address of {instance}, which is stopped"
-    if terminated:
-        ec2.wait_for_state(terminated, "terminated")
+    errors, billed = _terminate_instances(ec2, run_id)
     for kind in (VOLUME, *DELETION_ORDER):
         for item in find(ec2, kind, run_id):
             # A volume outlives its instance if someone detached it or cleared DeleteOnTermination.
@@ -168,6 +155,25 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
         return not remaining
 
     ec2.step.wait_for("deleted resources to disappear", all_deleted, interval=10)
+
+
+def _terminate_instances(ec2: Ec2, run_id: str) -> tuple[list[AwsError], dict[str, str]]:
+    """Terminate the run's instances, or else stop them. Return the errors, and what is still billed by instance."""
+    errors, terminated, billed = [], [], {}
+    # One at a time: a protected instance would fail the call for all.
+    for instance in (each["InstanceId"] for each in find(ec2, INSTANCE, run_id)):
+        try:
+            ec2.call(INSTANCE.delete, InstanceIds=[instance])
+            terminated.append(instance)
+        except AwsError as error:
+            errors.append(error)
+            billed[instance] = f"{instance}, which could not be stopped either"
+            with ignore_errors(f"stopping {instance}", AwsError):
+                ec2.call("stop_instances", InstanceIds=[instance])
+                billed[instance] = f"the volume and address of {instance}, which is stopped"
+    if terminated:
+        ec2.wait_for_state(terminated, "terminated")
+    return errors, billed
 
 
 def _delete(ec2: Ec2, kind: ResourceKind, item: Json) -> None:
@@ -218,6 +224,12 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     if plan.cni is Cni.CILIUM_CLUSTERMESH:
         yield from _allow("cilium-health", nodes, "tcp", 4240)
         yield from _allow("Cluster Mesh", nodes, "tcp", CLUSTER_MESH_NODE_PORT)
+    yield from _pod_traffic_rules(plan, region)
+
+
+def _pod_traffic_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
+    """Yield the rules for pod traffic as the underlay sees it: encrypted, encapsulated or plain."""
+    local, nodes = [region.node_cidr], [each.node_cidr for each in plan.regions]
     if plan.cni_settings.encryption is Encryption.WIREGUARD:
         yield from _allow("WireGuard", nodes, "udp", plan.wireguard_port)
     if plan.cni_settings.encryption is Encryption.IPSEC:

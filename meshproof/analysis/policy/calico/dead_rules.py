@@ -180,28 +180,32 @@ class DeadRuleFinder:
 def _contradiction(rule: CalicoRule) -> DeadRule | None:
     """Report a rule whose own fields exclude every packet."""
     for entity, name in ((rule.source, "source"), (rule.destination, "destination")):
-        selector = entity.selector.included
-        if selector is not None:
-            if conflict := _unsatisfiable_reason(selector):
-                reason = f"the {name} selector is unsatisfiable: {conflict}"
-                return DeadRule(rule.name, "unsatisfiable-selector", explanation=reason, conflict=conflict)
-            if satisfiable_by_objects(selector) is False:
-                reason = (
-                    f"the {name} selector {_IMPLICIT_LABEL_CONFLICT}; only a manually labelled resource could match"
-                )
-                return DeadRule(rule.name, "unsatisfiable-by-implicit-labels", explanation=reason)
-        if entity.ports is None and not entity.port_numbers:
-            return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts excludes every port")
-        if entity.ports is not None and not entity.ports.names and not entity.port_numbers:
-            return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts covers all of {name}.ports")
-        if not entity.nets and 4 in rule.families:
-            return DeadRule(rule.name, "contradictory-nets", explanation=f"{name}.notNets excludes every matching IP")
+        if dead := _entity_contradiction(rule, entity, name):
+            return dead
     if rule.ignored:
         return DeadRule(rule.name, "contradictory-nets", explanation="Felix ignores a rule with a /0 CIDR in notNets")
     if not rule.protocols or (rule.icmp is not None and not rule.icmp):
         return DeadRule(rule.name, "contradictory-protocol", explanation="notProtocol or notICMP excludes every packet")
     if not rule.families:
         return DeadRule(rule.name, "contradictory-ip-version", explanation="the rule mixes IPv4 and IPv6 criteria")
+    return None
+
+
+def _entity_contradiction(rule: CalicoRule, entity: EntityRule, name: str) -> DeadRule | None:
+    selector = entity.selector.included
+    if selector is not None:
+        if conflict := _unsatisfiable_reason(selector):
+            reason = f"the {name} selector is unsatisfiable: {conflict}"
+            return DeadRule(rule.name, "unsatisfiable-selector", explanation=reason, conflict=conflict)
+        if satisfiable_by_objects(selector) is False:
+            reason = f"the {name} selector {_IMPLICIT_LABEL_CONFLICT}; only a manually labelled resource could match"
+            return DeadRule(rule.name, "unsatisfiable-by-implicit-labels", explanation=reason)
+    if entity.ports is None and not entity.port_numbers:
+        return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts excludes every port")
+    if entity.ports is not None and not entity.ports.names and not entity.port_numbers:
+        return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts covers all of {name}.ports")
+    if not entity.nets and 4 in rule.families:
+        return DeadRule(rule.name, "contradictory-nets", explanation=f"{name}.notNets excludes every matching IP")
     return None
 
 
@@ -399,6 +403,11 @@ def _describe_literal(literal: Selector) -> str:
             return "be present"
         case Not(Has()):
             return "be absent"
+    return _describe_substring_test(literal) or literal.canonical
+
+
+def _describe_substring_test(literal: Selector) -> str | None:
+    match literal:
         case Contains(_, value):
             return f'contain "{value}"'
         case Not(Contains(_, value)):
@@ -411,7 +420,7 @@ def _describe_literal(literal: Selector) -> str:
             return f'end with "{value}"'
         case Not(EndsWith(_, value)):
             return f'not end with "{value}"'
-    return literal.canonical
+    return None
 
 
 def _quoted(values: frozenset[str]) -> str:

@@ -70,6 +70,13 @@ def _check_rule(path: FieldPath, rule: Mapping[str, Any], section: str, clusterw
         yield FieldIssue(path, f"a rule cannot combine {' and '.join(peers)}", "use one rule per peer type")
     if removed := [key for key in peers if key.endswith("Requires")]:
         yield FieldIssue((*path, removed[0]), f"{removed[0]} was removed in Cilium 1.19", "use a deny rule")
+    yield from _check_peers(path, rule, clusterwide)
+    if rule.get("toPorts") and rule.get("icmps"):
+        yield FieldIssue((*path, "icmps"), "a rule cannot combine icmps and toPorts")
+    yield from _check_ports((*path, "toPorts"), rule, section)
+
+
+def _check_peers(path: FieldPath, rule: Mapping[str, Any], clusterwide: bool) -> Iterator[FieldIssue]:
     for key in ("fromEndpoints", "toEndpoints"):
         for index, selector in enumerate(rule.get(key) or ()):
             yield from check_label_selector((*path, key, index), selector, sources=True)
@@ -84,9 +91,6 @@ def _check_rule(path: FieldPath, rule: Mapping[str, Any], section: str, clusterw
     for key in ("fromCIDRSet", "toCIDRSet"):
         for index, each in enumerate(rule.get(key) or ()):
             yield from _check_cidr_set((*path, key, index), each or {})
-    if rule.get("toPorts") and rule.get("icmps"):
-        yield FieldIssue((*path, "icmps"), "a rule cannot combine icmps and toPorts")
-    yield from _check_ports((*path, "toPorts"), rule, section)
 
 
 def _check_cidr_set(path: FieldPath, item: Mapping[str, Any]) -> Iterator[FieldIssue]:

@@ -207,6 +207,22 @@ _COMPARISONS = {_OPERATORS[kind]: kind for kind in (Equal, NotEqual, Contains, S
 
 def _compile(selector: Selector) -> Predicate:
     match selector:
+        case LabelTest():
+            return _compile_label_test(selector)
+        case Not(term):
+            matches = term.matches
+            return lambda labels: not matches(labels)
+        case And(terms):
+            tests = [term.matches for term in terms]
+            return lambda labels: all(test(labels) for test in tests)
+        case Or(terms):
+            tests = [term.matches for term in terms]
+            return lambda labels: any(test(labels) for test in tests)
+    return lambda labels: True
+
+
+def _compile_label_test(test: LabelTest) -> Predicate:
+    match test:
         case Has(key):
             return lambda labels: key in labels
         case Equal(key, text):
@@ -225,15 +241,6 @@ def _compile(selector: Selector) -> Predicate:
             return lambda labels: labels.get(key) not in values
         case Within(key, numbers):
             return lambda labels: int(labels[key]) in numbers
-        case Not(term):
-            matches = term.matches
-            return lambda labels: not matches(labels)
-        case And(terms):
-            tests = [term.matches for term in terms]
-            return lambda labels: all(test(labels) for test in tests)
-        case Or(terms):
-            tests = [term.matches for term in terms]
-            return lambda labels: any(test(labels) for test in tests)
     return lambda labels: True
 
 
