@@ -236,7 +236,7 @@ def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple
 def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, str], ...]:
     """Return an entry of `Fleet.stand_ins` that names those of a run's budgets which the lab scaled, if any."""
     names = _scaled_keys(topology, budgets)
-    text = f"scaled by {topology.slowdown:g} for this host's speed: {', '.join(names)}"
+    text = f"scaled for a host that is {topology.slowdown:g} times slower: {', '.join(names)}"
     return ((SCALED_BUDGETS, text),) if names else ()
 
 

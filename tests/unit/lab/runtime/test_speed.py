@@ -56,7 +56,7 @@ def test_a_slow_host_has_looser_budgets(slow_host):
         convergence=ms(75_000),
         pod_ready=ms(37_500),
         dns_change=ms(25_000),
-        rejoin=ms(225_000),
+        rejoin=ms(562_500),
         rto=ms(100_000),
         rtt=ms(62.5),
         rtt_spread=ms(12.5),
@@ -107,7 +107,7 @@ def test_clients_of_the_stand_in_wait_longer_on_a_slow_host(slowdown, engine, se
 
 def test_the_note_names_the_factor_and_only_the_scaled_budgets():
     edited = Budgets(rto=SLOW.budgets.rto, rejoin=SLOW.budgets.rejoin, rtt=ms(30))
-    assert scaling_note(SLOW, edited) == (("budgets", "scaled by 2.5 for this host's speed: rto, rejoin"),)
+    assert scaling_note(SLOW, edited) == (("budgets", "scaled for a host that is 2.5 times slower: rto, rejoin"),)
 
 
 @pytest.mark.parametrize("slowdown", FACTORS)
