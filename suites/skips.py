@@ -10,6 +10,7 @@ from meshproof.model.catalogue import NEEDS_OPEN_FIREWALL
 from meshproof.model.facts import POSTGRESQL, Policies
 from meshproof.model.fleet import Capability, Fleet, reads_kernel_routes
 from meshproof.model.plan import Cni, DatabasePlan, Encapsulation, Plan
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Verdict, not_applicable, not_tested
 from meshproof.probes.observers.mtu.encapsulation import crafting_skip_reason
 from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
@@ -58,7 +59,12 @@ def kernel_routes_are_read(fleet: Fleet) -> Verdict | None:
     return None
 
 
-NEEDS_NODE_INTERFACES = not_tested("", "needs the tier node-access, with probes.host_network", opt_in=True)
+NEEDS_NODE_INTERFACES = not_tested(
+    "",
+    "needs the tier node-access, with probes.host_network",
+    opt_in=True,
+    prerequisites=[Tier.NODE_ACCESS.prerequisite],
+)
 
 
 def native_routing_without_node_probes(fleet: Fleet) -> Verdict | None:

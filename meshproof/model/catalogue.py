@@ -177,11 +177,12 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
     tier = max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)
     if Capability.POLICY_UPDATES in missing:
         steps.append("a run without --outage" if fleet.chosen_outages else ENABLED_BY[Capability.DISRUPTION])
-    if (declared := min(tier, Tier.SECRETS)) > fleet.tier:
-        steps.append(f"the tier {declared}")
-    expected = EXPECTED_KEYS.difference(fleet.plan.scope.exclude)
-    verdict = not_tested("", f"needs {' and '.join(dict.fromkeys(steps))}", opt_in=not expected.issuperset(steps))
-    return replace(verdict, prerequisites=len(set(steps)), remedy=_enabling_step(fleet, missing, declared))
+    declared = min(tier, Tier.SECRETS)
+    keys = list(dict.fromkeys(steps))
+    tiers = [declared.prerequisite] if declared > fleet.tier else []  # a key has no effect below its tier
+    opt_in = not EXPECTED_KEYS.difference(fleet.plan.scope.exclude).issuperset(keys + tiers)
+    verdict = not_tested("", f"needs {' and '.join(keys + tiers)}", opt_in=opt_in, prerequisites=tiers + keys)
+    return replace(verdict, remedy=_enabling_step(fleet, missing, declared))
 
 
 def _enabling_step(fleet: Fleet, missing: frozenset[Capability], tier: Tier) -> str:

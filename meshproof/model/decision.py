@@ -230,7 +230,8 @@ def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = 
         return missing_capability or verdict
     if any(each.status.rank > denied[0].status.rank for each in verdict.findings):
         return verdict
-    return not_tested(verdict.expected, f"needs an RBAC permission: {denied[0].observed}")
+    permission = "an RBAC permission"
+    return not_tested(verdict.expected, f"needs {permission}: {denied[0].observed}", prerequisites=[permission])
 
 
 def limit_verdict(verdict: Verdict, places: Collection[Place]) -> Verdict:

@@ -17,6 +17,11 @@ class Tier(IntEnum):
         return self.name.lower().replace("_", "-")
 
     @property
+    def prerequisite(self) -> str:
+        """Its name in what a check needs."""
+        return f"the tier {self}"
+
+    @property
     def grants(self) -> str:
         """What the tier adds for anyone who has the verifier's token. It continues "The verifier can ..."."""
         return _GRANTS[self]

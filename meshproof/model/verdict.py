@@ -197,7 +197,7 @@ class Verdict:
         gaps: the findings of a violated verdict that are missing facts rather than violations.
         opt_in: not tested only because an optional feature is off; see `not_tested`.
         needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
-        prerequisites: the number of missing prerequisites that a not-tested verdict names.
+        prerequisites: what a not-tested verdict needs, in the order in which to grant it. Reports group by the first.
         paths: what a control measured to work, from nodes to nodes. None are given if it measured whole regions.
         voided: it would be violated, but for a gap in its reference data. So it does not hold apart from its gaps.
     """
@@ -214,7 +214,7 @@ class Verdict:
     gaps: tuple[Finding, ...] = ()
     opt_in: bool = False
     needs_all_outages: bool = False
-    prerequisites: int = 1
+    prerequisites: tuple[str, ...] = ()
     paths: tuple[Location, ...] = ()
     voided: bool = False
 
@@ -369,15 +369,16 @@ def not_applicable(expected: str, reason: str) -> Verdict:
     return Verdict(Outcome.NOT_APPLICABLE, expected, reason)
 
 
-def not_tested(expected: str, reason: str, *, opt_in: bool = False) -> Verdict:
+def not_tested(expected: str, reason: str, *, opt_in: bool = False, prerequisites: Iterable[str] = ()) -> Verdict:
     """Return the verdict for an applicable requirement whose check lacks a section, permission or flag.
 
     Args:
         expected: the requirement in one sentence.
         reason: what would enable the check ("needs database.cpu").
         opt_in: what is missing is optional, so the requirement is outside the default scope and fails no gate.
+        prerequisites: as in `Verdict`, if the reason says more than "needs" and one of them.
     """
-    return Verdict(Outcome.NOT_TESTED, expected, reason, opt_in=opt_in)
+    return Verdict(Outcome.NOT_TESTED, expected, reason, opt_in=opt_in, prerequisites=tuple(prerequisites))
 
 
 def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:

@@ -82,7 +82,7 @@ class CheckResult:
     traceback: str = ""
     started: bool = True
     ended: bool = True
-    prerequisites: int = 1
+    prerequisites: tuple[str, ...] = ()
     violations: tuple[LocatedFinding, ...] = ()
     decisions: tuple[Decision, ...] = ()
     supplementary: bool = False
@@ -131,6 +131,11 @@ class CheckResult:
     def rank(self) -> tuple[bool, bool]:
         """Of the checks with one verdict, the first decides: one that fails the gate, and that says what is down."""
         return self.advisory, not any(each.finding.layer is Layer.AVAILABILITY for each in self.violations)
+
+    @property
+    def steps_to_enable(self) -> int:
+        """The number of its prerequisites. A reason that lists none stands for one."""
+        return max(1, len(self.prerequisites))
 
     @property
     def is_omitted(self) -> bool:
@@ -186,6 +191,11 @@ class RequirementResult:
         stated = [check.expected for check in checks if check.verdict is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
+
+    @property
+    def prerequisites(self) -> tuple[str, ...]:
+        """Those that its `reason` names, in the order in which to grant them."""
+        return next((check.prerequisites for check in self.checks if check.reason == self.reason), ())
 
     def enabling_step(self, file: str) -> str:
         """Return what would let a run with this environment file test it; "" if it was tested, or that is unknown."""
@@ -394,7 +404,7 @@ def _row(requirement: Requirement, checks: tuple[CheckResult, ...], *, partial: 
         )
     deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.rank)
     if verdict is Outcome.NOT_TESTED:  # name the most prerequisites, whatever the order in which the checks ran
-        deciding.sort(key=lambda check: (check.opt_in, -check.prerequisites, check.reason))
+        deciding.sort(key=lambda check: (check.opt_in, -check.steps_to_enable, check.reason))
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
     # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
     reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]

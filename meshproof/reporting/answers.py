@@ -255,7 +255,7 @@ def _is_relevant(row: RequirementResult, question: Question) -> bool:
 
 
 def _prerequisites(row: RequirementResult) -> int:
-    return row.deciding_check.prerequisites if row.deciding_check else 0
+    return row.deciding_check.steps_to_enable if row.deciding_check else 0
 
 
 def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
@@ -518,8 +518,10 @@ def _next_step(basis: _Basis, run: _Run) -> str:
 
 
 def _lowest_cause(row: RequirementResult, results: RunResults) -> str:
-    """Name the lowest cause that is no advisory."""
-    causes = (each for each in row.follows_from if not results.row(each).advisory)
+    """Name its root cause, or else the lowest cause. An advisory is neither."""
+    roots = filter(None, (results.root_cause, *results.other_causes))
+    explaining = [each.requirement for each in roots if row.requirement.id in each.explains]
+    causes = (each for each in (*explaining, *row.follows_from) if not results.row(each).advisory)
     return next(causes, row.requirement.id)
 
 

@@ -1,17 +1,19 @@
 """The gate: whether a run passes, given its verdicts, the scope and the waivers (docs/reference/gate.md). No I/O."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, replace
 from datetime import date
+from itertools import combinations, product
 
 from meshproof.analysis.diagnosis.root_cause import RootCause
 from meshproof.model.catalogue import ALL, Requirement
 from meshproof.model.decision import decide_outcome
-from meshproof.model.formatting import pluralize
+from meshproof.model.formatting import grouped, pluralize
 from meshproof.model.plan import GateScope, Waiver
+from meshproof.model.subjects import Location
 from meshproof.model.verdict import Decision, Outcome, Status
 from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
-from meshproof.reporting.model import format_counts
+from meshproof.reporting.model import Mark, MarkEntry, format_counts
 
 EXIT_MET = 0
 EXIT_VIOLATED = 1
@@ -70,6 +72,24 @@ def _lacks_only_all_outages(row: RequirementResult) -> bool:
 def _worst(effects: Iterable[GateEffect]) -> GateEffect:
     order = (EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED)
     return max(effects, key=lambda each: (order.index(each.exit_code), bool(each.reason)), default=GateEffect())
+
+
+def _mark_of(decision: Decision, effect: GateEffect) -> Mark:
+    if effect.exit_code:
+        return "failed" if effect.exit_code == EXIT_VIOLATED else "undecided"
+    return "advisory" if decision.status is Status.ADVISORY else "neutral"
+
+
+def _mark_entries(mark: Mark, location: Location) -> list[MarkEntry]:
+    """Reduce a location to regions, so that the entries do not grow with the nodes."""
+    sources, targets = ({each.region for each in end} for end in (location.places, location.targets))
+    groups = [{region} for region in sources | targets]
+    if sources and targets:
+        groups = list(map(set, product(sources, targets)))
+    elif location.is_link and len(sources) > 1:
+        groups = list(map(set, combinations(sources, 2)))
+    outage = location.outage.name if location.outage else ""
+    return [MarkEntry(mark=mark, regions=tuple(each), outage=outage) for each in sorted(map(sorted, groups)) or [[]]]
 
 
 @dataclass(frozen=True)
@@ -175,6 +195,25 @@ class Gate:
     def _effects_of_outcome(self, row: RequirementResult, outcome: Outcome) -> list[GateEffect]:
         in_scope = self._in_scope(row.requirement, outcome, opt_in=row.opt_in)
         return [self._effect(each, in_scope=in_scope) for each in decide_outcome(outcome, row.requirement)]
+
+    def marks_of(self, row: RequirementResult) -> tuple[MarkEntry, ...]:
+        """Return where a requirement fails the gate or has an advisory. The reports take their colours from these."""
+        checks = (check for check in row.checks if not check.is_omitted)
+        marks = [each for check in checks for each in self._marks_of_check(row.requirement, check)]
+        if self.blocks(row) and all(each.mark == "advisory" for each in marks):  # it lacks a check
+            marks.append(MarkEntry(mark="undecided"))
+        return tuple(dict.fromkeys(marks))
+
+    def _marks_of_check(self, requirement: Requirement, check: CheckResult) -> Iterator[MarkEntry]:
+        of_violations = grouped((each.finding.decision, each.location) for each in check.violations)
+        violated = {each.location for each in check.violations}
+        of_gaps = [each for each in check.locations if each not in violated]
+        for decision in check.decisions_in(requirement):
+            mark = _mark_of(decision, self._effect_in_check(decision, requirement, check))
+            if mark == "neutral":
+                continue
+            for location in of_violations.get(decision) or of_gaps or [Location()]:
+                yield from _mark_entries(mark, location)
 
     def blocks(self, row: RequirementResult) -> bool:
         """Return whether this requirement fails the gate."""

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from datetime import date, datetime
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal, Self, TypeAlias, get_args
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerializer, model_validator
 
@@ -16,7 +16,7 @@ from meshproof.analysis.trace import FieldChange, Loss
 from meshproof.model.catalogue import Level, Method, Severity
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.fleet import ClusterIdentity
-from meshproof.model.formatting import format_list
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
 from meshproof.model.setup import SetupStep
@@ -29,6 +29,11 @@ SCHEMA_FILE = Path(__file__).parents[2] / "docs/reference/compliance.schema.json
 
 Timestamp = Annotated[AwareDatetime, PlainSerializer(lambda time: datetime.isoformat(time, timespec="seconds"))]
 Counts = Annotated[dict[str, int], Field(description="Requirements per verdict, including zeros.")]
+
+Mark: TypeAlias = Literal["failed", "undecided", "advisory", "neutral", "ok"]
+"""How reports show a decision of the gate, worst first. The first two fail the gate, with exit codes 1 and 11."""
+
+ADVISORY = "advisory"
 
 
 class _Model(BaseModel):
@@ -142,6 +147,14 @@ class CheckEntry(_Model):
     fails_gate: bool = False
 
 
+class MarkEntry(_Model):
+    """Where findings of a requirement fail the gate, or are advisories."""
+
+    mark: Mark
+    regions: tuple[str, ...] = Field(default=(), description="One, or the two ends of a path. None means any.")
+    outage: str = Field(default="", description="The outage in which they were found, if any.")
+
+
 class RequirementEntry(_Model):
     """The verdict of one requirement, with its values, method and evidence."""
 
@@ -153,10 +166,12 @@ class RequirementEntry(_Model):
     advisory: bool = Field(default=False, description="Violated, but that fails the gate only with `--gate all`.")
     risk: str = Field(default="", description="The harm that an advisory risks.")
     gate: str = Field(default="", description="Whether it fails the gate, and why; empty if it is met.")
+    marks: tuple[MarkEntry, ...] = ()
     in_scope: bool
     verdict: Outcome
     expected: str = Field(description="The required state, with the plan's values; the title if no check ran.")
     reason: str = Field(description="The measured state, or why there is none.")
+    prerequisites: tuple[str, ...] = Field(default=(), description="If not tested, what to grant, in this order.")
     method: Method | None
     cause: str
     remedy: str
@@ -173,6 +188,17 @@ class RequirementEntry(_Model):
     outages: tuple[InOutage, ...] = Field(default=(), description="The outages that the findings are about.")
     tests: tuple[CheckEntry, ...]
     evidence: tuple[EvidenceRecord, ...]
+
+    @property
+    def mark(self) -> Mark:
+        """That of its worst finding."""
+        return "ok" if self.verdict is Outcome.MET else worst_mark(each.mark for each in self.marks)
+
+    @property
+    def label(self) -> str:
+        """Its verdict as the gate counts it: a violation that does not fail the gate is an advisory."""
+        marks = {each.mark for each in self.marks}
+        return ADVISORY if ADVISORY in marks and "failed" not in marks else self.verdict.value
 
     @property
     def unfinished(self) -> bool:
@@ -351,6 +377,15 @@ class Compliance(_Model):
         """Return the entries of an area ("NET-ADDR"), in catalogue order."""
         return [row for row in self.requirements if row.area == area]
 
+    def mark_of(self, ids: Iterable[str]) -> Mark:
+        """Return the worst mark of some requirements; neutral if there are none."""
+        return worst_mark(self.requirement(each).mark for each in ids)
+
+    def count_labels(self, area: str = "") -> dict[str, int]:
+        """Count the requirements of an area, or all, by their `label`. Zeros are included."""
+        counted = Counter(row.label for row in self.requirements if area in ("", row.area))
+        return {label: counted[label] for label in (*(each.value for each in Outcome), ADVISORY)}
+
     @property
     def has_results(self) -> bool:
         """Whether any check ended. None does after a failed setup or an empty selection."""
@@ -410,6 +445,13 @@ class Compliance(_Model):
         ranked = sorted(groups.items(), key=lambda group: (not group[0][0], -len(group[1])))
         return [(f"fails the gate: {reason}" if blocks else reason, ids) for (blocks, reason), ids in ranked]
 
+    @property
+    def untested_by_prerequisite(self) -> list[tuple[str, list[RequirementEntry]]]:
+        """The same requirements, by the first thing to grant or else by their reason. Those that fail come first."""
+        rows = (self.requirement(each) for _, ids in self.untested for each in ids)
+        groups = grouped((f"needs {row.prerequisites[0]}" if row.prerequisites else row.reason, row) for row in rows)
+        return sorted(groups.items(), key=lambda group: (group[1][0].id not in self.gate.blocking, -len(group[1])))
+
     @model_validator(mode="after")
     def _check_consistency(self) -> Self:
         if self.counts != count_verdicts(row.verdict for row in self.requirements):
@@ -424,6 +466,12 @@ class Compliance(_Model):
         if failed != bool(self.run.exit) or ((violated or self.gate.blocking) and not failed):
             raise ValueError("run.exit, gate.result and the verdicts contradict each other")
         return self
+
+
+def worst_mark(marks: Iterable[Mark]) -> Mark:
+    """Return the first of some marks in the order of `Mark`; neutral if there are none."""
+    ranked = sorted(marks, key=get_args(Mark).index)
+    return ranked[0] if ranked else "neutral"
 
 
 def label_result(result: str) -> str:

@@ -6,7 +6,7 @@ from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.formatting import format_list, format_megabytes
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.gate import WAIVER_LINE
-from meshproof.reporting.model import Compliance, EnvironmentInfo, GateInfo, RequirementEntry
+from meshproof.reporting.model import CheckEntry, Compliance, EnvironmentInfo, GateInfo, RequirementEntry
 
 Status = Literal["passed", "failed", "broken", "skipped"]
 
@@ -29,13 +29,22 @@ def describe_finding(finding: Finding) -> str:
 
 def requirement_status(compliance: Compliance, row: RequirementEntry) -> Status:
     """Return the status of a requirement."""
+    if row.mark == "undecided":  # even if it also has an advisory
+        return "broken"
     return step_status(row.verdict, fails_gate=row.id in compliance.gate.blocking)
+
+
+def finding_status(compliance: Compliance, check: CheckEntry, finding: Finding) -> Status:
+    """Return the status of one finding, which need not be the reason why its check fails."""
+    if not check.fails_gate or (finding.status.is_advisory and compliance.gate.level != "all"):
+        return "skipped"
+    return "broken" if finding.status.is_gap else "failed"
 
 
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
     """Return "VERDICT: reason", with a note if a violated or inconclusive requirement is reported as skipped."""
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
-    return f"{row.verdict.value}: {row.reason}" + (f" ({row.gate or 'does not fail the gate'})" if tolerated else "")
+    return f"{row.label}: {row.reason}" + (f" ({row.gate or 'does not fail the gate'})" if tolerated else "")
 
 
 def gate_error(compliance: Compliance) -> str | None:

@@ -25,6 +25,7 @@ from meshproof.model.formatting import format_list, grouped, missing_region_gaps
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Cni, Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.suggestions import did_you_mean
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested
 from meshproof.suites import skips
 
@@ -231,7 +232,8 @@ def test_served_certificates_are_current(fleet: Fleet, plan: Plan, federation: F
     expected = "every kvstore serves a certificate that is valid now, and is not overdue for renewal"
     served = federation.certificates
     if not served:
-        return not_tested(expected, "needs the tier node-access, because no pod reached a kvstore", opt_in=True)
+        reason = "needs the tier node-access, because no pod reached a kvstore"
+        return not_tested(expected, reason, opt_in=True, prerequisites=[Tier.NODE_ACCESS.prerequisite])
     return conclude(
         expected=expected,
         examined=len({each.region for each in served}),

@@ -149,8 +149,8 @@ def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
     if not is_read:
         return not_tested("", f"needs {ENABLED_BY[Capability.SHARED_DNS]}", opt_in=True)
     target = format_list(absent) if owners else "another"
-    verdict = not_tested("", f"DNS forwarding is absent: no cluster forwards a zone to {target}", opt_in=True)
-    return replace(verdict, prerequisites=2)  # the forwarding, and then the database
+    reason = f"DNS forwarding is absent: no cluster forwards a zone to {target}"
+    return not_tested("", reason, opt_in=True, prerequisites=["DNS forwarding", ENABLED_BY[Capability.DATABASE_PODS]])
 
 
 def remote_forward(plan: Plan, dns: Dns, region: str, owner: str, host: str = "name") -> RemoteForward | None:

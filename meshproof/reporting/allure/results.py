@@ -27,10 +27,11 @@ from allure_commons.types import LabelType
 
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.loader import FinishedRun
-from meshproof.reporting.model import CheckEntry, Compliance, RequirementEntry
+from meshproof.reporting.model import ADVISORY, CheckEntry, Compliance, RequirementEntry
 from meshproof.reporting.status import (
     GATE_CASE,
     describe_finding,
+    finding_status,
     gate_error,
     requirement_details,
     requirement_status,
@@ -47,9 +48,9 @@ MAX_TEXT_BYTES, MAX_FIGURE_OR_CAPTURE_BYTES = 100_000, 2_000_000
 
 CATEGORIES = [
     {"name": name.replace("-", " ").capitalize(), "messageRegex": rf"^{name}: [\s\S]*"}
-    for name in ("run-error", *(outcome.value for outcome in reversed(Outcome) if outcome is not Outcome.MET))
+    for name in ("run-error", *(outcome.value for outcome in reversed(Outcome) if outcome is not Outcome.MET), ADVISORY)
 ]
-"""One per verdict, in the syntax that Allure 2 and 3 share."""
+"""One per verdict and one for advisories, in the syntax that Allure 2 and 3 share."""
 
 
 def render_results(run: FinishedRun) -> dict[str, bytes]:
@@ -129,13 +130,15 @@ def _requirement_test(compliance: Compliance, area: str, row: RequirementEntry) 
 def _step(compliance: Compliance, check: CheckEntry) -> TestStepResult:
     status = step_status(check.verdict, fails_gate=check.fails_gate)
     values = {"expected": check.expected, "observed": check.reason}
-    findings = map(describe_finding, check.findings)
     return TestStepResult(
         name=check.nodeid,
         status=status,
         statusDetails=StatusDetails(message=check.reason, trace=check.traceback) if check.traceback else None,
         parameters=[Parameter(name, value) for name, value in values.items() if value],
-        steps=[TestStepResult(name=finding, status=status) for finding in findings],
+        steps=[
+            TestStepResult(name=describe_finding(each), status=finding_status(compliance, check, each))
+            for each in check.findings
+        ],
         **_interval(compliance, check.seconds),
     )
 

@@ -1,16 +1,13 @@
-"""Reduce probe results to region and node matrices of bounded size, and to the state of the links between regions."""
+"""Reduce probe results to region and node matrices of bounded size."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import combinations
-from math import cos, pi, sin
-from typing import Literal, TypeAlias, TypeVar
+from typing import TypeVar
 
 from meshproof.model.facts import (
-    Federation,
     Mtu,
     PathMtu,
     PathPerformance,
@@ -18,26 +15,17 @@ from meshproof.model.facts import (
     ProbeOutcome,
     ProbeProtocol,
     ReachabilityMatrix,
-    Routing,
 )
 from meshproof.model.formatting import NodeKey, grouped
-from meshproof.model.plan import Plan, regions_by_mesh_name
+from meshproof.model.plan import Plan
 from meshproof.model.verdict import Outcome
+from meshproof.reporting.html.cells import Cell, Decisions, Observation
+from meshproof.reporting.model import Mark, worst_mark
 
 MAX_ROWS = 24
 """Of a node matrix, unless that leaves fewer than two per region."""
 
 T = TypeVar("T")
-Status: TypeAlias = Literal["ok", "failed", "unknown", "neutral"]
-
-
-@dataclass(frozen=True)
-class Cell:
-    """The result for one source and target. `detail` is its tooltip."""
-
-    status: Status
-    text: str
-    detail: str = ""
 
 
 @dataclass(frozen=True)
@@ -53,40 +41,51 @@ class Matrix:
     rows: Sequence[NodeKey]
 
     @property
-    def status(self) -> Status:
-        """The worst status of a cell."""
-        found = {cell.status for cell in (*self.regions.values(), *self.nodes.values())}
-        worst_first: tuple[Status, ...] = ("failed", "unknown", "neutral")
-        return next((status for status in worst_first if status in found), "ok")
+    def mark(self) -> Mark:
+        """The worst mark of a cell."""
+        return worst_mark(cell.mark for cell in (*self.regions.values(), *self.nodes.values()))
 
-    def agreeing_with(self, verdict: Outcome) -> Matrix:
-        """Remove the marks that contradict the verdict, which rests on more than the cells show."""
-        wrong = "failed" if verdict is Outcome.MET else None
-        if verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and self.status == "ok":
-            wrong = "ok"
-
-        def corrected(cells: Mapping[T, Cell]) -> dict[T, Cell]:
-            return {key: replace(x, status="neutral") if x.status == wrong else x for key, x in cells.items()}
-
-        return Matrix(corrected(self.regions), corrected(self.nodes), self.rows)
+    def unmarked(self) -> Matrix:
+        """Return the same values without marks."""
+        regions = {pair: replace(cell, mark="neutral") for pair, cell in self.regions.items()}
+        nodes = {pair: replace(cell, mark="neutral") for pair, cell in self.nodes.items()}
+        return Matrix(regions, nodes, self.rows)
 
 
 def build_matrices(
-    plan: Plan, probes: ReachabilityMatrix | None, performance: PathPerformance | None, mtu: Mtu | None
+    plan: Plan,
+    probes: ReachabilityMatrix | None,
+    performance: PathPerformance | None,
+    mtu: Mtu | None,
+    decisions: Mapping[str, Decisions],
 ) -> dict[str, Matrix]:
-    """Return those of the matrices "pods", "underlay", "latency", "mtu" and "ipv6" that have a cell."""
-    probes = probes or ReachabilityMatrix((), (), ())
+    """Return those of the matrices "pods", "underlay", "ipv6", "latency" and "mtu" that have a cell.
+
+    `decisions` has the same keys.
+    """
+    matrices = {}
+    if probes:
+        matrices["pods"] = _reachability_matrix(plan, probes, decisions["pods"], on_host=False)
+        matrices["underlay"] = _reachability_matrix(plan, probes, decisions["underlay"], on_host=True)
+    if probes and probes.ipv6:
+        matrices["ipv6"] = _reachability_matrix(plan, probes.ipv6, decisions["ipv6"], on_host=False)
+    if performance:
+        matrices["latency"] = _latency_matrix(performance, decisions["latency"])
+    if mtu:
+        matrices["mtu"] = _mtu_matrix(plan, mtu, decisions["mtu"])
+    return {name: _agreeing(matrix, decisions[name]) for name, matrix in matrices.items() if matrix.regions}
+
+
+def _agreeing(matrix: Matrix, decisions: Decisions) -> Matrix:
+    """A violation can rest on more than the cells show. They must not all look healthy then."""
+    is_violated = any(row.verdict is Outcome.VIOLATED for row in decisions.rows)
+    return matrix.unmarked() if is_violated and matrix.mark == "ok" else matrix
+
+
+def _reachability_matrix(plan: Plan, probes: ReachabilityMatrix, decisions: Decisions, *, on_host: bool) -> Matrix:
     healthy = {agent.endpoint for agent in probes.agents if agent.loopback_ok and not agent.error}
-    pods, hosts = (_group_probes(plan, probes, on_host=on_host) for on_host in (False, True))
-    matrices = {
-        "pods": _matrix(*pods, lambda group: _reachability(group, healthy)),
-        "underlay": _matrix(*hosts, lambda group: _reachability(group, healthy)),
-        "latency": Matrix(_region_latency(plan, performance or PathPerformance(())), {}, ()),
-        "mtu": _mtu_matrix(plan, mtu or Mtu()),
-    }
-    if probes.ipv6 and (ipv6 := build_matrices(plan, probes.ipv6, None, None).get("pods")):
-        matrices["ipv6"] = ipv6
-    return {name: matrix for name, matrix in matrices.items() if matrix.regions or matrix.nodes}
+    rows, groups = _group_probes(plan, probes, on_host=on_host)
+    return _matrix(rows, groups, lambda group: _reachability(group, healthy), decisions)
 
 
 def _assign_rows(plan: Plan, nodes: set[NodeKey], failures: Counter[NodeKey]) -> dict[NodeKey, NodeKey]:
@@ -118,14 +117,15 @@ def _group_probes(
 def _matrix(
     rows: Iterable[NodeKey],
     groups: Mapping[tuple[NodeKey, NodeKey], list[T]],
-    summarize: Callable[[list[T]], Cell],
+    summarize: Callable[[list[T]], Observation],
+    decisions: Decisions,
 ) -> Matrix:
     regions: defaultdict[tuple[str, str], list[T]] = defaultdict(list)
     for (source, target), group in groups.items():
         regions[source[0], target[0]] += group
     return Matrix(
-        {pair: summarize(group) for pair, group in regions.items()},
-        {pair: summarize(group) for pair, group in groups.items()},
+        {pair: decisions.cell(summarize(group), pair) for pair, group in regions.items()},
+        {(a, b): decisions.cell(summarize(group), (a[0], b[0])) for (a, b), group in groups.items()},
         list(dict.fromkeys(rows)),
     )
 
@@ -135,7 +135,7 @@ def _lost(probes: list[Probe]) -> list[Probe]:
     return [probe for probe in probes if probe.outcome is not succeeded]
 
 
-def _reachability(probes: list[Probe], healthy: set[int]) -> Cell:
+def _reachability(probes: list[Probe], healthy: set[int]) -> Observation:
     lost = _lost(probes)
     failed = Counter(
         f"{probe.protocol.name} {probe.outcome.value}"
@@ -144,22 +144,23 @@ def _reachability(probes: list[Probe], healthy: set[int]) -> Cell:
     )
     text = f"{len(probes) - len(lost)}/{len(probes)}"
     if failed:
-        return Cell("failed", text, ", ".join(f"{number} {kind}" for kind, number in failed.most_common(3)))
-    return Cell("unknown", text, f"{len(lost)} inconclusive") if lost else Cell("ok", text)
+        return Observation(text, ", ".join(f"{number} {kind}" for kind, number in failed.most_common(3)), deviates=True)
+    return Observation(text, f"{len(lost)} inconclusive", incomplete=True) if lost else Observation(text)
 
 
-def _region_latency(plan: Plan, performance: PathPerformance) -> dict[tuple[str, str], Cell]:
+def _latency_matrix(performance: PathPerformance, decisions: Decisions) -> Matrix:
+    """A median does not show whether a link is too slow, so only a finding about that link marks it."""
     cells = {}
     for pair in performance.pairs:
-        text = "" if pair.pod_rtt is None else format_milliseconds(pair.pod_rtt)
-        if pair.rtt_overhead is None or pair.node_rtt is None:
-            cell = Cell("unknown", text, pair.detail)
-        else:
-            slow = pair.rtt_overhead > plan.budgets.rtt_overhead.total_seconds()
-            slow |= (pair.pod_rtt or 0) > plan.budgets.rtt.total_seconds()
-            cell = Cell("failed" if slow else "ok", text, f"{format_milliseconds(pair.node_rtt)} ms between nodes")
-        cells[pair.source_region, pair.target_region] = cell
-    return cells
+        ends = pair.source_region, pair.target_region
+        observed = Observation(
+            text="" if pair.pod_rtt is None else format_milliseconds(pair.pod_rtt),
+            detail=pair.detail if pair.node_rtt is None else f"{format_milliseconds(pair.node_rtt)} ms between nodes",
+            deviates=any(set(each.regions) == set(ends) for each in decisions.marks_at(ends)),
+            incomplete=pair.pod_rtt is None,
+        )
+        cells[ends] = decisions.cell(observed, ends)
+    return Matrix(cells, {}, ())
 
 
 def format_milliseconds(seconds: float) -> str:
@@ -167,81 +168,27 @@ def format_milliseconds(seconds: float) -> str:
     return f"{seconds * 1000:.{2 if seconds < 0.001 else 1 if seconds < 0.1 else 0}f}"
 
 
-def _mtu_matrix(plan: Plan, mtu: Mtu) -> Matrix:
+def _mtu_matrix(plan: Plan, mtu: Mtu, decisions: Decisions) -> Matrix:
     paths = [
         (((path.source.region, path.source.node), (path.target.region, path.target.node)), path)
         for path in mtu.paths
         if not path.source.on_host
     ]
-    failures = Counter(node for ends, path in paths if _path_mtu([path]).status != "ok" for node in ends)
+    failures = Counter(node for ends, path in paths if _stands_out(_path_mtu([path])) for node in ends)
     rows = _assign_rows(plan, {node for ends, _ in paths for node in ends}, failures)
     groups = grouped(((rows[source], rows[target]), path) for (source, target), path in paths)
-    return _matrix(rows.values(), groups, _path_mtu)
+    return _matrix(rows.values(), groups, _path_mtu, decisions)
 
 
-def _path_mtu(paths: list[PathMtu]) -> Cell:
+def _stands_out(observed: Observation) -> bool:
+    return observed.deviates or observed.incomplete
+
+
+def _path_mtu(paths: list[PathMtu]) -> Observation:
     measured = [(path.largest, path.effective_mtu) for path in paths if path.largest and path.effective_mtu]
     text = str(min(measured)[0]) if measured else ""
     if too_large := [pod_mtu for path_mtu, pod_mtu in measured if path_mtu < pod_mtu]:
-        return Cell("failed", text, f"below the pod MTU of {max(too_large)}")
-    missing = len(paths) - len(measured)
-    return Cell("unknown", text, f"{missing} of {len(paths)} paths not measured") if missing else Cell("ok", text)
-
-
-@dataclass(frozen=True)
-class Link:
-    """Two regions and, by layer, the results in the forward and reverse direction (None if not observed)."""
-
-    ends: tuple[str, str]
-    layers: Mapping[str, tuple[Cell | None, Cell | None]]
-
-    @property
-    def broken(self) -> list[str]:
-        """The layers with a failure, lowest first."""
-        return [name for name, cells in self.layers.items() if any(cell and cell.status == "failed" for cell in cells)]
-
-    @property
-    def status(self) -> Status:
-        """A link is "ok" only if it carried pod traffic and every layer succeeded in both directions."""
-        complete = all(cell and cell.status in ("ok", "neutral") for cells in self.layers.values() for cell in cells)
-        return "failed" if self.broken else "ok" if complete and "Pods" in self.layers else "unknown"
-
-
-def build_links(
-    plan: Plan, matrices: Mapping[str, Matrix], routing: Routing | None, federation: Federation | None
-) -> list[Link]:
-    """Return a link per pair of regions, broken ones first. Layers without any observation are omitted."""
-    by_asn = {region.as_number: region.name for region in plan.regions if region.as_number}
-    by_name = {name: region.name for name, region in regions_by_mesh_name(plan).items()}
-    sessions, remotes = routing.sessions if routing else (), federation.remotes if federation else ()
-    external = [each for each in sessions if each.peer_as != each.local_as]
-    measured = {name: matrix.regions for name, matrix in matrices.items()}
-    layers = {
-        "Underlay": measured.get("underlay"),
-        "BGP": _sessions((each.region, by_asn.get(each.peer_as or 0), each.established) for each in external),
-        "Datastore": _sessions((each.region, by_name.get(each.remote), each.ready) for each in remotes),
-        "Pods": measured.get("pods"),
-        "IPv6": measured.get("ipv6"),
-        "MTU": measured.get("mtu"),
-    }
-    links = [
-        Link((a, b), {name: (cells.get((a, b)), cells.get((b, a))) for name, cells in layers.items() if cells})
-        for a, b in combinations((region.name for region in plan.regions), 2)
-    ]
-    return sorted(links, key=lambda link: not link.broken)
-
-
-def _sessions(sessions: Iterable[tuple[str, str | None, bool]]) -> dict[tuple[str, str], Cell]:
-    states: defaultdict[tuple[str, str], Counter[bool]] = defaultdict(Counter)
-    for region, remote, up in sessions:
-        if remote and remote != region:
-            states[region, remote][up] += 1
-    return {pair: Cell("failed" if up[False] else "ok", f"{up[True]}/{up.total()}") for pair, up in states.items()}
-
-
-def place_regions(plan: Plan) -> dict[str, tuple[int, int]]:
-    """Return the centre of each region on an ellipse around (0, 0), in pixels."""
-    count = len(plan.regions)
-    angles = {region.name: (2 * index - 1) * pi / count for index, region in enumerate(plan.regions)}
-    radius = max(175, 40 * count)
-    return {name: (round(radius * sin(angle)), round(-0.6 * radius * cos(angle))) for name, angle in angles.items()}
+        return Observation(text, f"below the pod MTU of {max(too_large)}", deviates=True)
+    if missing := len(paths) - len(measured):
+        return Observation(text, f"{missing} of {len(paths)} paths not measured", incomplete=True)
+    return Observation(text)

@@ -1,7 +1,6 @@
 """The RTO, RPO and timeline of each outage."""
 
 from base64 import b64encode
-from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.history.anomaly import AnomalyKind
@@ -9,7 +8,7 @@ from meshproof.model.fleet import OutageMode
 from meshproof.model.formatting import format_list
 from meshproof.model.subjects import InOutage
 from meshproof.model.verdict import Outcome
-from meshproof.reporting.html.matrices import Cell
+from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import Compliance, OutageEntry
 from meshproof.reporting.outages import WATCHED
@@ -17,6 +16,7 @@ from meshproof.reporting.outages import WATCHED
 DURABILITY = "DB-SURV-005"
 REJOIN = "DB-SURV-004"
 FAILOVER = ("DB-SURV-001", "DB-SURV-002", "DB-SURV-007", "DB-SURV-008", "DB-SURV-009", "DB-SURV-011")
+DOWNTIME = (*FAILOVER, "OPS-WATCH-003")
 
 MAX_EMBEDDED_BYTES = 700_000
 """For all timelines together. Further ones are only linked."""
@@ -55,8 +55,8 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
     """Return the outages: failures first, then by descending RTO."""
 
     def rank(outage: OutageEntry) -> tuple[bool, float]:
-        cells = _rto(outage), _rpo(run.compliance, outage), _rejoin(run, outage)
-        failed = outage.rejoined_s is None or any(cell and cell.status == "failed" for cell in cells)
+        cells = _rto(run.compliance, outage), _rpo(run.compliance, outage), _rejoin(run, outage)
+        failed = outage.rejoined_s is None or any(cell and cell.mark == "failed" for cell in cells)
         return failed, max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
 
     rows, size = [], 0
@@ -65,9 +65,7 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
         size += len(timeline)
         title = _title(outage)
         embedded = timeline if size <= MAX_EMBEDDED_BYTES else ""
-        rto = _rto(outage)
-        if rto and rto.status == "ok" and _verdicts_about(run.compliance, outage, FAILOVER):
-            rto = replace(rto, status="neutral")  # as after a partition that leaked
+        rto = _rto(run.compliance, outage)
         rows.append(OutageRow(outage, title, rto, _rpo(run.compliance, outage), _rejoin(run, outage), embedded))
     return rows
 
@@ -78,20 +76,17 @@ def _title(outage: OutageEntry) -> str:
     return TITLES[OutageMode(outage.mode)].format(format_list(outage.lost))
 
 
-def _verdicts_about(compliance: Compliance, outage: OutageEntry, ids: Collection[str]) -> set[Outcome]:
-    """Return the verdicts of those requirements that have a finding about the outage."""
-    rows = (row for row in compliance.requirements if row.id in ids)
-    return {row.verdict for row in rows if any(each.name == outage.name for each in row.outages)}
-
-
 def _rejoin(run: FinishedRun, outage: OutageEntry) -> Cell:
     if not outage.lost:
         return Cell("neutral", "not applicable")
-    violated = Outcome.VIOLATED in _verdicts_about(run.compliance, outage, [REJOIN])
+    decisions = Decisions.of(run.compliance, [REJOIN])
     if outage.rejoined_s is None:
-        return Cell("failed", "not reached") if violated else Cell("unknown", "not observed")
-    late = violated and run.fleet and outage.rejoined_s > run.fleet.plan.budgets.rejoin.total_seconds()
-    return Cell("failed" if late else "neutral", f"after {outage.rejoined_s:.1f} s")
+        cell = decisions.cell(Observation("not observed", deviates=True), outage=outage.name)
+        return replace(cell, text="not reached") if cell.mark == "failed" else cell
+    text = f"after {outage.rejoined_s:.1f} s"
+    if run.fleet and outage.rejoined_s > run.fleet.plan.budgets.rejoin.total_seconds():
+        return decisions.cell(Observation(text, deviates=True), outage=outage.name)
+    return Cell("neutral", text)
 
 
 def _timeline(run: FinishedRun, outage: OutageEntry) -> str:
@@ -101,19 +96,31 @@ def _timeline(run: FinishedRun, outage: OutageEntry) -> str:
     return ""
 
 
-def _rto(outage: OutageEntry) -> Cell | None:
+def _rto(compliance: Compliance, outage: OutageEntry) -> Cell | None:
+    decisions = Decisions.of(compliance, DOWNTIME)
+    if not outage.service:
+        return _missing(decisions, outage, "not measured")
     if not (budgeted := [each for each in outage.service if each.budget_s is not None]):
-        return None if outage.service else Cell("unknown", "not measured")
+        return None
     worst = max(budgeted, key=lambda each: (not each.kept, each.rto_s))
     text = f"{'' if worst.resumed else '≥ '}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
-    return Cell("ok" if worst.kept else "failed", text, f"{worst.work} in {worst.region}")
+    detail = f"{worst.work} in {worst.region}"
+    has_finding = any(each.name == outage.name for row in decisions.rows for each in row.outages)
+    if worst.kept and has_finding:  # as after a partition that leaked
+        return Cell("neutral", text, detail)
+    return decisions.cell(Observation(text, detail, deviates=not worst.kept), outage=outage.name)
 
 
 def _rpo(compliance: Compliance, outage: OutageEntry) -> Cell:
     """Claim RPO 0 only if the durability requirement is met and this outage is among its evidence."""
-    for row in (row for row in compliance.requirements if row.id == DURABILITY):
+    decisions = Decisions.of(compliance, [DURABILITY])
+    for row in decisions.rows:
         if InOutage(outage.name, AnomalyKind.LOST_WRITE.value) in row.outages:
-            return Cell("failed", "writes lost")
+            return decisions.cell(Observation("writes lost", deviates=True), outage=outage.name)
         if row.verdict is Outcome.MET and any(record.path in outage.files for record in row.evidence):
-            return Cell("ok", "0", "no acknowledged write lost")
-    return Cell("unknown", "not confirmed", f"see {DURABILITY}")
+            return Cell(row.mark, "0", "no acknowledged write lost")
+    return _missing(decisions, outage, "not confirmed", f"see {DURABILITY}")
+
+
+def _missing(decisions: Decisions, outage: OutageEntry, text: str, detail: str = "") -> Cell:
+    return replace(decisions.cell(Observation("", detail, incomplete=True), outage=outage.name), text=text)

@@ -1,8 +1,9 @@
-"""Render compliance.html. Each figure on its first screen is marked by the verdict of its requirements."""
+"""Render compliance.html. Every mark comes from the gate, through `RequirementEntry.marks`."""
 
 import re
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -11,22 +12,38 @@ from typing import Any
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
-from meshproof.model.facts import Enforcement, Federation, Mtu, PathPerformance, ReachabilityMatrix, Routing, Tls
+from meshproof.analysis.formation.members import database_of
+from meshproof.model.facts import (
+    Enforcement,
+    Federation,
+    Inventory,
+    Mtu,
+    PathPerformance,
+    ReachabilityMatrix,
+    Routing,
+    Tls,
+)
 from meshproof.model.formatting import format_list, pluralize
 from meshproof.model.plan import Plan
-from meshproof.model.verdict import Outcome, worst_outcome
-from meshproof.reporting.html.matrices import (
-    Cell,
-    Status,
-    build_links,
-    build_matrices,
-    format_milliseconds,
-    place_regions,
-)
+from meshproof.model.unreachable import REQUIREMENT as NODES
+from meshproof.model.verdict import Outcome
+from meshproof.reporting.answers import SURVIVAL
+from meshproof.reporting.gate import count_advisories
+from meshproof.reporting.html.cells import Cell, Decisions, Observation
+from meshproof.reporting.html.matrices import build_matrices, format_milliseconds
 from meshproof.reporting.html.outages import FAILOVER, OutageRow, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
+from meshproof.reporting.html.topology import build_links, down_by_region, place_regions
 from meshproof.reporting.loader import FinishedRun
-from meshproof.reporting.model import Compliance, RequirementEntry, format_counts
+from meshproof.reporting.model import (
+    ADVISORY,
+    Answer,
+    Compliance,
+    RequirementEntry,
+    SurvivalEntry,
+    format_counts,
+    worst_mark,
+)
 from meshproof.reporting.status import header_fields
 
 TEMPLATES = Path(__file__).parents[1] / "templates/html"
@@ -41,10 +58,13 @@ EVALUATED_BY = {
     "latency": ("NET-POD-017", "NET-POD-012"),
     "expiry": ("SEC-TLS-012",),
     "mtu": ("NET-MTU-002",),
+    "pods": ("NET-POD-002", "NET-POD-006"),
+    "ipv6": ("NET-POD-002", "NET-POD-006"),
+    "underlay": ("NET-UNDR-006",),
+    "sessions": ("NET-ROUTE-006", "MESH-CP-002"),
+    "nodes": (NODES,),
 }
 """The requirements behind each figure and matrix."""
-
-_STATUSES: dict[Outcome, Status] = {Outcome.MET: "ok", Outcome.VIOLATED: "failed", Outcome.INCONCLUSIVE: "unknown"}
 
 
 def render_html(run: FinishedRun) -> str:
@@ -73,24 +93,25 @@ def _embed(run: FinishedRun, name: str) -> str:
 
 def _measurements(run: FinishedRun) -> dict[str, Any]:
     if run.fleet is None:
-        return dict.fromkeys(("matrices", "links", "access", "figures", "outage_rows"), ())
+        return dict.fromkeys(("matrices", "links", "down", "access", "figures", "outage_rows"), ())
     plan = run.fleet.plan
     probes, performance = run.facts("reachability", ReachabilityMatrix), run.facts("performance", PathPerformance)
-    matrices = build_matrices(plan, probes, performance, run.facts("mtu", Mtu))
-    evaluated = {name: deciding_requirement(run.compliance, name) for name in EVALUATED_BY}
-    matrices |= {
-        name: each.agreeing_with(row.verdict) for name, each in matrices.items() if (row := evaluated.get(name))
-    }
+    decisions = decisions_by_figure(run.compliance)
+    matrices = build_matrices(plan, probes, performance, run.facts("mtu", Mtu), decisions)
+    routing, federation = run.facts("routing", Routing), run.facts("federation", Federation)
     enforcement, outages = run.facts("enforcement", Enforcement), outage_rows(run)
     return {
-        "evaluated": evaluated,
+        "decisions": decisions,
         "outage_rows": outages,
-        "figures": key_figures(run, plan, outages),
+        "figures": key_figures(run, plan, outages, decisions),
         "plan": plan,
         "positions": place_regions(plan),
         "matrices": matrices,
-        "links": build_links(plan, matrices, run.facts("routing", Routing), run.facts("federation", Federation)),
-        "access": access_rows(plan.policy, enforcement) if plan.policy and enforcement else (),
+        "links": build_links(plan, matrices, routing, federation, decisions["sessions"]),
+        "down": down_by_region(run.fleet, run.facts("inventory", Inventory), decisions["nodes"]),
+        "refuted_survival": _refuted_survival(run.compliance),
+        "survival_cells": {each: _survival_cell(plan, each, decisions["survival"]) for each in run.compliance.survival},
+        "access": access_rows(plan.policy, enforcement, run.compliance) if plan.policy and enforcement else (),
     }
 
 
@@ -104,7 +125,7 @@ def _environment() -> Environment:
         lstrip_blocks=True,
         optimized=False,  # constant folding costs more than it saves in a single rendering
     )
-    environment.filters |= {"prose": _prose, "listing": format_list, "plural": pluralize, "counts": format_counts}
+    environment.filters |= {"prose": _prose, "listing": format_list, "plural": pluralize, "counts": _counts}
     return environment
 
 
@@ -114,37 +135,71 @@ def _prose(text: str, limit: int | None = MAX_TEXT) -> Markup:
     return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", escaped))  # noqa: S704 - escaped above
 
 
-def deciding_requirement(compliance: Compliance, figure: str) -> RequirementEntry | None:
-    """Return the requirement of `EVALUATED_BY` that has the worst verdict."""
-    rows = [row for row in compliance.requirements if row.id in EVALUATED_BY.get(figure, ())]
-    return next((row for row in rows if row.verdict is worst_outcome(each.verdict for each in rows)), None)
+def _counts(rows: Sequence[RequirementEntry]) -> str:
+    """Count as the headline does: "2 violated, 1 advisory"."""
+    verdicts = [row.verdict for row in rows if row.label != ADVISORY]
+    return ", ".join(filter(None, (format_counts(verdicts), count_advisories(len(rows) - len(verdicts)))))
 
 
-def key_figures(run: FinishedRun, plan: Plan, outages: Sequence[OutageRow]) -> list[tuple[str, str, Cell]]:
+def decisions_by_figure(compliance: Compliance) -> dict[str, Decisions]:
+    """Return the results for each key of `EVALUATED_BY`."""
+    decisions = {name: Decisions.of(compliance, ids) for name, ids in EVALUATED_BY.items()}
+    if _refuted_survival(compliance) and decisions["survival"].mark == "ok":  # the placement must not look sufficient
+        decisions["survival"] = Decisions(())
+    return decisions
+
+
+def _refuted_survival(compliance: Compliance) -> str:
+    """Return the sentence of the answer about survival, if that is no."""
+    return "".join(each.figure for each in compliance.answers if (each.question, each.answer) == (SURVIVAL, Answer.NO))
+
+
+def key_figures(
+    run: FinishedRun, plan: Plan, outages: Sequence[OutageRow], decisions: Mapping[str, Decisions]
+) -> list[tuple[str, str, Cell]]:
     """Return the label, the link target and the value of each figure."""
-    rto, row = _worst([each.rto for each in outages if each.rto]), deciding_requirement(run.compliance, "rto")
-    if row and row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and rto.status != "failed":
-        rto = Cell(_STATUSES[row.verdict], rto.text, f"{row.verdict.value}: {row.reason}")
+    rto, row = _worst([each.rto for each in outages if each.rto]), decisions["rto"].worst
+    if row and row.marks and rto.mark != row.mark:
+        rto = _figure(row, rto.text, rto.detail)
     figures = [("Worst RTO", "outages", rto), ("RPO", "outages", _worst([each.rpo for each in outages]))]
     for label, name, (text, detail) in (
-        ("Predicted to survive a region loss", "survival", _survival(run.compliance)),
+        ("Placed to survive a region loss", "survival", _survival(run.compliance)),
         ("Open ports of the database pods", "ports", _ports(plan, run.facts("enforcement", Enforcement))),
         ("Highest median RTT", "latency", _rtt(plan, run.facts("performance", PathPerformance))),
         ("First expiry of a database certificate", "expiry", _expiry(run.facts("tls", Tls))),
     ):
-        if row := deciding_requirement(run.compliance, name):
-            status = _STATUSES.get(row.verdict, "neutral") if text or row.verdict is not Outcome.MET else "neutral"
-            detail = detail if row.verdict is Outcome.MET else f"{row.verdict.value.replace('-', ' ')}: {row.reason}"
-            figures.append((label, row.id, Cell(status, text or "not measured", detail)))
+        others = (row for row in run.compliance.requirements if row.id in EVALUATED_BY[name])
+        if row := decisions[name].worst:
+            figures.append((label, row.id, _figure(row, text, detail)))
+        elif row := next(others, None):
+            figures.append((label, row.id, Cell("neutral", text, detail) if text else _figure(row, "", "")))
     return figures
+
+
+def _figure(row: RequirementEntry, text: str, detail: str) -> Cell:
+    """Mark a value as its requirement is marked, and say why unless that is met."""
+    if row.verdict is not Outcome.MET:
+        return Cell(row.mark, text or "not measured", f"{row.label.replace('-', ' ')}: {row.reason}")
+    return Cell(row.mark, text, detail) if text else Cell("neutral", "not measured")
 
 
 def _worst(cells: Sequence[Cell]) -> Cell:
     """`cells` are in descending order of RTO."""
     if not cells:
         return Cell("neutral", "not measured", "no outage was recorded")
-    cell = min(cells, key=lambda each: (each.status != "failed", each.status != "unknown"))
-    return Cell(cell.status, cell.text, "; ".join(filter(None, (cell.detail, pluralize(len(cells), "outage")))))
+    mark = worst_mark(each.mark for each in cells)
+    cell = next(each for each in cells if each.mark == mark)
+    return replace(cell, detail="; ".join(filter(None, (cell.detail, pluralize(len(cells), "outage")))))
+
+
+def _survival_cell(plan: Plan, entry: SurvivalEntry, decisions: Decisions) -> Cell:
+    regions = [region.name for region in plan.regions]
+    if entry.survives is None:
+        return replace(decisions.cell(Observation("", entry.why, incomplete=True), regions), text="unknown")
+    if not entry.survives and (decisions.mark == "ok" or entry.database in database_of(plan).single_region):
+        return Cell("neutral", "no (not required)", entry.why)
+    observed = Observation("yes" if entry.survives else "no", entry.why, deviates=not entry.survives)
+    return decisions.cell(observed, regions)
 
 
 def _survival(compliance: Compliance) -> tuple[str, str]:
@@ -153,6 +208,8 @@ def _survival(compliance: Compliance) -> tuple[str, str]:
     if not names:
         return "", ""
     detail = f"not required of {format_list(others)}" if others else format_list(names)
+    if _refuted_survival(compliance):
+        detail = "which does not suffice at present; see the answers"
     return f"{len(names) - len(others)} of {pluralize(len(names), 'database')}", detail
 
 

@@ -2,20 +2,23 @@
 
 from collections import defaultdict
 from dataclasses import dataclass
+from typing import get_args
 
 from meshproof.analysis.policy.conformance.access_table import format_open_ports
-from meshproof.analysis.policy.conformance.flows import flows_by_intent, working_paths
+from meshproof.analysis.policy.conformance.flows import flows_by_intent
 from meshproof.analysis.policy.conformance.observed import (
     PROPAGATION_MODES,
     FlowResult,
     ObservedFlow,
-    WorkingPaths,
     role_of,
 )
 from meshproof.model.facts import Enforcement, Participant, PeerKind, ProbeMode
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import DATABASE, PolicyPlan
-from meshproof.reporting.html.matrices import Cell
+from meshproof.reporting.html.cells import Cell, Decisions, Observation
+from meshproof.reporting.model import Compliance, Mark, worst_mark
+
+_AS_INTENDED = "as intended"
 
 _PEERS = {
     PeerKind.NO_ROLE: "pods without a role",
@@ -28,17 +31,21 @@ _PEERS = {
 
 @dataclass(frozen=True)
 class AccessRow:
-    """The probed ports that should be open, and that were open, from one kind of peer to another."""
+    """The probed ports that should be open, and that were open, from one kind of peer to another.
+
+    `conclusive` counts the probes that passed, or that prove a denial.
+    """
 
     source: str
     target: str
     intended: str
     observed: str
     probes: int
+    conclusive: int
     result: Cell
 
 
-def access_rows(intent: PolicyPlan, enforcement: Enforcement) -> list[AccessRow]:
+def access_rows(intent: PolicyPlan, enforcement: Enforcement, compliance: Compliance) -> list[AccessRow]:
     """Return the rows for all probes that the intent specifies: mismatches, then allowed and denied access."""
     groups: defaultdict[tuple[str, str], dict[bool, list[ObservedFlow]]] = defaultdict(lambda: {True: [], False: []})
     for allowed in (True, False):
@@ -47,8 +54,8 @@ def access_rows(intent: PolicyPlan, enforcement: Enforcement) -> list[AccessRow]
                 suffix = "" if mode in (ProbeMode.DIRECT, ProbeMode.NODE) else f" ({mode.value})"
                 suffix += " (IPv6)" if flow.source.family == 6 else ""
                 groups[_peer(flow.source) + suffix, _peer(flow.target)][allowed].append(flow)
-    rows = [_row(peers, flows[True], flows[False], working_paths(enforcement)) for peers, flows in groups.items()]
-    return sorted(rows, key=lambda row: ("failed", "unknown", "ok").index(row.result.status))
+    rows = [_row(peers, flows[True], flows[False], compliance) for peers, flows in groups.items()]
+    return sorted(rows, key=lambda row: get_args(Mark).index(row.result.mark))
 
 
 def database_ports(intent: PolicyPlan, enforcement: Enforcement) -> tuple[str, list[str]]:
@@ -68,9 +75,36 @@ def _peer(participant: Participant) -> str:
     return role_of(participant) or _PEERS.get(participant.kind, participant.kind.value)
 
 
-def _row(peers: tuple[str, str], allow: list[ObservedFlow], deny: list[ObservedFlow], paths: WorkingPaths) -> AccessRow:
-    passed = [flow for flow in (*allow, *deny) if flow.result is FlowResult.PASSED]
-    return AccessRow(*peers, _ports(allow, deny), _ports(passed, deny), len(allow + deny), _compare(allow, deny, paths))
+def _row(
+    peers: tuple[str, str], allow: list[ObservedFlow], deny: list[ObservedFlow], compliance: Compliance
+) -> AccessRow:
+    flows = allow + deny
+    passed = [flow for flow in flows if flow.result is FlowResult.PASSED]
+    conclusive = sum(map(_is_conclusive, flows))
+    results = [
+        _compare(part, Decisions.of(compliance, _evaluated_by(part[0], allowed=allowed)), allowed=allowed)
+        for part, allowed in ((deny, False), (allow, True))
+        if part
+    ]
+    remarks = dict.fromkeys(each.text for each in results if each.text != _AS_INTENDED)
+    result = Cell(worst_mark(each.mark for each in results), "; ".join(remarks) or _AS_INTENDED)
+    return AccessRow(*peers, _ports(allow, deny), _ports(passed, deny), len(flows), conclusive, result)
+
+
+def _evaluated_by(flow: ObservedFlow, *, allowed: bool) -> tuple[str, ...]:
+    """Return the requirements whose checks evaluate a flow that the intent allows or denies."""
+    from_database, to_database = (role_of(each) == DATABASE for each in (flow.source, flow.target))
+    if allowed and from_database:
+        return ("NET-POL-009",) if flow.target.kind is PeerKind.DNS else ("NET-POL-005",)
+    if allowed:
+        return ("NET-POL-012",) if to_database else ("NET-POL-001",)
+    if from_database and flow.trial.mode is not ProbeMode.SPOOFED:
+        return ("NET-POL-007",) if to_database else ("NET-POL-013",)
+    return ("NET-POL-011",)
+
+
+def _is_conclusive(flow: ObservedFlow) -> bool:
+    return flow.result is FlowResult.PASSED or not flow.uncertainty
 
 
 def _ports(flows: list[ObservedFlow], deny: list[ObservedFlow]) -> str:
@@ -78,19 +112,20 @@ def _ports(flows: list[ObservedFlow], deny: list[ObservedFlow]) -> str:
     return format_open_ports(flows) + (" (same region)" if local else "")
 
 
-def _compare(allow: list[ObservedFlow], deny: list[ObservedFlow], paths: WorkingPaths) -> Cell:
-    failed = [flow for flow in allow if flow.result is not FlowResult.PASSED]
-    mismatches = {
-        "not denied": [flow for flow in deny if flow.result is FlowResult.PASSED],
-        "blocked": [
-            flow for flow in failed if flow.result is FlowResult.BLOCKED and flow.target.healthy and paths.is_open(flow)
-        ],
-    }
-    if any(mismatches.values()):
-        return Cell("failed", "; ".join(_describe(flows, what) for what, flows in mismatches.items() if flows))
-    if undecided := failed + [flow for flow in deny if flow.uncertainty]:
-        return Cell("unknown", _describe(undecided, "inconclusive"))
-    return Cell("ok", "as intended")
+def _compare(flows: list[ObservedFlow], decisions: Decisions, *, allowed: bool) -> Cell:
+    wrong, what = (FlowResult.BLOCKED, "blocked") if allowed else (FlowResult.PASSED, "not denied")
+    if mismatches := [flow for flow in flows if flow.result is wrong]:
+        return decisions.cell(Observation(_describe(mismatches, what), deviates=True), _regions(mismatches))
+    inconclusive = [flow for flow in flows if not _is_conclusive(flow)]
+    text = _AS_INTENDED if len(inconclusive) < len(flows) else ""
+    cell = decisions.cell(Observation(text, incomplete=bool(inconclusive)), _regions(inconclusive))
+    if cell.mark == "undecided" or not text:
+        return Cell(cell.mark, _describe(inconclusive, "inconclusive"))
+    return cell
+
+
+def _regions(flows: list[ObservedFlow]) -> set[str]:
+    return {end.region for flow in flows for end in (flow.source, flow.target)}
 
 
 def _describe(flows: list[ObservedFlow], what: str) -> str:

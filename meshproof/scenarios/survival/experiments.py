@@ -208,7 +208,7 @@ def unselected_outage_verdict(requirement: str, fleet: Fleet) -> Verdict:
     steps = [f"--outage {experiment.name} in the same run"]
     if experiment.mode not in fleet.outage_modes:
         steps.insert(0, "outages.partition_image")
-    return replace(not_tested("", f"needs {' and '.join(steps)}", opt_in=True), prerequisites=len(steps))
+    return not_tested("", f"needs {' and '.join(steps)}", opt_in=True, prerequisites=steps)
 
 
 def failed_outage(experiment: Experiment, plan: Plan, version: str, error: object) -> Outage:

@@ -1,5 +1,6 @@
 """Replay the trials of `make prove ARGS=--incidents`, and judge them as that does. A folder is PROFILE/FAULT."""
 
+import re
 from functools import cache
 from pathlib import Path
 
@@ -17,6 +18,14 @@ RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/flee
 EXIT_CODES = {"down-api-server-": 11, "down-cilium-operator-": 0}
 """By the start of a fault's name, if it is not 1. Without Cilium's operator, all that a run measures still works."""
 
+TOPOLOGY = {
+    "down-region-off": "✕ region lost",
+    "down-api-server-": "? API unreachable",
+    "down-kubelet-hangs": "✕ 1 node down",
+    "down-cni-plugin-missing": "✕ 1 node unusable",
+}
+"""By the start of a fault's name, how the report's topology marks one region."""
+
 
 @cache
 def faults_of(profile):
@@ -32,3 +41,6 @@ def test_the_causes_are_what_was_planted(recording, tmp_path, fast_python):
     report = replay(recording, "", tmp_path, exit_code)
 
     assert review_incident(fault, report) == (True, []), "\n".join(report["screen"])
+    page = (tmp_path / "latest/compliance.html").read_text(encoding="utf-8")
+    if marks := [mark for start, mark in TOPOLOGY.items() if recording.name.startswith(start)]:
+        assert re.findall(r'class="name">([✕?] .*)</text>', page) == marks

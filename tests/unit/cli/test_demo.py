@@ -11,6 +11,7 @@ from meshproof.cli.coverage import predict_coverage
 from meshproof.model.fleet import Fleet
 from meshproof.storage.facts import read_facts
 from tests.paths import ROOT
+from tests.report_marks import assert_marks_follow_decisions
 from tests.screen import assert_fits_on_screen
 from tests.stored_verdicts import assert_stored_verdicts, recorded_rows
 
@@ -21,6 +22,7 @@ def test_names_the_rejected_route(tmp_path):
     command = [sys.executable, "-m", "meshproof", "demo", f"--reports={tmp_path}"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 1, result.stderr
+    assert_marks_follow_decisions(tmp_path / "latest")
     assert "UNVERIFIED" not in result.stdout
     assert "disagree" not in result.stdout, "the missing route also explains the probes in the other direction"
     lines = result.stdout.splitlines()

@@ -32,7 +32,7 @@ QUESTIONS = {each.name: each for each in CATALOGUE.questions}
 UNDECIDED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED, Outcome.INCONCLUSIVE)
 
 
-def row(identifier, verdict, reason="", *, prerequisites=1, **fields):
+def row(identifier, verdict, reason="", *, prerequisites=(), **fields):
     opt_in = verdict is Outcome.NOT_TESTED
     check = CheckResult("test", identifier, "call", verdict, reason, 0, opt_in=opt_in, prerequisites=prerequisites)
     return RequirementResult(CATALOGUE.get(identifier), verdict, reason, (check,), opt_in=opt_in, **fields)
@@ -199,7 +199,7 @@ def test_survival_has_the_worst_rto_and_names_the_stand_in():
 
 def test_the_step_has_the_most_prerequisites():
     one = row("NET-MTU-001", Outcome.NOT_TESTED, "needs a")
-    two = row("NET-MTU-004", Outcome.NOT_TESTED, "needs a and b", prerequisites=2)
+    two = row("NET-MTU-004", Outcome.NOT_TESTED, "needs a and b", prerequisites=("a", "b"))
     assert answer("mtu", one, two).step == "needs a and b"
 
 

@@ -46,7 +46,7 @@ def test_any_other_undecided_requirement_is_incomplete(requirement, outcome, rea
 def test_the_reason_with_the_most_prerequisites_is_reported():
     checks = [
         CheckResult("one", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs a key with a long name", 0.0),
-        CheckResult("two", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs x and y", 0.0, prerequisites=2),
+        CheckResult("two", TWO_REGIONS, "setup", Outcome.NOT_TESTED, "needs x and y", 0.0, prerequisites=("x", "y")),
     ]
     selected = [SelectedCheck(check.nodeid, TWO_REGIONS, True) for check in checks]
     results = aggregate_results(load_catalogue(), selected, checks, lost={}, fleet=None, narrowed=False)

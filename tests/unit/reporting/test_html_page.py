@@ -10,6 +10,7 @@ from meshproof.model.facts import Tls
 from meshproof.reporting.html.page import EVALUATED_BY, render_html
 from meshproof.storage.facts import read_facts
 from tests.browser import chromium
+from tests.cases.real_faults.test_real_faults import replay
 from tests.unit.analysis.survival.outage_samples import outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run, probe_matrix
 
@@ -68,6 +69,19 @@ def test_green_first_screen_has_the_key_figures_and_healthy_matrices_are_collaps
     assert len(browser.texts("#figures .ok")) == 6
     assert browser.evaluate("document.querySelector('#figures').getBoundingClientRect().bottom <= innerHeight")
     assert (len(browser.texts("#matrices summary .ok")), browser.texts(".matrix")) == (4, [])
+
+
+def test_a_passing_default_run_shows_its_answers_figures_and_topology(browser, tmp_path, fast_python):
+    replay("calico-probes-healthy", "", tmp_path, exit_code=0)
+    browser.open(tmp_path / "latest/compliance.html", 1300, 900)
+    for part in ("#answers", "#figures", "#topology"):
+        assert browser.evaluate(f"document.querySelector('{part}').getBoundingClientRect().bottom <= innerHeight")
+    assert browser.texts("#figures [href='#NET-POD-017'] .ok")[0].endswith(" ms")
+    assert "BGP" in browser.texts("#topology th")
+    assert set(browser.texts("#policy td:last-child")) == {"as intended"}
+    assert browser.texts(".failed, .undecided, #untested h3") == []
+    browser.evaluate("document.querySelector('#untested summary').click()")
+    assert sum("the tier node-access" in each for each in browser.texts("#untested h3")) == 1
 
 
 def test_no_figure_is_marked_healthy_against_its_verdict(browser, tmp_path):

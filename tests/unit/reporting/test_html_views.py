@@ -4,13 +4,17 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.model.catalogue import load_catalogue
 from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
-from meshproof.model.subjects import InOutage
+from meshproof.model.subjects import InOutage, LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html import outages
-from meshproof.reporting.html.matrices import MAX_ROWS, Cell, build_links, build_matrices
-from meshproof.reporting.html.page import key_figures
+from meshproof.reporting.html.cells import Cell, Decisions, Observation
+from meshproof.reporting.html.matrices import MAX_ROWS, build_matrices
+from meshproof.reporting.html.page import EVALUATED_BY, decisions_by_figure, key_figures
 from meshproof.reporting.html.policy import access_rows
+from meshproof.reporting.html.topology import build_links
+from meshproof.reporting.model import Compliance, MarkEntry, RequirementEntry
 from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.analysis.survival.outage_samples import UNTIL_HEALED, outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, A, B, C, finished_run, probe_matrix
@@ -20,29 +24,86 @@ def recorded(kind):
     return read_facts(facts_file(RECORDINGS / "aws-calico/facts", kind.__name__.lower()), kind)
 
 
+VERDICTS = {
+    "ok": Outcome.MET,
+    "neutral": Outcome.WAIVED,
+    "advisory": Outcome.VIOLATED,
+    "undecided": Outcome.INCONCLUSIVE,
+    "failed": Outcome.VIOLATED,
+}
+
+
+def entry(mark, *regions, identifier=""):
+    marks = () if mark in ("ok", "neutral") else (MarkEntry(mark=mark, regions=regions),)
+    return RequirementEntry.model_construct(id=identifier, verdict=VERDICTS[mark], marks=marks)
+
+
+def decided(mark, *regions):
+    return Decisions((entry(mark, *regions),))
+
+
+def matrices_of(decisions, probes=None, performance=None, mtu=None):
+    return build_matrices(PLAN, probes, performance, mtu, dict.fromkeys(EVALUATED_BY, decisions))
+
+
+def links_of(decisions, probes):
+    return build_links(PLAN, matrices_of(decisions, probes), None, None, decisions)
+
+
+@pytest.mark.parametrize(
+    ("subject", "regions"),
+    [
+        ("the mesh", [()]),
+        (NodeRef(A, "node-1") + " and " + RegionRef(C), [(A,), (C,)]),
+        (PathRef(RegionRef(A) + RegionRef(C), NodeRef(B, "node-1")), [(A, B), (B, C)]),
+        (LinkRef(RegionRef(C), RegionRef(A)), [(A, C)]),
+    ],
+)
+def test_a_mark_has_the_regions_of_its_finding(tmp_path, subject, regions):
+    row = finished_run(tmp_path, {"NET-POD-002": subject}).compliance.requirement("NET-POD-002")
+    assert row.marks == tuple(MarkEntry(mark="failed", regions=each) for each in regions)
+
+
+@pytest.mark.parametrize(
+    ("decisions", "marks"),
+    [
+        (decided("failed", A, B), ["ok", "failed", "neutral"]),
+        (decided("failed", A), ["ok", "failed", "neutral"]),
+        (decided("failed", A, C), ["ok", "neutral", "neutral"]),
+        (decided("undecided"), ["ok", "undecided", "undecided"]),
+        (decided("advisory"), ["ok", "advisory", "neutral"]),
+        (decided("neutral"), ["ok", "neutral", "neutral"]),
+        (decided("ok"), ["ok", "neutral", "ok"]),
+        (Decisions(()), ["neutral", "neutral", "neutral"]),
+    ],
+)
+def test_an_observation_has_only_a_mark_that_was_decided_for_its_place(decisions, marks):
+    observations = Observation("2/2"), Observation("1/2", deviates=True), Observation("1/2", incomplete=True)
+    assert [decisions.cell(each, (A, B)).mark for each in observations] == marks
+
+
 def test_failing_node_among_500_has_its_own_row():
-    matrix = build_matrices(PLAN, probe_matrix(500, 487), None, None)["pods"]
+    matrix = matrices_of(decided("failed"), probe_matrix(500, 487))["pods"]
     assert len(matrix.rows) == MAX_ROWS
     assert (A, "493 other nodes") in matrix.rows
-    assert {source for (source, _), cell in matrix.nodes.items() if cell.status != "ok"} == {(A, "node-487")}
+    assert {source for (source, _), cell in matrix.nodes.items() if cell.mark != "ok"} == {(A, "node-487")}
     assert matrix.regions[A, B] == Cell("failed", "998/1000", "2 TCP dropped")
 
 
-@pytest.mark.parametrize(("healthy", "status"), [(True, "failed"), (False, "unknown")])
+@pytest.mark.parametrize(("healthy", "status"), [(True, "failed"), (False, "undecided")])
 def test_loss_breaks_a_link_only_between_healthy_agents(healthy, status):
-    links = build_links(PLAN, build_matrices(PLAN, probe_matrix(2, 1, healthy=healthy), None, None), None, None)
-    assert {link.ends: link.status for link in links} == {(A, B): status, (A, C): "ok", (B, C): "ok"}
+    links = links_of(Decisions((entry("failed"), entry("undecided"))), probe_matrix(2, 1, healthy=healthy))
+    assert {link.ends: link.mark for link in links} == {(A, B): status, (A, C): "ok", (B, C): "ok"}
 
 
 def test_filtered_tcp_port_is_not_an_underlay_failure():
     matrix = probe_matrix(2, 1)
     hosts = replace(matrix, endpoints=tuple(replace(end, on_host=True) for end in matrix.endpoints))
-    assert not build_matrices(PLAN, hosts, None, None)
+    assert not matrices_of(decided("failed"), hosts)
 
 
 def test_ipv6_loss_breaks_a_link():
-    matrices = build_matrices(PLAN, replace(probe_matrix(2), ipv6=probe_matrix(2, 1)), None, None)
-    assert build_links(PLAN, matrices, None, None)[0].broken == ["IPv6"]
+    assert links_of(decided("failed"), replace(probe_matrix(2), ipv6=probe_matrix(2, 1)))[0].broken == ["IPv6"]
 
 
 def test_sessions_can_break_a_link_but_not_prove_it():
@@ -50,33 +111,39 @@ def test_sessions_can_break_a_link_but_not_prove_it():
         replace(each, state="Active") if (each.region, each.peer_as) == (C, PLAN.region(B).as_number) else each
         for each in recorded(Routing).sessions
     ]
-    links = build_links(PLAN, {}, Routing(tuple(sessions), ()), None)
+    links = build_links(PLAN, {}, Routing(tuple(sessions), ()), None, decided("failed"))
     assert (links[0].ends, links[0].broken) == ((B, C), ["BGP"])
-    assert [link.status for link in links] == ["failed", "unknown", "unknown"]
+    assert [link.mark for link in links] == ["failed", "neutral", "neutral"]
 
 
-@pytest.mark.parametrize(("shortfall", "status"), [(0, "ok"), (150, "failed"), (None, "unknown")])
+@pytest.mark.parametrize(("shortfall", "status"), [(0, "ok"), (150, "failed"), (None, "undecided")])
 def test_one_path_decides_the_mtu_cell(shortfall, status):
     path = next(path for path in recorded(Mtu).paths if not path.source.on_host)
     largest = None if shortfall is None else path.largest - shortfall
-    (cell,) = build_matrices(PLAN, None, None, Mtu((path, replace(path, largest=largest))))["mtu"].regions.values()
-    assert (cell.status, cell.text) == (status, str(largest or path.largest))
+    (cell,) = matrices_of(decided(status), mtu=Mtu((path, replace(path, largest=largest))))["mtu"].regions.values()
+    assert (cell.mark, cell.text) == (status, str(largest or path.largest))
 
 
 @pytest.mark.parametrize(
-    ("pod_rtt", "node_rtt", "status"),
-    [(0.012, 0.0115, "ok"), (0.012, 0.005, "failed"), (0.012, None, "unknown"), (2.0, 2.0, "failed")],
+    ("decisions", "node_rtt", "mark"),
+    [
+        (decided("ok"), 0.005, "ok"),
+        (decided("ok"), None, "ok"),
+        (decided("failed", A, B), 0.012, "failed"),
+        (decided("advisory", A, B), 0.005, "advisory"),
+        (decided("failed", A), 0.012, "neutral"),
+    ],
 )
-def test_latency_is_compared_with_the_underlay_and_the_budget(pod_rtt, node_rtt, status):
-    performance = PathPerformance((RegionPairPerformance(A, B, 9, pod_rtt, node_rtt),))
-    cell = build_matrices(PLAN, None, performance, None)["latency"].regions[A, B]
-    assert (cell.status, float(cell.text)) == (status, pod_rtt * 1000)
+def test_latency_is_marked_by_a_finding_about_its_link(decisions, node_rtt, mark):
+    performance = PathPerformance((RegionPairPerformance(A, B, 9, 0.012, node_rtt),))
+    cell = matrices_of(decisions, performance=performance)["latency"].regions[A, B]
+    assert (cell.mark, cell.text) == (mark, "12.0")
 
 
 def test_a_small_path_mtu_is_no_failure_if_its_requirement_is_met():
     path = next(path for path in recorded(Mtu).paths if not path.source.on_host)
-    matrix = build_matrices(PLAN, None, None, Mtu((replace(path, largest=1300),)))["mtu"]
-    assert [matrix.agreeing_with(each).status for each in (Outcome.MET, Outcome.VIOLATED)] == ["neutral", "failed"]
+    mtu = Mtu((replace(path, largest=1300),))
+    assert [matrices_of(decided(each), mtu=mtu)["mtu"].mark for each in ("ok", "failed")] == ["neutral", "failed"]
 
 
 @pytest.mark.parametrize(
@@ -85,7 +152,8 @@ def test_a_small_path_mtu_is_no_failure_if_its_requirement_is_met():
         ({}, "ok", "as intended"),
         ({"outcome": ProbeOutcome.OPEN}, "failed", "not denied: TCP 26257"),
         ({"outcome": ProbeOutcome.DROPPED, "received": False}, "failed", "blocked: TCP 26257"),
-        ({"control": False}, "unknown", "inconclusive: TCP 26257"),
+        ({"outcome": ProbeOutcome.OPEN}, "neutral", "not denied: TCP 26257"),
+        ({"control": False}, "undecided", "inconclusive: TCP 26257"),
     ],
 )
 def test_worst_policy_row_is_first(changes, status, text):
@@ -93,8 +161,10 @@ def test_worst_policy_row_is_first(changes, status, text):
     trials = tuple(
         replace(trial, **changes) if (trial.protocol, trial.port) == ("TCP", 26257) else trial for trial in facts.trials
     )
-    result = access_rows(PLAN.policy, replace(facts, trials=trials))[0].result
-    assert result.status == status
+    rows = [entry(status, identifier=each.id) for each in load_catalogue().select(["NET-POL"])]
+    compliance = Compliance.model_construct(requirements=rows)
+    result = access_rows(PLAN.policy, replace(facts, trials=trials), compliance)[0].result
+    assert result.mark == status
     assert text in result.text
 
 
@@ -102,8 +172,9 @@ def test_worst_policy_row_is_first(changes, status, text):
 def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
     record = outage(downtime={B: UNTIL_HEALED})
     monkeypatch.setattr(outages, "MAX_EMBEDDED_BYTES", 100)
-    (row,) = outages.outage_rows(finished_run(tmp_path, {"DB-SURV-005": record.about(anomaly=anomaly)}, outage=record))
-    assert (row.rto.status, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
+    violated = {"DB-SURV-001": record.about(), "DB-SURV-005": record.about(anomaly=anomaly)}
+    (row,) = outages.outage_rows(finished_run(tmp_path, violated, outage=record))
+    assert (row.rto.mark, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
 
 
 def test_outage_figures_agree_with_the_verdicts(tmp_path):
@@ -111,16 +182,18 @@ def test_outage_figures_agree_with_the_verdicts(tmp_path):
     run = finished_run(tmp_path, outage=record)
 
     def marks(requirement, verdict, name, **measured):
-        update = {"verdict": verdict, "outages": (InOutage(name),)}
+        mark = MarkEntry(mark="failed" if verdict is Outcome.VIOLATED else "undecided", outage=name)
+        update = {"verdict": verdict, "marks": (mark,), "outages": (InOutage(name),)}
         rows = [x.model_copy(update=update) if x.id == requirement else x for x in run.compliance.requirements]
         entries = [each.model_copy(update=measured) for each in run.compliance.outages]
         changed = replace(run, compliance=run.compliance.model_copy(update={"requirements": rows, "outages": entries}))
         (row,) = outages.outage_rows(changed)
-        return key_figures(changed, PLAN, [row])[0][2].status, row.rto.status, row.rejoin.status
+        figures = key_figures(changed, PLAN, [row], decisions_by_figure(changed.compliance))
+        return figures[0][2].mark, row.rto.mark, row.rejoin.mark
 
-    assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, record.name) == ("unknown", "neutral", "neutral")
-    assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, "another-outage") == ("unknown", "ok", "neutral")
+    assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, record.name) == ("undecided", "neutral", "neutral")
+    assert marks("DB-SURV-002", Outcome.INCONCLUSIVE, "another-outage") == ("undecided", "ok", "neutral")
     assert marks("DB-SURV-001", Outcome.VIOLATED, record.name) == ("failed", "neutral", "neutral")
-    assert marks("DB-SURV-004", Outcome.INCONCLUSIVE, record.name, rejoined_s=None) == ("ok", "ok", "unknown")
+    assert marks("DB-SURV-004", Outcome.INCONCLUSIVE, record.name, rejoined_s=None) == ("ok", "ok", "undecided")
     for seconds in (None, 9999):
         assert marks("DB-SURV-004", Outcome.VIOLATED, record.name, rejoined_s=seconds) == ("ok", "ok", "failed")

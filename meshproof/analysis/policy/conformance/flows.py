@@ -25,6 +25,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan
 from meshproof.model.subjects import PathRef, Subject, Traffic
+from meshproof.model.tier import Tier
 from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
 
 CaseKey = Callable[[ObservedFlow], Hashable]
@@ -36,6 +37,7 @@ NEEDS_REAL_PODS = Verdict(
     observed="needs probes.workload_access: send and the tier node-access, as policy does not select test pods",
     remedy=set_in_file("`tier: node-access` (or higher)", "`probes.workload_access: send`"),
     opt_in=True,
+    prerequisites=(Tier.NODE_ACCESS.prerequisite,),
 )
 """The verdict on flows from database pods if nothing may send them."""
 
@@ -188,7 +190,9 @@ def check_denied(
 
 
 def _with_next_step(verdict: Verdict) -> Verdict:
-    return replace(verdict, remedy=NEEDS_REAL_PODS.remedy) if verdict.opt_in else verdict
+    if not verdict.opt_in:
+        return verdict
+    return replace(verdict, remedy=NEEDS_REAL_PODS.remedy, prerequisites=NEEDS_REAL_PODS.prerequisites)
 
 
 def _needs_real_pods(plan: Plan, enforcement: Enforcement) -> bool:

@@ -1,0 +1,77 @@
+"""Give observations the marks that the gate decided. Nothing else on the page chooses a colour."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Self
+
+from meshproof.model.verdict import Outcome
+from meshproof.reporting.model import Compliance, Mark, MarkEntry, RequirementEntry, worst_mark
+
+_TESTED = (Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE, Outcome.WAIVED)
+
+
+@dataclass(frozen=True)
+class Observation:
+    """What was measured at one place.
+
+    Attributes:
+        deviates: a probe was lost, or a value is not the planned one. A check may still accept that.
+        incomplete: some of its probes have no result.
+    """
+
+    text: str
+    detail: str = ""
+    deviates: bool = False
+    incomplete: bool = False
+
+
+@dataclass(frozen=True)
+class Cell:
+    """A value on the page. `detail` is its tooltip."""
+
+    mark: Mark
+    text: str
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class Decisions:
+    """The results of those requirements that evaluated one kind of observation in a run."""
+
+    rows: tuple[RequirementEntry, ...]
+
+    @classmethod
+    def of(cls, compliance: Compliance, ids: Collection[str]) -> Self:
+        """Select requirements by id. One that was not tested says nothing about what another has measured."""
+        return cls(tuple(row for row in compliance.requirements if row.id in ids and row.verdict in _TESTED))
+
+    @property
+    def mark(self) -> Mark:
+        """The worst mark of the requirements; neutral if there are none."""
+        return worst_mark(row.mark for row in self.rows)
+
+    @property
+    def worst(self) -> RequirementEntry | None:
+        """The first requirement with that mark."""
+        return next((row for row in self.rows if row.mark == self.mark), None)
+
+    def marks_at(self, regions: Collection[str] = (), outage: str = "") -> list[MarkEntry]:
+        """Return the marks that concern these regions, or this outage. A finding without a place concerns all."""
+        marks = [each for row in self.rows for each in row.marks]
+        if outage:
+            return [each for each in marks if each.outage in ("", outage)]
+        return [each for each in marks if set(each.regions).issubset(regions)]
+
+    def cell(self, observed: Observation, regions: Collection[str] = (), outage: str = "") -> Cell:
+        """Mark an observation. A deviation without a finding, such as a waived one, is shown without a mark."""
+        marks = {each.mark for each in self.marks_at(regions, outage)}
+        return Cell(self._mark_of(observed, marks), observed.text, observed.detail)
+
+    def _mark_of(self, observed: Observation, marks: Collection[Mark]) -> Mark:
+        if observed.deviates:
+            return worst_mark(marks)
+        if not observed.incomplete:
+            return "ok" if self.rows else "neutral"
+        if "undecided" in marks:
+            return "undecided"
+        return "ok" if observed.text and self.mark == "ok" else "neutral"

@@ -1,0 +1,52 @@
+"""Compare the marks in compliance.html with the decisions of the findings. Every replay of a recording does this."""
+
+import json
+import re
+
+from meshproof.reporting.aggregation import MAX_FINDINGS
+
+SUBJECTS = {
+    "topology": ("NET-ADDR-013", "NET-UNDR-006", "NET-ROUTE-006", "MESH-CP-002", "NET-POD-00", "NET-MTU-002"),
+    "matrices": ("NET-UNDR-006", "NET-POD", "NET-MTU-002"),
+    "policy": ("NET-POL",),
+    "outages": ("DB-SURV",),
+    "survival": ("DB-SURV-012",),
+    "changes": (),
+}
+"""By section, the starts of the ids whose decisions it may show."""
+
+
+def _marks(html):
+    classes = {name for names in re.findall(r' class="([^"]*)"', html) for name in names.split()}
+    return classes & {"failed", "undecided"}
+
+
+def _decided(row):
+    """Return the marks that a requirement which fails the default gate can have."""
+    marks = set() if row["verdict"] == "violated" else {"undecided"}
+    for check in (each for each in row["tests"] if each["fails_gate"]):
+        statuses = {each["decision"]["status"] for each in check["findings"] if each["decision"]}
+        if "fails" in statuses:
+            marks.add("failed")
+        if "undecided" in statuses or check["verdict"] != "violated" or len(check["findings"]) == MAX_FINDINGS:
+            marks.add("undecided")
+    return marks
+
+
+def assert_marks_follow_decisions(folder):
+    """Assert that no failed or undecided mark lacks such a decision, and that whatever fails the gate has a mark."""
+    report = json.loads((folder / "compliance.json").read_text(encoding="utf-8"))
+    page = (folder / "compliance.html").read_text(encoding="utf-8")
+    decided = {row["id"]: _decided(row) for row in report["requirements"] if row["id"] in report["gate"]["blocking"]}
+    assert _marks(page) <= set().union(*decided.values())
+    for name, ids in SUBJECTS.items():
+        (section,) = re.findall(f'<section id="{name}">.*?</section>', page, re.DOTALL)
+        assert _marks(section) <= {mark for each in decided if each.startswith(ids) for mark in decided[each]}, name
+    rows = dict(re.findall(r'<summary class="requirement"><span class="id">(.*?)</span>(.*?</span>)', page))
+    shown = {each: _marks(row) for each, row in rows.items() if _marks(row)}
+    assert shown.keys() == decided.keys()
+    assert all(shown[each] <= decided[each] for each in shown)
+    if any((each["question"], each["answer"]) == ("survival", "no") for each in report["answers"]):
+        assert not re.search(r'survive a region loss</small><b class="ok">', page)
+    advisories = re.search(r"(\d+) advisor", report["gate"]["coverage"])
+    assert page.count('data-verdict="advisory"') == (int(advisories[1]) if advisories else 0)
