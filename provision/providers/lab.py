@@ -241,8 +241,11 @@ def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, st
 
 
 def with_scaled_defaults(topology: LabTopology, budgets: Budgets) -> Budgets:
-    """Mark the defaults that the lab scaled. As declared limits, they would fail the gate only on a slow host."""
+    """Mark the budgets that the lab scaled, so that the same ones are declared, and fail the gate, on every host."""
     unscaled = replace(topology, slowdown=1.0).budgets
+    if budgets == topology.budgets:  # scaling can turn a limit of the lab into the default value
+        lost = tuple(key for key in keys(Budgets) if unscaled.declares(key) and not budgets.declares(key))
+        budgets = replace(budgets, written_defaults=lost)
     defaults = tuple(key for key in _scaled_keys(topology, budgets) if not unscaled.declares(key))
     return replace(budgets, scaled_defaults=defaults)
 

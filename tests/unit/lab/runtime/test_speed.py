@@ -92,10 +92,13 @@ def test_a_kept_lab_runs_with_the_budgets_of_the_file(monkeypatch, tmp_path):
     assert LabProvider().persist(replace(environment, budgets=written), progress=Mock()).budgets == written
 
 
-def test_a_slow_host_declares_no_further_budget():
-    fast, slow = aws_calico("fast").budgets, with_scaled_defaults(SLOW, SLOW.budgets)
+@pytest.mark.parametrize("slowdown", [2.0, *FACTORS])
+def test_a_slow_host_declares_the_same_budgets(slowdown):
+    lab = replace(SLOW, slowdown=slowdown)
+    fast, slow = aws_calico("fast").budgets, with_scaled_defaults(lab, lab.budgets)
     assert [key for key in keys(Budgets) if slow.declares(key) != fast.declares(key)] == []
-    assert with_scaled_defaults(SLOW, Budgets(jitter=ms(7))).declares("jitter")
+    of_a_file = with_scaled_defaults(lab, Budgets(jitter=ms(7)))
+    assert list(filter(of_a_file.declares, keys(Budgets))) == ["jitter"]
 
 
 @pytest.mark.parametrize(
