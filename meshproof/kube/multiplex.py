@@ -66,7 +66,7 @@ class MultiplexedStream:
         if not self._changed.acquire(blocking=False):
             return  # it is in use
         try:
-            if self._stream and self.usable and not self._responses:
+            if self._stream and self.usable:
                 self._exchange_keepalive(self._stream, deadline_in(KEEPALIVE_TIMEOUT))
         except (ExecFailed, DeadlineExceeded, OSError):
             self.close()
@@ -74,7 +74,8 @@ class MultiplexedStream:
             self._changed.release()
 
     def _exchange_keepalive(self, stream: ExecStream, deadline: float) -> None:
-        while wait_for_read(stream, 0):  # type: ignore[arg-type]
+        # The caller of a pending request reads the reply, and would not wake up if its own were read here.
+        while not self._responses and wait_for_read(stream, 0):  # type: ignore[arg-type]
             stream.receive(deadline)
             if stream.ended:
                 raise ExecFailed("the persistent command has exited")

@@ -134,6 +134,26 @@ def test_idle_stream_is_reused_while_its_keepalives_return(api, cluster, monkeyp
     assert (request(cluster).retries, len(api.execs)) == (0, execs)
 
 
+def test_keepalives_continue_during_a_request(api, cluster, monkeypatch):
+    stop, answered, pop_frames = Event(), Event(), multiplex.pop_frames
+
+    def note_keepalives(received):
+        for kind, channel, payload in pop_frames(received):
+            if channel == multiplex.KEEPALIVE:
+                answered.set()
+            yield kind, channel, payload
+
+    monkeypatch.setattr(multiplex, "pop_frames", note_keepalives)
+    with ThreadPoolExecutor() as pool:
+        watch = start_watch(pool, cluster, stop)
+        (stream,) = cluster._streams.values()
+        with stream._changed:  # or the keepalive would be skipped while a frame is being read
+            stream.keep_alive()
+        answered.wait(WITHIN.total_seconds())
+        stop.set()
+        assert (answered.is_set(), watch.result().retries, len(api.execs)) == (True, 0, 1)
+
+
 def test_keepalives_start_with_the_first_stream_and_end_with_the_client(cluster, monkeypatch):
     threads = Queue()
     monkeypatch.setattr("meshproof.kube.cluster.KEEPALIVE_INTERVAL", timedelta(milliseconds=1))
