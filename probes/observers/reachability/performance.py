@@ -336,12 +336,12 @@ class Transfers:
         """
         # Each region starts with the next one, so that two sources rarely send to one node at once.
         planned = sorted(filter(self.connects, goals), key=lambda p: (p.target < p.source, p.target))
-        sources = SourceGroups(planned)
+        sources, is_repeat = SourceGroups(planned), any(goals.values())
         samples: dict[NodePair, ThroughputSample] = {}
         while group := sources.take():
             measured = self._send(purpose, {pair: goals[pair] for pair in group}, size, seconds)
             samples |= measured
-            if any(goals.values()):
+            if is_repeat:
                 continue
             if links_have_room(measured.values(), self.rtts, self.floor):
                 sources.grow()
@@ -361,6 +361,8 @@ class Transfers:
     def _send(
         self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
     ) -> dict[NodePair, ThroughputSample]:
+        max_rounds = {pair: MAX_ROUNDS if goal else 1 for pair, goal in goals.items()}
+
         def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation[object]]:
             return [
                 ops.transfer(
@@ -368,14 +370,14 @@ class Transfers:
                     bytes=size,
                     goal=goals[pair],
                     seconds=seconds + 8e-6 * (self.rtts.get(replace(pair, on_host=False)) or 0),
-                    rounds=MAX_ROUNDS if goals[pair] else 1,
+                    rounds=max_rounds[pair],
                     mss=self.mss.get(pair.regions, 0) * pair.on_host,
                 )
                 for pair in pairs
             ]
 
         samples, limit = {}, self.prober.transfer_rate
-        most = size * OVERHEAD * (MAX_ROUNDS if any(goals.values()) else 1)
+        most = size * OVERHEAD * max(max_rounds.values())
         for pairs, results in self.prober.run(purpose, goals, operations, AGENT_TIMEOUT, size=most, limit=limit):
             for pair, result in zip(pairs, results, strict=True):
                 if "error" in result:
