@@ -175,6 +175,11 @@ class LinkRef(Subject):
         return link
 
 
+def extend_location(subject: str, *about: object) -> Subject:
+    """Return a subject with the same text that is also about some traffic, destinations or places."""
+    return Subject(subject, subject, *about)
+
+
 def locate(subject: object) -> Location:
     """Return the location of a subject. Plain text has no places, and so can concern any."""
     return subject.location if isinstance(subject, Subject) else Location()

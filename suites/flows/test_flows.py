@@ -88,5 +88,5 @@ def _subject(verdict: FlowVerdict) -> Subject:
     sources = {NodeRef(each.source.region, each.source.node) for each in verdict.alike}
     region = probe.target.region
     targets = {NodeRef(region, x.target.node) for x in verdict.alike if x.target.node and x.target.region == region}
-    path = PathRef(Subject("", *sorted(sources)), Subject("", *sorted(targets)))
+    path = PathRef(format_list(sorted(sources)), format_list(sorted(targets)))
     return Subject(text, path, Traffic(probe.trial.protocol, probe.trial.port))

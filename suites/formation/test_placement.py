@@ -27,6 +27,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.database import count_ranges, split_owner
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.measurements import format_counts
+from meshproof.model.subjects import extend_location
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
@@ -165,7 +166,7 @@ def _too_few_regions_finding(
         # That node is in a region without a replica, so a violation there can explain this one.
         missing = [RegionRef(each.name) for each in plan.regions if each.name not in layout.regions]
         is_still_down = not any(node.live and node.region in missing for node in database.nodes)
-        subject = Subject(subject, *missing) if is_still_down else Subject(subject, subject, *missing)
+        subject = Subject(subject, *missing) if is_still_down else extend_location(subject, *missing)
     return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause=cause)
 
 

@@ -46,7 +46,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_values
 from meshproof.model.plan import Budgets, Cni, Encapsulation, Plan
 from meshproof.model.statistics import upper_bound
-from meshproof.model.subjects import Subject, Traffic, locate
+from meshproof.model.subjects import Subject, Traffic, extend_location, locate
 from meshproof.model.verdict import Finding, GapReason, Verdict, conclude, not_tested
 
 CONFIDENCE = 0.99
@@ -215,7 +215,7 @@ def _lossy_places(loss: PacketLoss, budget: float, *, skip: set[_Link]) -> Itera
         for place in find_places(pods, packets * budget):
             observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
             layer = path_layer(in_underlay(place, cells, packets * budget))
-            subject = Subject(place.name, place.name, what)
+            subject = extend_location(place.name, what)
             yield Finding(subject, f"at most {budget:.2%} in each direction", observed, cause=cause, layer=layer)
             explained.update(map(_ends, place.pairs))
 
@@ -483,7 +483,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
 def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for port, to_port in sorted(grouped((each.port, each) for each in exchanges).items()):
         for finding in (*_port_violations(plan, port, to_port), *_failed_dials(port, exchanges)):
-            yield replace(finding, subject=finding.subject + Subject("", Traffic("TCP", port)))
+            yield replace(finding, subject=extend_location(finding.subject, Traffic("TCP", port)))
 
 
 def _failures_only_of_service(to_service: Sequence[Finding], to_pods: Sequence[Finding]) -> list[Finding]:
@@ -511,7 +511,7 @@ def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
 def _loss_between_members(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for place in localize(_member_loss(exchanges), plan.budgets.loss):
         yield Finding(
-            place.name + Subject("", Traffic("TCP", exchanges[0].port)),
+            extend_location(place.name, Traffic("TCP", exchanges[0].port)),
             f"at most {plan.budgets.loss:.2%} loss",
             f"{place.failures} of {place.trials} segments between the database's pods lost",
             cause="a policer or filter for the sending pod, or a faulty link",
@@ -824,7 +824,7 @@ def _overridden_route(node: NodeKey, lookups: Sequence[RouteLookup], all_ports: 
     targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in lookups}))
     origin = f"from {first.origin} " if first.origin else ""
     return Finding(
-        PathRef(qualify_name(node), targets) + Subject("", *traffic),
+        extend_location(PathRef(qualify_name(node), targets), *traffic),
         first.reference if forwards(first.reference) else "a route that forwards",
         f"the route {origin}to {first.address} port {format_list(first.ports)} is {first.route}",
         cause="a policy routing rule (`ip rule`) or a more specific route overrides the CNI's route",

@@ -27,7 +27,7 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import Destination
+from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, GapReason, Setting, Verdict, conclude
 from meshproof.suites import skips
 
@@ -184,7 +184,7 @@ def _wrong_routes(routes: _BlockRoutes, settings: RouteSettings) -> Iterator[Fin
         groups = grouped(((block.region, problem), block) for block, problem in details)
         for (region, problem), blocks in groups.items():
             path = PathRef(describe_nodes(nodes, settings.inventory), _describe_blocks(blocks))
-            subject = Subject(path, path, *(Destination(block.cidr) for block in blocks))
+            subject = extend_location(path, *(Destination(block.cidr) for block in blocks))
             cause, setting = problem.cause, None
             if problem is _NO_ROUTE:
                 reached = {holder for holder, _ in settings.holders(blocks[0].cidr)} - {region}

@@ -56,7 +56,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.subjects import Destination
+from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 from meshproof.suites import skips
 
@@ -374,7 +374,8 @@ def _unplanned_prefix_findings(
             senders = {addresses[source] for source in sources.get(prefix, ()) if source in addresses}
             originators = senders & _originators(routing, prefix)
             subject = f"{prefix} on " + describe_nodes(originators or nodes, inventory)
-            subject += Subject("", *prefixes.owners(prefix))  # it takes their traffic, so it explains failures there
+            # The prefix takes the traffic of its owners, so it explains failures there.
+            subject = extend_location(subject, *prefixes.owners(prefix))
             peers = format_list(names.get(source, str(source)) for source in sorted(sources.get(prefix, ())))
             observed = f"{reason}; {origin}learned from " + (peers or "an unknown peer")
             yield _unplanned_prefix(subject, observed, prefix, prefixes, redistributed)
@@ -766,7 +767,7 @@ class _Fib:
                 path = PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks))
                 findings.append(
                     Finding(
-                        Subject(path, path, *(Destination(block.cidr) for block in blocks)),
+                        extend_location(path, *(Destination(block.cidr) for block in blocks)),
                         expected,
                         problem.text,
                         cause=cause(nodes, blocks, problem) if callable(cause) else cause,

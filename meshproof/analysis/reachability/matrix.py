@@ -39,7 +39,7 @@ from meshproof.model.sampling import (
     group_pairs,
     required_pairs,
 )
-from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef, Subject, Traffic
+from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef, Traffic, extend_location
 from meshproof.model.verdict import Finding, Verdict, conclude
 
 MAX_FINDINGS = 20
@@ -176,11 +176,12 @@ class MatrixView:
             pairs = [pair for pair in product(sorted(sources), targets) if pair in failures]
             names = format_list(protocol.value.upper() for protocol in protocols)
             traffic = (Traffic(protocol.name) for protocol in protocols)
+            path = PathRef(self.describe(sorted(sources)), self.describe(targets))
+            suffix = f" ({names})" if len(protocols) < len(tallies) else ""
             hint = self._hint(pairs, tallies)
             findings.append(
                 Finding(
-                    PathRef(self.describe(sorted(sources)), self.describe(targets))
-                    + Subject(f" ({names})" if len(protocols) < len(tallies) else "", *traffic),
+                    extend_location(path + suffix, *traffic),
                     f"a response over {names}",
                     _summarize_failures([probe for pair in pairs for probe in failures[pair]]),
                     cause=hint.cause,

@@ -16,7 +16,7 @@ from meshproof.kube.view import NODES, PODS
 from meshproof.model.changes import ClusterChange, Dependency, Observation, merge_violations
 from meshproof.model.facts import Crashes, PodPurpose
 from meshproof.model.plan import CLIENT
-from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef, Subject, Traffic, locate
+from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef, Subject, Traffic, extend_location, locate
 from meshproof.model.verdict import Finding, conclude
 from meshproof.probes.observers.crashes import follow_pods
 from meshproof.storage.changes import ChangeLog
@@ -388,10 +388,14 @@ def test_change_excuses_only_the_paths_that_depend_on_it(log, tracker, deleted, 
 @pytest.mark.parametrize(
     ("name", "subject", "excused"),
     [
-        ("kube-proxy-1", PATH + Subject("", Traffic("TCP", 26257)), False),
-        ("kube-proxy-1", PathRef(RegionRef(REGION), "DNS of " + RegionRef(REGION)) + Subject("", Traffic("UDP")), True),
+        ("kube-proxy-1", extend_location(PATH, Traffic("TCP", 26257)), False),
+        (
+            "kube-proxy-1",
+            extend_location(PathRef(RegionRef(REGION), "DNS of " + RegionRef(REGION)), Traffic("UDP")),
+            True,
+        ),
         ("kube-proxy-1", NodeRef(REGION, "node-2"), True),
-        ("calico-node-1", PATH + Subject("", Traffic("TCP", 26257)), True),
+        ("calico-node-1", extend_location(PATH, Traffic("TCP", 26257)), True),
     ],
 )
 def test_kube_proxy_excuses_no_connection_to_a_pod(log, tracker, name, subject, excused):
@@ -417,7 +421,7 @@ def test_violation_that_recurs_at_one_place_stands(log, on, repeated):
     run.changes = [replace(each, node=on) for each in run.changes]
     for number, expected in enumerate(repeated):
         run.now = at(100 * number)
-        subject = PATH + Subject("", Traffic(("TCP", "UDP", "ICMP")[number]))
+        subject = extend_location(PATH, Traffic(("TCP", "UDP", "ICMP")[number]))
         assert run.repeats(violated(subject, observed=f"{number} lost")) is expected
     assert log.final_violation("test_it")
 

@@ -8,7 +8,17 @@ import pytest
 from meshproof.model.catalogue import Ground, Level, load_catalogue
 from meshproof.model.decision import Context, decide, decide_outcome, decide_verdict, limit_verdict
 from meshproof.model.plan import Waiver
-from meshproof.model.subjects import LinkRef, NodeRef, PathRef, Place, PodRef, RegionRef, Subject, Traffic
+from meshproof.model.subjects import (
+    LinkRef,
+    NodeRef,
+    PathRef,
+    Place,
+    PodRef,
+    RegionRef,
+    Subject,
+    Traffic,
+    extend_location,
+)
 from meshproof.model.verdict import Finding, GapReason, Outcome, Setting, Status, Verdict, conclude
 
 TODAY = date(2026, 6, 1)
@@ -93,8 +103,8 @@ def test_the_first_waiver_precedes_the_other_rules():
 
 
 A1, A2, B1, B2 = (NodeRef(name[0], name) for name in ("a1", "a2", "b1", "b2"))
-TCP, SCTP = Subject("", Traffic("TCP")), Subject("", Traffic("SCTP"))
-PATHS = tuple((PathRef(*ends) + TCP).location for ends in ((A1, B1), (B1, A1), (A2, B2)))
+TCP, SCTP = Traffic("TCP"), Traffic("SCTP")
+PATHS = tuple(extend_location(PathRef(*ends), TCP).location for ends in ((A1, B1), (B1, A1), (A2, B2)))
 
 
 @pytest.mark.parametrize(
@@ -113,10 +123,10 @@ PATHS = tuple((PathRef(*ends) + TCP).location for ends in ((A1, B1), (B1, A1), (
         (PathRef(A1 + A2, B1), False, False),
         (PathRef(A1, B1 + B2), False, False),
         (PathRef("10.0.0.1", B2), True, False),
-        (PathRef(A1, B1) + TCP, True, False),
-        (PathRef(A1, B1) + SCTP, False, False),
-        (PathRef(A1, B1) + Subject("", Traffic("TCP", 179)), False, False),
-        (SCTP, False, False),
+        (extend_location(PathRef(A1, B1), TCP), True, False),
+        (extend_location(PathRef(A1, B1), SCTP), False, False),
+        (extend_location(PathRef(A1, B1), Traffic("TCP", 179)), False, False),
+        (Subject("SCTP", SCTP), False, False),
         (A1, True, False),
         (A2, False, False),
         (B2, False, False),
@@ -132,7 +142,7 @@ def test_a_control_overrules_only_its_path_direction_and_protocol(subject, by_no
 
 
 def test_a_link_needs_paths_between_its_own_ends():
-    paths = (*PATHS, (PathRef(B2, A2) + TCP).location)
+    paths = (*PATHS, extend_location(PathRef(B2, A2), TCP).location)
     assert statuses(finding(LinkRef(A1, B2)), context(CONTROLLED, paths=paths)) == BINDING
 
 

@@ -24,7 +24,7 @@ from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts
 from meshproof.model.plan import DATABASE, Cni, Plan, PolicyPlan
-from meshproof.model.subjects import PathRef, Subject, Traffic
+from meshproof.model.subjects import PathRef, Traffic, extend_location
 from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict, conclude
 
 CaseKey = Callable[[ObservedFlow], Hashable]
@@ -334,7 +334,7 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
         for x in group
     )
     finding = Finding(
-        flow_subject(first) + Subject("", *traffic),
+        extend_location(flow_subject(first), *traffic),
         f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
     )

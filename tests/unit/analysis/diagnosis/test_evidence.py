@@ -23,8 +23,8 @@ from meshproof.model.subjects import (
     Place,
     PodRef,
     RegionRef,
-    Subject,
     Traffic,
+    extend_location,
     locate,
 )
 from meshproof.model.verdict import Finding, Outcome
@@ -97,7 +97,7 @@ def test_paths_to_one_region_explain_nothing_between_the_others(cause, effect):
 
 
 def path(source, target, *traffic):
-    return PathRef(source, target) + Subject("", *traffic)
+    return extend_location(PathRef(source, target), *traffic)
 
 
 @pytest.mark.parametrize(
