@@ -107,7 +107,7 @@ def test_absent_node_is_reported_once_and_not_observed(connect, nodes, pods, rea
     assert "old" not in deploy.prepare_cluster(SimpleNamespace(plan=PLAN, capabilities=()), cluster, set).nodes
     assert native.observe_addressing(mesh, None).gaps == ()
     addresses = with_coverage(allocation.test_node_ips_are_in_node_subnet(PLAN, inventory), inventory)
-    assert "conform, not covering r1/old (" in addresses.observed
+    assert addresses.observed.endswith("), not covering r1/old")
 
 
 @pytest.mark.parametrize(("ready", "down", "advisory"), [(2, 20, False), (2, 1, True), (8, 2, True), (7, 2, False)])

@@ -35,8 +35,7 @@ def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
     if verdict.outcome is not Outcome.MET or not names:
         return verdict
     nodes = names[0] if len(names) == 1 else f"{len(names)} nodes"
-    count, bracket, details = verdict.observed.partition(" (")  # narrow reports omit the details
-    return replace(verdict, observed=f"{count}, not covering {nodes}{bracket}{details}")
+    return replace(verdict, observed=f"{verdict.observed}, not covering {nodes}")
 
 
 def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
