@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Enum
 from typing import Literal, Protocol
 
@@ -139,6 +139,7 @@ class Finding:
     subject: str
     expected: str
     observed: str
+    _: KW_ONLY
     cause: str | None = None
     layer: Layer | None = None
     reason: GapReason | None = None
