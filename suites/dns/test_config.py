@@ -472,7 +472,7 @@ def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: Remote
             query.violations = [_with_firewall_rule(plan, owner, target[1], each) for each in query.violations]
         found.add(query)
     found.gaps += _unsupported_upstreams(subject, rule.forward)
-    found.violations += _file_upstreams(subject, rule.forward, owner)
+    found.violations += _resolv_conf_upstreams(subject, rule.forward, owner)
     return found
 
 
@@ -536,7 +536,7 @@ def _check_direct_query(subject: str, forward: Forward, responses: Sequence[DnsR
     return Findings(violations=[Finding(subject, "NOERROR or NXDOMAIN for a direct query", observed)])
 
 
-def _file_upstreams(subject: str, forward: Forward, owner: str) -> Iterator[Finding]:
+def _resolv_conf_upstreams(subject: str, forward: Forward, owner: str) -> Iterator[Finding]:
     for upstream in forward.upstreams:
         if upstream.file:
             yield Finding(subject, f"addresses of {owner}", f"also forwarded to {upstream.file}")

@@ -71,7 +71,7 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     responses = _database_responses(dns, unlisted)
     violations = _group_deviations(_wrong_records(plan, dns, responses), "database names")
     violations += _missing_public_services(plan, dns, responses)
-    delays, unconfirmed = _check_lookups(plan, dns)
+    delays, unconfirmed = _check_lookup_delays(plan, dns)
     has_ipv6 = any(response.purpose is QueryPurpose.IPV6 for response in dns.responses)
     return conclude(
         expected="the names of all database pods and Services resolve to their current addresses in every cluster",
@@ -205,7 +205,7 @@ def _describe_owners(dns: Dns, region: str, addresses: set[IPv4Address]) -> str:
     )
 
 
-def _check_lookups(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Finding]]:
+def _check_lookup_delays(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for the queries that delay or fail a client's lookup although the A record is right."""
     limit = plan.budgets.dns_answer.total_seconds()
     violations: list[Finding] = []

@@ -147,25 +147,27 @@ def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Ver
     for gateway in database.gateways:
         if gateway.cluster and gateway.region not in ids[gateway.cluster]:
             ids[gateway.cluster].append(gateway.region)
-    majority = max(ids, key=lambda cluster: len(ids[cluster]), default="")
     observed = {region for regions in ids.values() for region in regions}
     return conclude(
         expected="clients in every region reach the same database cluster",
         examined=len(observed),
         what="regions",
         measured=format_values(ids, "cluster ID"),
-        violations=[
-            Finding(
+        violations=_differing_cluster_ids(ids),
+        gaps=gap_findings(database.gaps, "gateways") or database_region_gaps(plan, observed, "its cluster id"),
+    )
+
+
+def _differing_cluster_ids(regions_by_id: Mapping[str, list[str]]) -> Iterator[Finding]:
+    majority = max(regions_by_id, key=lambda cluster: len(regions_by_id[cluster]), default="")
+    for cluster, regions in regions_by_id.items():
+        if cluster != majority:
+            yield Finding(
                 "database in " + format_list(map(RegionRef, regions)),
-                f"cluster {majority}, as in {format_list(ids[majority])}",
+                f"cluster {majority}, as in {format_list(regions_by_id[majority])}",
                 f"cluster {cluster}",
                 cause="these nodes were initialised separately before they joined the others",
             )
-            for cluster, regions in ids.items()
-            if cluster != majority
-        ],
-        gaps=gap_findings(database.gaps, "gateways") or database_region_gaps(plan, observed, "its cluster id"),
-    )
 
 
 @requirement("DB-FORM-003")

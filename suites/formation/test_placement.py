@@ -75,7 +75,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
     found = Findings(gaps=gap_findings(database.gaps, "placement", "synchronous"))
     if moving:
         found.gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
-    found.add(_check_layouts(plan, database, stable, min_regions))
+    found.add(_check_regions_and_quorum(plan, database, stable, min_regions))
     found.violations += _asynchronous_commits(database)
     return conclude(
         expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
@@ -116,7 +116,9 @@ def _asynchronous_commits(database: Database) -> Iterator[Finding]:
         )
 
 
-def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placement], min_regions: int) -> Findings:
+def _check_regions_and_quorum(
+    plan: Plan, database: Database, placements: Iterable[Placement], min_regions: int
+) -> Findings:
     """Check that each replica layout spans enough regions, and keeps its quorum without any one of them."""
     found = Findings()
     for layout, group in group_by_layout(placements):

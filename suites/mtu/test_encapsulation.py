@@ -94,13 +94,13 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
         violations=[
             *headers.violations,
             *_undeclared_cross_subnet_pools(plan, addressing),
-            *_leaked_packets(plan, facts.captures),
+            *_pod_addresses_in_outer_header(plan, facts.captures),
         ],
         gaps=[
             *gap_findings(inventory.gaps),
             *gap_findings(addressing.gaps, "pools"),
             *gap_findings(facts.gaps, "captures", "tunnels"),
-            *_failed_controls(facts),
+            *_uncaptured_probes(facts),
             *_uncaptured_directions(plan, facts),
         ],
         warnings=headers.warnings,
@@ -127,7 +127,7 @@ def test_tunnel_hides_the_routers(
     remote = {path: count for path, count in hops.items() if path[0][0] != path[1][0]}
     limit = _hop_limit(hops)
     sizes = [path.largest for path in mtu.paths if path.largest and not path.source.on_host]
-    violations = [*_routed_paths(inventory, remote, limit), *_undeclared_cross_subnet_pools(plan, addressing)]
+    violations = [*_paths_with_extra_hops(inventory, remote, limit), *_undeclared_cross_subnet_pools(plan, addressing)]
     gaps = gap_findings([*inventory.gaps, *reachability.gaps])
     gaps += gap_findings(addressing.gaps, "pools")
     gaps += gap_findings(mtu.gaps, "paths")
@@ -161,7 +161,9 @@ def _hop_limit(hops: Mapping[tuple[NodeKey, NodeKey], int]) -> int:
     return max([TUNNEL_HOPS, *local])
 
 
-def _routed_paths(inventory: Inventory, hops: Mapping[tuple[NodeKey, NodeKey], int], limit: int) -> Iterator[Finding]:
+def _paths_with_extra_hops(
+    inventory: Inventory, hops: Mapping[tuple[NodeKey, NodeKey], int], limit: int
+) -> Iterator[Finding]:
     for count, paths in sorted(grouped((count, path) for path, count in hops.items() if count > limit).items()):
         for senders, receivers in group_by_location(paths):
             yield Finding(
@@ -266,7 +268,7 @@ def _undeclared_cross_subnet_pools(plan: Plan, addressing: Addressing) -> Iterat
             )
 
 
-def _leaked_packets(plan: Plan, captures: Iterable[Capture]) -> Iterator[Finding]:
+def _pod_addresses_in_outer_header(plan: Plan, captures: Iterable[Capture]) -> Iterator[Finding]:
     """Report traffic other than probes that has a pod IP in its outer header."""
     leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
     for capture in captures:
@@ -436,7 +438,7 @@ def _misses_port(packet: CapturedPacket, devices: list[TunnelInterface]) -> bool
     return bool(devices) and packet.port not in {device.port for device in devices}
 
 
-def _failed_controls(facts: EncapsulationFacts) -> Iterator[Finding]:
+def _uncaptured_probes(facts: EncapsulationFacts) -> Iterator[Finding]:
     for capture in facts.captures:
         if capture.answered and not capture.control_seen:
             flow = f"{capture.source.address} -> {capture.target.address}"

@@ -124,32 +124,40 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
     overhead = plan.overhead
     protocols = plan.encapsulation.value + (f", {plan.cni_settings.encryption.value}" if plan.encrypted else "")
-    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
-    only_assumed = True
-    gaps = [*gap_findings(mtu.gaps, "paths"), *_unprobed_pairs(plan, pod_paths)]
-    for path in pod_paths:
-        if path.effective_mtu is None:
-            gaps.append(_path_gap(path, "the pod MTU"))
-            continue
-        limit = pod_mtu_limit(plan, underlay.between(path.source, path.target))
-        if path.effective_mtu > limit.pod_mtu and not _adapts_to_path(plan, path):
-            expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
-            deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].append(path)
-            only_assumed &= _exceeds_only_assumption(plan, path, underlay.between(path.source, path.target))
     return conclude(
         expected=f"the pod MTU plus {overhead} bytes of overhead ({protocols}) fits the underlay PMTU",
         examined=sum(path.effective_mtu is not None for path in pod_paths),
         what=_describe_paths(pod_paths),
         measured=f"largest pod MTU {max((path.effective_mtu or 0 for path in pod_paths), default=0)}, "
         f"overhead {overhead}",
-        violations=(replace(each, advisory=only_assumed) for each in _merge_deviations(deviations, pod_paths)),
-        gaps=[*gaps, *underlay.unmeasured()],
+        violations=_pod_mtus_above_limit(plan, pod_paths, underlay),
+        gaps=[
+            *gap_findings(mtu.gaps, "paths"),
+            *_unprobed_pairs(plan, pod_paths),
+            *(_path_gap(path, "the pod MTU") for path in pod_paths if path.effective_mtu is None),
+            *underlay.unmeasured(),
+        ],
         warnings=[
             *underlay.remarks(),
             *_adaptation_remarks(plan, pod_paths),
             *dict.fromkeys(_padding_remarks(plan, pod_paths, underlay)),
         ],
     )
+
+
+def _pod_mtus_above_limit(plan: Plan, pod_paths: Sequence[PathMtu], underlay: "_NodePaths") -> list[Finding]:
+    """The findings are advisories if all of them exceed only an assumed PMTU."""
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
+    only_assumed = True
+    for path in pod_paths:
+        node_path = underlay.between(path.source, path.target)
+        limit = pod_mtu_limit(plan, node_path)
+        if path.effective_mtu is None or path.effective_mtu <= limit.pod_mtu or _adapts_to_path(plan, path):
+            continue
+        expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {plan.overhead})"
+        deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].append(path)
+        only_assumed &= _exceeds_only_assumption(plan, path, node_path)
+    return [replace(each, advisory=only_assumed) for each in _merge_deviations(deviations, pod_paths)]
 
 
 @requirement("NET-MTU-002")
@@ -167,7 +175,7 @@ def test_path_mtu_equals_pod_mtu(plan: Plan, mtu: Mtu) -> Verdict:
         what=_describe_paths(pod_paths),
         violations=[
             *_merge_deviations(deviations, pod_paths),
-            *_database_pod_findings(mtu, failing_paths=bool(deviations)),
+            *_database_pod_mtu_faults(mtu, failing_paths=bool(deviations)),
         ],
         gaps=[
             *gap_findings(mtu.gaps, "paths", "database_pods"),
@@ -250,7 +258,7 @@ def test_bulk_transfers_do_not_stall(plan: Plan, mtu: Mtu) -> Verdict:
         examined=len(started),
         what="cross-region bulk transfers",
         measured=_describe_transfers(started, budget),
-        violations=[finding for transfer in started for finding in _transfer_findings(transfer, budget)],
+        violations=[finding for transfer in started for finding in _transfer_failures(transfer, budget)],
         gaps=[
             *gap_findings(mtu.gaps, "transfers"),
             *_inconclusive_transfers(attempted),
@@ -298,8 +306,8 @@ def test_encapsulation_is_consistent(
         violations=[
             *_encapsulation_dropped_by_cloud(plan),
             *_nodes_with_other_encapsulation(encapsulation, nodes, inventory),
-            *_pools_with_other_mode(encapsulation, pools),
-            *_incompatible_datapaths(plan, inventory, components),
+            *_pools_with_other_encapsulation_or_mode(encapsulation, pools),
+            *_differing_tunnel_settings(plan, inventory, components),
         ],
         gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
         warnings=unread_interfaces(components),
@@ -341,7 +349,7 @@ def _nodes_with_other_encapsulation(planned: str, nodes: Sequence[Datapath], inv
         yield Finding(describe_nodes(affected, inventory), expected, kind, cause=cause)
 
 
-def _incompatible_datapaths(plan: Plan, inventory: Inventory, components: Components) -> Iterable[Finding]:
+def _differing_tunnel_settings(plan: Plan, inventory: Inventory, components: Components) -> Iterable[Finding]:
     """Report the settings that differ between nodes now, or will after a restart."""
     findings: dict[tuple[str, str], Finding] = {}
     for datapaths in (components.configured, components.datapaths):
@@ -351,7 +359,7 @@ def _incompatible_datapaths(plan: Plan, inventory: Inventory, components: Compon
     return findings.values()
 
 
-def _pools_with_other_mode(planned: str, pools: Sequence[AddressPool]) -> Iterator[Finding]:
+def _pools_with_other_encapsulation_or_mode(planned: str, pools: Sequence[AddressPool]) -> Iterator[Finding]:
     modes = Counter(pool.encapsulation_mode for pool in pools if pool.encapsulation == planned)
     majority_mode = max(modes, key=lambda mode: (modes[mode], mode), default=None)
     for pool in pools:
@@ -548,7 +556,7 @@ def _describe_pmtu(path: PathMtu) -> str:
     return f"PMTU {path.largest}" + (f" ({path.detail})" if path.detail else "")
 
 
-def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
+def _transfer_failures(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
     progress = (
         f"{format_megabytes(transfer.sent)} of {format_megabytes(transfer.requested)} in {transfer.seconds:.1f} s"
     )
@@ -657,7 +665,7 @@ def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
     return pool.allocates_to_pods and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)
 
 
-def _database_pod_findings(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
+def _database_pod_mtu_faults(mtu: Mtu, *, failing_paths: bool) -> Iterator[Finding]:
     """Yield a violation for each database pod with another MTU, or else for each that loses full-size segments.
 
     With `failing_paths`, the probe pods have shown a fault of the path, which explains any lost segments.

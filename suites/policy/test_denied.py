@@ -128,7 +128,7 @@ def test_undeclared_ingress_is_denied(plan: Plan, policies: Policies, enforcemen
             *probe_gaps(enforcement),
             *gap_findings(enforcement.gaps_naming(INGRESS_SCANS)),
             *scan_gaps,
-            *_bypass_gaps(enforcement),
+            *_node_port_and_spoofing_gaps(enforcement),
             *_ipv6_gaps(plan, enforcement),
         ],
         what=f"{probes} and a scan of {coverage}" if coverage else f"{probes} to selected ports",
@@ -241,7 +241,7 @@ def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
         yield f"NodePorts were not tested where a firewall or a policy blocks the control: {detail}"
 
 
-def _bypass_gaps(enforcement: Enforcement) -> Iterator[Finding]:
+def _node_port_and_spoofing_gaps(enforcement: Enforcement) -> Iterator[Finding]:
     failed = enforcement.gaps_naming("node-ports", "spoofing")
     yield from gap_findings(failed)
     reported = enforcement.gaps_naming("node-ports", "closed-node-ports", TEST_PODS_UNUSED, NODE_PROBES_DISABLED)

@@ -93,8 +93,8 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
     after, unrepresentative = split_representative(
         (flow for flow in flows if not flow.trial.before_labelling), predictor
     )
-    enforced = _check_flows_after_change(plan, enforcement, predictor, after)
-    unlabelled = _check_flows_before_labelling(flows)
+    enforced = _check_flows_with_labels(plan, enforcement, predictor, after)
+    unlabelled = _check_flows_without_labels(flows)
     return conclude(
         expected=expected,
         examined=enforced.examined,
@@ -118,7 +118,7 @@ def test_policy_applies_to_changed_pods(plan: Plan, policies: Policies, enforcem
 _POD_CHANGES = {ProbeMode.LABELLED_LATER: "that is labelled later", ProbeMode.NEW_POD: "that is new"}
 
 
-def _check_flows_after_change(
+def _check_flows_with_labels(
     plan: Plan, enforcement: Enforcement, predictor: PolicyPredictor, flows: Sequence[ObservedFlow]
 ) -> Findings:
     """Check that declared flows pass and others are denied. A blocked flow counts only if its path works."""
@@ -151,7 +151,7 @@ def _is_inconclusive(flow: ObservedFlow, intended: bool | None) -> bool:
     return flow.result is FlowResult.UNDECIDED
 
 
-def _check_flows_before_labelling(flows: Iterable[ObservedFlow]) -> Findings:
+def _check_flows_without_labels(flows: Iterable[ObservedFlow]) -> Findings:
     """Check that a pod without the database labels is treated like a pod without a role."""
     before = [flow for flow in flows if flow.trial.before_labelling]
     found = _check_denial_ends(flow for flow in before if role_of(flow.source) != DATABASE)

@@ -111,9 +111,9 @@ def test_loss_within_budget(plan: Plan, loss: PacketLoss, idle: IdleConnections)
     violations += _blocked_source_ports(loss.samples)
     filtered = {_ends(sample.pair) for sample in samples if _blocked_ranges(sample)}
     dead_paths = _links_with_dead_path(samples) - filtered
-    violations += _dead_path_findings(loss, samples, dead_paths)
+    violations += _failing_ecmp_paths(loss, samples, dead_paths)
     # All three also lose packets. Report each link once.
-    violations += _lossy_places(loss, budget, skip=interrupted | filtered | dead_paths)
+    violations += _loss_above_budget(loss, budget, skip=interrupted | filtered | dead_paths)
     segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
     by_regions = _segments_by_regions(segments)
     gaps = gap_findings([*loss.gaps, *idle.gaps_naming("heartbeat")])
@@ -179,7 +179,7 @@ def _links_with_dead_path(samples: Sequence[LossSample]) -> set[_Link]:
     return links
 
 
-def _dead_path_findings(loss: PacketLoss, samples: Sequence[LossSample], dead: set[_Link]) -> Iterator[Finding]:
+def _failing_ecmp_paths(loss: PacketLoss, samples: Sequence[LossSample], dead: set[_Link]) -> Iterator[Finding]:
     hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
     for place in localize({sample.pair: (_ends(sample.pair) in dead, 1) for sample in samples}, directed=False):
         yield Finding(
@@ -206,7 +206,7 @@ def _describe_stuck_flows(place: Place, samples: Sequence[LossSample]) -> str:
     )
 
 
-def _lossy_places(loss: PacketLoss, budget: float, *, skip: set[_Link]) -> Iterator[Finding]:
+def _loss_above_budget(loss: PacketLoss, budget: float, *, skip: set[_Link]) -> Iterator[Finding]:
     explained = set(skip)
     for what, count, packets, find_places, cause in _KINDS:
         cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
@@ -452,37 +452,42 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     expected = "full-size segments pass between every node and the database's ports, in both directions"
     if not database_ports.exchanges and not database_ports.gaps:
         return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
-    violations = list(_failing_ports(plan, database_ports.exchanges))
-    violations += _small_veths(database_ports.exchanges)
+    exchanges = database_ports.exchanges
+    violations = list(_failing_ports(plan, exchanges))
+    violations += _veth_mtu_mismatches(exchanges)
     violations += _loss_between_members(plan, database_ports.between_members)
-    delays, unconfirmed_delays = _delays(plan.budgets, database_ports.exchanges)
+    delays, unconfirmed_delays = _check_rtts(plan.budgets, exchanges)
     violations += delays
-    failing, warnings = check_samples(plan, database_ports.samples)
-    warnings += _learned_mtus(database_ports.exchanges)
-    warnings += _small_responses(database_ports.exchanges)
-    violations += _failures_only_of_service(failing, violations)
-    violations += _limited_pods(database_ports)
-    answered = [each.attempts[-1] for each in database_ports.exchanges if not _shortfall(each)]
+    service_failures, service_warnings = check_samples(plan, database_ports.samples)
+    violations += _failures_only_of_service(service_failures, violations)
+    violations += _traffic_limit_annotations(database_ports)
+    answered = [each.attempts[-1] for each in exchanges if not _shortfall(each)]
     between_members = _describe_member_loss(database_ports.between_members)
     return conclude(
         expected=expected,
         examined=len(answered),
         what="connections",
-        measured=f"{_describe_payloads(answered)}{between_members}; {_describe_dials(database_ports.exchanges)}",
+        measured=f"{_describe_payloads(answered)}{between_members}; {_describe_dials(exchanges)}",
         violations=map(_with_refuted_questions, violations),
         gaps=[
             *gap_findings(database_ports.gaps),
-            *_unfinished_dials(database_ports.exchanges),
-            *_unanswered_ports(database_ports.exchanges),
+            *_unfinished_tls_handshakes(exchanges),
+            *_unanswered_ports(exchanges),
             *unconfirmed_delays,
         ],
-        warnings=warnings,
+        warnings=[*service_warnings, *_pmtu_discovery_remarks(exchanges), *_small_responses(exchanges)],
     )
 
 
 def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for port, to_port in sorted(grouped((each.port, each) for each in exchanges).items()):
-        for finding in (*_port_violations(plan, port, to_port), *_failed_dials(port, exchanges)):
+        findings = [
+            *_lost_full_size_segments(port, to_port),
+            *_blocked_clients(port, to_port),
+            *_loss_to_port(plan, port, to_port),
+            *_failed_tls_handshakes(port, exchanges),
+        ]
+        for finding in findings:
             yield replace(finding, subject=extend_location(finding.subject, Traffic("TCP", port)))
 
 
@@ -532,7 +537,7 @@ def _may_share_client(to_service: Finding, to_pod: Finding) -> bool:
     return any(each.region == client.region and each.node in ("", client.node) for each in others)
 
 
-def _limited_pods(database_ports: DatabasePorts) -> Iterator[Finding]:
+def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Finding]:
     """A run sends less than the usual burst of such a limit, so it cannot measure it."""
     limited = grouped((limit, PodRef(region, pod)) for region, pod, limit in database_ports.traffic_limits)
     for limit, pods in limited.items():
@@ -595,12 +600,6 @@ def _shortfall(exchange: PayloadExchange) -> str:
     return "closed before a full-size segment was acknowledged" if last.acked < last.mss else ""
 
 
-def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    yield from _lost_full_size_segments(port, exchanges)
-    yield from _blocked_clients(port, exchanges)
-    yield from _loss_to_port(plan, port, exchanges)
-
-
 def _lost_full_size_segments(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for direction, unacked in (("to", True), ("from", False)):
         stalls = count_cells(
@@ -654,7 +653,7 @@ def _learned_mtu(exchange: PayloadExchange) -> int:
     return last.path_mtu if last.path_mtu + VETH_SLACK < last.route_mtu else 0
 
 
-def _small_veths(exchanges: Sequence[PayloadExchange]) -> list[Finding]:
+def _veth_mtu_mismatches(exchanges: Sequence[PayloadExchange]) -> list[Finding]:
     """Between two pods of one node, only the node's end of the target's veth can be too small for the agreed MSS."""
     local = {
         (each.pair, each.pod): each for each in exchanges if each.pair.source == each.pair.target and _learned_mtu(each)
@@ -671,7 +670,7 @@ def _small_veths(exchanges: Sequence[PayloadExchange]) -> list[Finding]:
     ]
 
 
-def _learned_mtus(exchanges: Sequence[PayloadExchange]) -> list[str]:
+def _pmtu_discovery_remarks(exchanges: Sequence[PayloadExchange]) -> list[str]:
     pods = {PodRef(each.pair.target[0], each.pod): mtu for each in exchanges if (mtu := _learned_mtu(each))}
     return [f"connections to {pod} rely on PMTU discovery, which found {mtu} bytes" for pod, mtu in pods.items()]
 
@@ -689,7 +688,7 @@ def _dial_seconds(exchange: PayloadExchange) -> float | None:
     return next((each.seconds for each in exchange.dials[::2] if each.outcome == "completed"), None)
 
 
-def _failed_dials(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+def _failed_tls_handshakes(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Name the paths on which a Go client would not complete its TLS handshake with a port."""
     dialled = [each for each in exchanges if each.port == port and each.dials]
     yield from _rejected_large_hellos(port, dialled)
@@ -730,7 +729,7 @@ def _silent_servers(dialled: Sequence[PayloadExchange]) -> Iterator[tuple[str, s
             yield server
 
 
-def _unfinished_dials(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+def _unfinished_tls_handshakes(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Yield the gaps. A port that also rejects a small ClientHello has no TLS for this client, as SEC-TLS reports."""
     for each in exchanges:
         outcomes = [dial.outcome for dial in each.dials]
@@ -746,7 +745,7 @@ def _describe_dials(exchanges: Sequence[PayloadExchange]) -> str:
     return f"{pluralize(len(times), 'TLS handshake')} within {max(times):.2f} s, dial timeout {DIAL_TIMEOUT_S:g} s"
 
 
-def _delays(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple[list[Finding], list[Finding]]:
+def _check_rtts(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple[list[Finding], list[Finding]]:
     """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions.
 
     Returns:

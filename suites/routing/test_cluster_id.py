@@ -41,7 +41,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
             clusters_by_id[kind, str(value)].add(identity.region)
     violations += _overridden_asns(planned, configuration)
     violations += _shared_identifiers(plan, clusters_by_id)
-    violations += _differing_id_ranges(identities)
+    violations += _differing_max_connected_clusters(identities)
     return conclude(
         expected="every cluster has its planned identifiers: "
         + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
@@ -135,7 +135,7 @@ def _shared_identifiers(plan: Plan, clusters_by_id: Mapping[tuple[str, str], set
         )
 
 
-def _differing_id_ranges(identities: list[MeshIdentity]) -> Iterator[Finding]:
+def _differing_max_connected_clusters(identities: list[MeshIdentity]) -> Iterator[Finding]:
     limits = {each.region: each.max_clusters for each in identities if each.max_clusters}
     for limit, _ in Counter(limits.values()).most_common()[1:]:
         yield Finding(

@@ -97,7 +97,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
     routes = _check_block_routes(fib)
     violations = [*_missing_routes(fib, routes), *_routes_outside_tunnel(fib, routes)]
     if fib.knows_all_owners:
-        violations += [*_wrong_next_hops(fib, routes), *_unrouted_addresses(fib), *_stale_routes(fib)]
+        violations += [*_wrong_next_hops(fib, routes), *_unrouted_borrowed_addresses(fib), *_stale_routes(fib)]
     return conclude(
         expected="every node routes each remote IPAM block to its owner, with the planned encapsulation",
         examined=routes.examined,
@@ -135,7 +135,7 @@ def _wrong_next_hops(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
     return fib.findings(routes.misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer)
 
 
-def _unrouted_addresses(fib: "_Fib") -> list[Finding]:
+def _unrouted_borrowed_addresses(fib: "_Fib") -> list[Finding]:
     expected = "a route to the node that hosts the address"
     cause = "the address is outside its node's blocks, and its /32 is not advertised or is filtered"
     return fib.findings(fib.unrouted_addresses(), expected, cause, fib.missing_route_layer)

@@ -55,14 +55,14 @@ def test_failover_after_pod_loss(plan: Plan, outages: Sequence[Outage]) -> Verdi
     """Verify failover within the RTO when a region loses power or its database pods."""
     relevant = select_outages(outages, PROCESS_FAILURES, regions=1)
     return _check_downtime(
-        plan, relevant, "one region loses power or its database pods", [], warnings=untested_regions(plan, relevant)
+        plan, relevant, "one region loses power or its database pods", warnings=untested_regions(plan, relevant)
     )
 
 
 @requirement("DB-SURV-002", disruptive=True)
 def test_failover_after_partition(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """Verify failover within the RTO when a region is partitioned."""
-    return _check_downtime(plan, select_outages(outages, PARTITIONS, regions=1), "one region is partitioned", [])
+    return _check_downtime(plan, select_outages(outages, PARTITIONS, regions=1), "one region is partitioned")
 
 
 @requirement("DB-SURV-011", disruptive=True)
@@ -75,7 +75,9 @@ def test_failover_from_primary_region(plan: Plan, outages: Sequence[Outage], dat
     if outages and not relevant and not violations and all(outage.primary for outage in outages):
         return not_tested("", "needs an outage of the primary region", opt_in=True)
     untested = _untested_primaries(primaries, relevant)
-    return _check_downtime(plan, relevant, "the primary region is lost", gaps, violations, warnings=untested)
+    return _check_downtime(
+        plan, relevant, "the primary region is lost", gaps=gaps, violations=violations, warnings=untested
+    )
 
 
 def _outages_of_primary(outages: Sequence[Outage], primaries: Sequence[str]) -> list[Outage]:
@@ -153,7 +155,8 @@ def _check_downtime(
     plan: Plan,
     relevant: Sequence[Outage],
     condition: str,
-    gaps: Sequence[Finding],
+    *,
+    gaps: Sequence[Finding] = (),
     violations: Sequence[Finding] = (),
     warnings: Sequence[str] = (),
 ) -> Verdict:

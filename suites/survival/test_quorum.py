@@ -84,18 +84,8 @@ def test_quorum_loss_stops_writes_without_data_loss(
     limit = plan.budgets.rejoin.total_seconds()
     expected = f"The loss of two regions stops writes; they resume within {limit:g} s of healing, with RPO 0"
     relevant = select_outages(outages, REGION_FAILURES, regions=2)
-    if relevant and len(plan.regions) == 4 and not has_primary(database):
-        # Two of four regions can hold three of CockroachDB's five voters. The workload's ranges are not in the facts,
-        # but system ranges are placed by the same rule.
-        ranges = [group for group in database.placement if group.system]
-        if not ranges:
-            gaps = [*gap_findings(database.gaps, "placement"), _PLACEMENT_UNKNOWN]
-            return conclude_outages(
-                expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages"
-            )
-        if quorate := _count_quorate_ranges(plan, database, ranges, relevant):
-            reason = f"the two surviving regions keep a quorum for {quorate} of {count_ranges(ranges)} system ranges"
-            return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
+    if verdict := _unless_quorum_is_lost(plan, database, relevant, expected):
+        return verdict
     found = Findings()
     for outage in complete_outages(relevant, found.gaps, "operations", "finals"):
         found.examined += 1
@@ -110,6 +100,22 @@ def test_quorum_loss_stops_writes_without_data_loss(
         what="two-region outages",
         summary=f"no write acknowledged without a quorum; writes resumed within {limit:g} s of healing; RPO 0",
     )
+
+
+def _unless_quorum_is_lost(plan: Plan, database: Database, outages: Sequence[Outage], expected: str) -> Verdict | None:
+    """Return the verdict if two of four regions keep a quorum, or if that is unknown."""
+    if not outages or len(plan.regions) != 4 or has_primary(database):
+        return None
+    # Two of four regions can hold three of CockroachDB's five voters. The workload's ranges are not in the facts,
+    # but system ranges are placed by the same rule.
+    ranges = [group for group in database.placement if group.system]
+    if not ranges:
+        gaps = [*gap_findings(database.gaps, "placement"), _PLACEMENT_UNKNOWN]
+        return conclude_outages(expected=expected, outages=outages, examined=0, gaps=gaps, what="two-region outages")
+    if quorate := _count_quorate_ranges(plan, database, ranges, outages):
+        reason = f"the two surviving regions keep a quorum for {quorate} of {count_ranges(ranges)} system ranges"
+        return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
+    return None
 
 
 def _count_quorate_ranges(
