@@ -156,7 +156,7 @@ requirements:
         accepted too, because `regions[].cluster_domain` may be an alias. An `ndots` of 2 or less produces a remark.
       violated: >-
         A pod has another FQDN, or a name is not found, resolves to another address, or twice exceeds CockroachDB's dial
-        timeout of 4 s.
+        timeout of 4 s. Or its spec lacks the search list for short names.
       inconclusive: Pods could not be listed, or a command could not run, for example because the image lacks `getent`.
     remedy: >-
       For a wrong FQDN, set the StatefulSet's `serviceName` or the pod's `subdomain` to the headless Service that

@@ -275,7 +275,9 @@ requirements:
       violated: >-
         A range spans too few regions or loses quorum with one, or PostgreSQL commits do not require a synchronous
         standby.
-      inconclusive: The placement could not be read, or a range that depends on one region still has learner replicas.
+      inconclusive: >-
+        The placement could not be read, or a range that depends on one region has learner replicas or is not visible to
+        the SQL user.
     remedy: >-
       Give every node a `region` locality tier, check `num_replicas` and `constraints` in the zone configurations, and
       wait for rebalancing. With Patroni, enable `synchronous_mode` and `synchronous_mode_strict`.

@@ -127,7 +127,8 @@ requirements:
         although `cni.cross_subnet` is not set.
       inconclusive: >-
         A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
-        between two regions. Also if nodes, pools or tunnel devices could not be read.
+        between two regions. Also if nodes, pools or tunnel devices could not be read. Without a capture, it is not
+        tested if other evidence is lacking.
     remedy: >-
       Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, remove routes
       that bypass the tunnel and any NAT between nodes, configure the same tunnel port and VNI in all clusters, and
@@ -148,7 +149,7 @@ requirements:
       observation: >-
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
         CIDR. Compares the tunnel's UDP port, Calico's VNI and Cilium's encryption, as configured and as in effect.
-        Without `probes.host_network`, only the configuration is evaluated.
+        Without `probes.host_network`, only the configuration is evaluated, and native routing is not tested.
       met: All nodes and pools use `cni.encapsulation`, all pools have the same mode, and the settings agree.
       violated: >-
         A node or pool uses another encapsulation, a pool's mode differs from the majority, two nodes differ in one of

@@ -106,9 +106,9 @@ requirements:
         Evaluates the policies for the same connections, for declared external hosts, and always for the RPC port.
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
-        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while other
-        traffic passes between the same nodes.
-        Or a real pod resets it, and the same port accepts another pod or also resets one without a role.
+        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while the
+        policies deny it or other traffic passes between the same nodes. Or a real pod resets it, and the same port
+        accepts another pod or also resets one without a role.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
@@ -158,8 +158,8 @@ requirements:
         `probes.workload_access`, test pods send the probes. Evaluates the policies for the real pods.
       met: Both protocols reach the server in every region, and no query is blocked.
       violated: >-
-        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while other
-        traffic passes between the same nodes.
+        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while the
+        policies deny it or other traffic passes between the same nodes.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
@@ -209,9 +209,9 @@ requirements:
         a client of the database. Evaluates the policies for the real pods of these roles, and for external clients.
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
-        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while other
-        traffic passes between the same nodes.
-        Or a real pod resets it, and the same port accepts another pod or also resets one without a role.
+        The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while the
+        policies deny it or other traffic passes between the same nodes. Or a real pod resets it, and the same port
+        accepts another pod or also resets one without a role.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
@@ -260,7 +260,7 @@ requirements:
         labels. Staged policies and the engine's enforcement mode are ignored. A policy of the Admin or Baseline tier
         counts in the directions in which it has a Deny rule, unless the CNI is known to ignore it. A policy that the
         engine rejected does not count.
-      met: Every database pod is selected for both ingress and egress.
+      met: Every database pod is selected for ingress and, unless `policy.ingress_only` is set, egress.
       violated: No policy selects a pod in one of the directions.
       inconclusive: Policies or namespaces could not be read, or only an invalid or unmodelled policy may select the pod.
     remedy: >-

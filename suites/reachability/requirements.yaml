@@ -15,8 +15,8 @@ requirements:
         probe pod of the other clusters, with a timeout of 3 s. Control plane nodes are included. Above
         `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is probed.
       met: >-
-        Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6. A sampled matrix produces a
-        remark.
+        Every TCP and UDP probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6. A sampled
+        matrix produces a remark.
       violated: >-
         A probe is dropped, refused or prohibited although both agents reach their own listeners. If another protocol
         works, the finding's object ends with those that fail, as in `(UDP)`. If only ping fails, that is a remark.
@@ -76,8 +76,10 @@ requirements:
         Every probe pod probes those on the other nodes of its cluster over ICMP, TCP and UDP. Above
         `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is probed.
         Not applicable if every cluster has one node.
-      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
-      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
+      met: Every TCP and UDP probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
+      violated: >-
+        A probe is dropped, refused or prohibited although both agents reach their own listeners. If only ping fails,
+        that is a remark.
       inconclusive: >-
         A probe pod did not start, an agent or its positive control failed, a cluster with several nodes has no probes,
         or a sample omits a node pair.
@@ -388,7 +390,7 @@ requirements:
         It also connects 24 times to the ClusterIP of `database.public_service`, and times a TLS handshake with a
         ClientHello as large as Go's, for which a small one is the control. With `probes.workload_access`, each database
         pod also makes three such exchanges with the SQL port of up to three peers in each region, to count their loss.
-      met: Every exchange completes. A response that does not fill a segment, and PMTU discovery, produce a warning.
+      met: Every exchange completes. A response that does not fill a segment, and PMTU discovery, produce a remark.
       violated: >-
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
         another of its region can; significantly more than `budgets.loss` of the small packets are lost; or the lowest
@@ -399,7 +401,8 @@ requirements:
         An annotation that limits a database pod's bandwidth, packet rate or connections is an advisory.
       inconclusive: >-
         A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
-        a full-size segment; or an agent failed. A port that does so because it has no TLS is not tested.
+        a full-size segment; a TLS handshake or a second measurement of the RTT did not complete; or an agent failed. A
+        port that closes because it has no TLS is not tested.
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
       pod (`nft list ruleset`, `tc filter show`, `ip link`).
@@ -421,7 +424,8 @@ requirements:
       observation: >-
         Asks each node's kernel, as `ip route get` does, how it routes TCP to the ports of up to three database pods of
         each region, or all if it runs one: its own packets, and those of its probe pod and its database pods. This
-        includes policy routing rules, except those that match a firewall mark.
+        includes policy routing rules, except those that match a firewall mark. If a node discards all lookups for its
+        pods, as it may with eBPF, they are ignored.
       met: Every lookup forwards, to the same next hop as for the probe pod on the database pod's node.
       violated: A lookup ends in a blackhole, unreachable or prohibit rule or route, or has another next hop.
       inconclusive: The database pods could not be listed, or an agent failed.

@@ -196,17 +196,19 @@ requirements:
     method:
       observation: >-
         Reads the IPAM blocks and every node's kernel routes and devices, plus Cilium's BPF maps. Resolves each route to
-        its tunnel endpoint or, without encapsulation, its BGP next hop; routes through Calico's WireGuard have neither.
-        Routing tables that no `ip rule` selects are ignored. With native routing, each remote pod CIDR is checked
-        instead of its blocks, the default route counts, and the next hops are read from the VPC route tables if there
-        are cloud facts and `block_size` is not 32. Without access to the nodes, the evidence is the pods' probes and, with
-        Calico, the prefixes that BIRD has learned; next hops and devices are then not verified.
+        its tunnel endpoint or, without encapsulation, its BGP next hop; routes through Calico's WireGuard have neither,
+        so only their type and device are checked. Routing tables that no `ip rule` selects are ignored. With native
+        routing, each remote pod CIDR is checked instead of its blocks, the default route counts, and the next hops are
+        read from the VPC route tables if there are cloud facts and `block_size` is not 32. Without access to the nodes,
+        the evidence is the pods' probes and, with Calico, the prefixes that BIRD has learned; next hops and devices are
+        then not verified.
       met: >-
         The longest matching route and all more specific routes are unicast routes through a device of the type
         `cni.encapsulation` or `cni.encryption`, with the block's owner as next hop. A /32 for a pod or tunnel address
         points to the node that hosts it, because Calico can borrow addresses from another node's block. With native
         routing, the routes have a gateway. Without access to the nodes, each route has carried a probe or, if the block
-        was not probed, is in BIRD's table. If a probe fails although no route is known to be wrong, it is not tested.
+        was not probed, is in BIRD's table where that was read. If a probe fails although no route is known to be wrong,
+        it is not tested.
       violated: >-
         A route is missing, discards traffic, uses another device, has another next hop, or points into an unallocated
         part of a remote pod CIDR; a borrowed address has no /32 route; or the VPC has no route for a node's pod CIDR.

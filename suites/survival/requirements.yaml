@@ -71,8 +71,8 @@ requirements:
       violated: A write is acknowledged, or a pod's last response during the partition is ready.
       inconclusive: >-
         An outage could not be run or its record is incomplete, the partition was not seen to cut both new and
-        established connections, or fewer than 3 writes reached its nodes. Also if fewer than 5 writes were
-        acknowledged beforehand, or a pod was not ready beforehand or never responded while isolated.
+        established connections, or fewer than 3 writes reached its nodes. Also if fewer than 5 writes were acknowledged
+        beforehand, or a pod was not ready beforehand or stopped responding while isolated.
     remedy: >-
       Distribute the voting replicas and, with Patroni, the DCS members so that no region has a quorum alone. With
       Patroni, also enable `synchronous_mode_strict` and verify that the cluster is not paused.
@@ -261,7 +261,7 @@ requirements:
         `SURVIVE REGION FAILURE` and DB-SURV-012 is met; PostgreSQL replicates
         synchronously.
       violated: >-
-        Downtime exceeds `budgets.rto`, DB-SURV-012 is violated, the statement is rejected, or replication is
+        Failover fails as in DB-SURV-001, DB-SURV-012 is violated, the statement is rejected, or replication is
         asynchronous.
       inconclusive: >-
         An outage could not be run or its record is incomplete, the primary region, a goal or the
