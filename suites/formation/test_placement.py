@@ -27,6 +27,7 @@ from meshproof.model.facts import (
 from meshproof.model.facts.database import count_ranges, split_owner
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.measurements import format_counts
+from meshproof.model.subjects import extend_location
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.verdict import Findings
 from meshproof.suites import skips
@@ -74,7 +75,7 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
     found = Findings(gaps=gap_findings(database.gaps, "placement", "synchronous"))
     if moving:
         found.gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
-    found.add(_check_layouts(plan, database, stable, min_regions))
+    found.add(_check_regions_and_quorum(plan, database, stable, min_regions))
     found.violations += _asynchronous_commits(database)
     return conclude(
         expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
@@ -115,7 +116,9 @@ def _asynchronous_commits(database: Database) -> Iterator[Finding]:
         )
 
 
-def _check_layouts(plan: Plan, database: Database, placements: Iterable[Placement], min_regions: int) -> Findings:
+def _check_regions_and_quorum(
+    plan: Plan, database: Database, placements: Iterable[Placement], min_regions: int
+) -> Findings:
     """Check that each replica layout spans enough regions, and keeps its quorum without any one of them."""
     found = Findings()
     for layout, group in group_by_layout(placements):
@@ -165,7 +168,7 @@ def _too_few_regions_finding(
         # That node is in a region without a replica, so a violation there can explain this one.
         missing = [RegionRef(each.name) for each in plan.regions if each.name not in layout.regions]
         is_still_down = not any(node.live and node.region in missing for node in database.nodes)
-        subject = Subject(subject, *missing) if is_still_down else Subject(subject, subject, *missing)
+        subject = Subject(subject, *missing) if is_still_down else extend_location(subject, *missing)
     return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause=cause)
 
 

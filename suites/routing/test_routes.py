@@ -56,7 +56,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.subjects import Destination
+from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 from meshproof.suites import skips
 
@@ -97,7 +97,7 @@ def test_nodes_have_routes_to_all_remote_blocks(
     routes = _check_block_routes(fib)
     violations = [*_missing_routes(fib, routes), *_routes_outside_tunnel(fib, routes)]
     if fib.knows_all_owners:
-        violations += [*_wrong_next_hops(fib, routes), *_unrouted_addresses(fib), *_stale_routes(fib)]
+        violations += [*_wrong_next_hops(fib, routes), *_unrouted_borrowed_addresses(fib), *_stale_routes(fib)]
     return conclude(
         expected="every node routes each remote IPAM block to its owner, with the planned encapsulation",
         examined=routes.examined,
@@ -135,7 +135,7 @@ def _wrong_next_hops(fib: "_Fib", routes: "_BlockRoutes") -> list[Finding]:
     return fib.findings(routes.misdirected, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer)
 
 
-def _unrouted_addresses(fib: "_Fib") -> list[Finding]:
+def _unrouted_borrowed_addresses(fib: "_Fib") -> list[Finding]:
     expected = "a route to the node that hosts the address"
     cause = "the address is outside its node's blocks, and its /32 is not advertised or is filtered"
     return fib.findings(fib.unrouted_addresses(), expected, cause, fib.missing_route_layer)
@@ -374,7 +374,8 @@ def _unplanned_prefix_findings(
             senders = {addresses[source] for source in sources.get(prefix, ()) if source in addresses}
             originators = senders & _originators(routing, prefix)
             subject = f"{prefix} on " + describe_nodes(originators or nodes, inventory)
-            subject += Subject("", *prefixes.owners(prefix))  # it takes their traffic, so it explains failures there
+            # The prefix takes the traffic of its owners, so it explains failures there.
+            subject = extend_location(subject, *prefixes.owners(prefix))
             peers = format_list(names.get(source, str(source)) for source in sorted(sources.get(prefix, ())))
             observed = f"{reason}; {origin}learned from " + (peers or "an unknown peer")
             yield _unplanned_prefix(subject, observed, prefix, prefixes, redistributed)
@@ -766,7 +767,7 @@ class _Fib:
                 path = PathRef(describe_nodes(nodes, self.inventory), self.describe_blocks(blocks))
                 findings.append(
                     Finding(
-                        Subject(path, path, *(Destination(block.cidr) for block in blocks)),
+                        extend_location(path, *(Destination(block.cidr) for block in blocks)),
                         expected,
                         problem.text,
                         cause=cause(nodes, blocks, problem) if callable(cause) else cause,
