@@ -481,8 +481,8 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
     def findings(captures: Iterable[EncryptionCapture], observed: str, cause: str | None = None) -> list[Finding]:
         pairs = (((c.sender.region, c.sender.node), (c.receiver.region, c.receiver.node)) for c in captures)
         return [
-            Finding(" -> ".join(describe_nodes(nodes, inventory) for nodes in ends), protocol, observed, cause=cause)
-            for ends in group_by_location(pairs)
+            Finding(describe_node_path(sources, targets, inventory), protocol, observed, cause=cause)
+            for sources, targets in group_by_location(pairs)
         ]
 
     cleartext = [each for each in encapsulation.encryption if each.cleartext]

@@ -191,7 +191,7 @@ def _unprobed_changes(plan: Plan, flows: Sequence[ObservedFlow], *, skip_regions
     for region in plan.regions:
         if region.name not in skip_regions:
             for mode, text in _POD_CHANGES.items():
-                required[region.name, mode] = f"a pod of {region.name} {text}"
+                required[region.name, mode] = "a pod of " + RegionRef(region.name) + f" {text}"
     return unprobed_findings(required, {(flow.target.region, flow.trial.mode) for flow in flows})
 
 

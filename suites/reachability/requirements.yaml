@@ -425,7 +425,7 @@ requirements:
         Asks each node's kernel, as `ip route get` does, how it routes TCP to the ports of up to three database pods of
         each region, or all if it runs one: its own packets, and those of its probe pod and its database pods. This
         includes policy routing rules, except those that match a firewall mark. If a node discards all lookups for its
-        pods, as it may with eBPF, they are ignored.
+        pods, as it may with eBPF, that is only a remark.
       met: Every lookup forwards, to the same next hop as for the probe pod on the database pod's node.
       violated: A lookup ends in a blackhole, unreachable or prohibit rule or route, or has another next hop.
       inconclusive: The database pods could not be listed, or an agent failed.

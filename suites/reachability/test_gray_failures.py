@@ -801,7 +801,13 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
         measured=f"{len({each.pair.source for each in lookups})} nodes, {len({each.address for each in lookups})} pods",
         violations=[_overridden_route(node, found, all_ports) for node, found in overridden.items()],
         gaps=gap_findings(database_routes.gaps),
+        warnings=_ignored_lookup_remarks(set(database_routes.lookups).difference(lookups)),
     )
+
+
+def _ignored_lookup_remarks(ignored: set[RouteLookup]) -> list[str]:
+    nodes = format_list(sorted({qualify_name(each.pair.source) for each in ignored}))
+    return [f"not verified for the pods of {nodes}: the kernel discards all their lookups"] if ignored else []
 
 
 def _meaningful_lookups(lookups: Sequence[RouteLookup]) -> list[RouteLookup]:

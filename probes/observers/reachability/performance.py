@@ -510,9 +510,11 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
             break
         slow = slow[: max(0, prober.affordable("throughput repeats", cost * MAX_ROUNDS) - MAX_HOST_PAIRS)]
         goals |= {pair: limits.get(pair, floor) for pair in slow}
+        sent_before = transfers.sent
         for region in dict.fromkeys(pair.source[0] for pair in slow):
             # One region at a time: a full queue also delays the acknowledgements of the opposite direction.
             repeated |= run({pair: goals[pair] for pair in slow if pair.source[0] == region})
+        prober.spend("throughput repeats", round((transfers.sent - sent_before) * OVERHEAD))
         samples |= repeated
     slow = [pair for pair, sample in repeated.items() if sample.ceiling < limits.get(pair, floor)]
     samples |= run(

@@ -279,10 +279,12 @@ def test_route_lookups():
             RouteLookup(PAIRS[0], "db-0", address, origin, (26257,), route, "dev tunl0")
             for origin, route in ((None, own), (address + 1, forwarded))
         )
-        return test_kernel_selects_route_to_database(DatabaseRoutes(tuple(lookups))).outcome
+        return test_kernel_selects_route_to_database(DatabaseRoutes(tuple(lookups)))
 
-    assert Counter(judge(route, route) for route in ("blackhole", "via 10.0.0.1 dev eth0")) == {VIOLATED: 2}
-    assert judge("dev tunl0", "rejected by rp_filter") is MET
+    assert Counter(judge(route, route).outcome for route in ("blackhole", "via 10.0.0.1 dev eth0")) == {VIOLATED: 2}
+    bypassed = judge("dev tunl0", "rejected by rp_filter")
+    assert bypassed.outcome is MET
+    assert bypassed.warnings[0].startswith(f"not verified for the pods of {PAIRS[0].source[1]}")
 
 
 @pytest.mark.parametrize("size", [1, 4])

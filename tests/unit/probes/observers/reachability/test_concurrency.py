@@ -145,6 +145,14 @@ def test_one_slow_node_stands_out_among_concurrent_transfers():
     assert [str(each.subject) for each in verdict.findings] == [f"any node -> {slow.node}"]
 
 
+def test_repeated_transfers_are_taken_from_their_share_of_the_traffic(monkeypatch):
+    mesh, spent = HealthyMesh(20), Counter()
+    monkeypatch.setattr(performance.PairProber, "spend", lambda _, purpose, size: spent.update({purpose: size}))
+    facts, _ = measure(mesh, lambda target, _nth: target == mesh.probe_set.pods[27].identity)
+    repeated = sum(each.transfers * each.size for each in facts.transfers if each.transfers > 1)
+    assert spent["throughput repeats"] >= repeated > 0
+
+
 def test_node_that_is_busy_once_causes_no_larger_transfers():
     mesh = HealthyMesh(20)
     facts, sizes = measure(mesh, lambda target, nth: target == mesh.probe_set.pods[27].identity and nth == 1)
