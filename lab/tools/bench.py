@@ -404,7 +404,7 @@ def describe_host() -> dict[str, Any]:
 
 
 def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the content of `bench.json`. A `ratio` compares medians, and is above 1 if the working tree is better."""
+    """Return the content of `bench.json`. A `ratio` is the working tree's median divided by the baseline's."""
     metrics = {}
     for key, samples in bench.after.items():
         value = median(samples)
@@ -413,8 +413,8 @@ def as_data(bench: Bench, host: Mapping[str, Any]) -> dict[str, Any]:
             row["baseline"] = bench.commit
             row["baseline_median"] = _rounded(median(before))
             row["baseline_samples"] = [_rounded(sample) for sample in before]
-            if value:
-                row["ratio"] = round(median(before) / value, 2)
+            if median(before):
+                row["ratio"] = round(value / median(before), 2)
         metrics[key] = row
     return {
         "profile": bench.profile,

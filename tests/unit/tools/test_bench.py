@@ -18,14 +18,14 @@ from meshproof.lab.tools.bench_relay import start_relay
 from tests.unit.probes.request_counter import WRAPPERS
 
 
-def test_ratio_is_above_one_for_an_improvement() -> None:
+def test_ratio_is_below_one_for_an_improvement() -> None:
     results = bench.Bench(
         "aws-calico",
         before={"suites_s": [30.0, 50.0, 36.0], "events_exit": [0]},
         after={"suites_s": [12.0], "kubeadm_up_s": [91.0], "events_exit": [0]},
     )
     metrics = bench.as_data(results, {})["metrics"]
-    assert {key: row["ratio"] for key, row in metrics.items() if "ratio" in row} == {"suites_s": 3.0}
+    assert {key: row["ratio"] for key, row in metrics.items() if "ratio" in row} == {"suites_s": 0.33}
 
 
 def test_nothing_is_compared_without_a_baseline(monkeypatch: pytest.MonkeyPatch) -> None:
