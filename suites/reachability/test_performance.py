@@ -113,35 +113,42 @@ def test_throughput_ratio_within_budget(plan: Plan, performance: PathPerformance
 def test_latency_within_budget_and_like_peers(plan: Plan, performance: PathPerformance) -> Verdict:
     """Verify the 99th percentile of the RTT against its budget, and each median against its peers (NET-POD-017)."""
     budgets, samples = plan.budgets, _with_rtts(performance)
-    limits, absolute = rtt_limits(budgets, samples), to_microseconds(budgets.rtt)
-    expected = f"p99 at most {_ms(budgets.rtt)}"
-    over_budget = _slow_places(
-        performance,
-        lambda sample: absolute,
-        0.01,
-        expected,
-        "a longer route, or queuing",
-        advisory=not budgets.declares("rtt"),
-    )
-    over_peers = _slow_places(
-        performance,
-        lambda sample: limits.get(sample.pair.regions, absolute),
-        0.5,
-        f"a median within {_ms(budgets.rtt_spread)} or {RTT_SPREAD_RATIO:.0%} of other pairs of the same regions",
-        "a detour, or a queue on that node or link",
-        advisory=not budgets.declares("rtt_spread"),
-    )
+    over_budget = _p99_over_budget(budgets, performance)
+    over_peers = _median_over_peers(budgets, performance)
     # One delay can exceed both limits, and is reported for the one that fails the gate.
-    preferred, other = (over_budget, over_peers) if budgets.declares("rtt") else (over_peers, over_budget)
-    violations = preferred or other
+    violations = (over_budget or over_peers) if budgets.declares("rtt") else (over_peers or over_budget)
     by_regions = group_by_regions((sample.pair, rtt) for sample in samples for rtt in sample.microseconds)
     return conclude(
-        expected=f"pod RTT has a {expected}, and no node pair is slower than its peers",
+        expected=f"pod RTT has a p99 at most {_ms(budgets.rtt)}, and no node pair is slower than its peers",
         examined=len(samples),
         what="node pairs",
         measured="; ".join(f"{name}: {_percentiles(rtts)}" for name, rtts in by_regions.items()),
         violations=violations,
         gaps=_rtt_gaps(plan, performance),
+    )
+
+
+def _p99_over_budget(budgets: Budgets, performance: PathPerformance) -> list[Finding]:
+    return _slow_places(
+        performance,
+        limit=lambda sample: to_microseconds(budgets.rtt),
+        share=0.01,
+        expected=f"p99 at most {_ms(budgets.rtt)}",
+        cause="a longer route, or queuing",
+        advisory=not budgets.declares("rtt"),
+    )
+
+
+def _median_over_peers(budgets: Budgets, performance: PathPerformance) -> list[Finding]:
+    limits = rtt_limits(budgets, _with_rtts(performance))
+    return _slow_places(
+        performance,
+        limit=lambda sample: limits.get(sample.pair.regions, to_microseconds(budgets.rtt)),
+        share=0.5,
+        expected=f"a median within {_ms(budgets.rtt_spread)} or {RTT_SPREAD_RATIO:.0%} of other pairs "
+        "of the same regions",
+        cause="a detour, or a queue on that node or link",
+        advisory=not budgets.declares("rtt_spread"),
     )
 
 
@@ -165,10 +172,10 @@ def test_jitter_within_budget(plan: Plan, performance: PathPerformance) -> Verdi
         ),
         violations=_slow_places(
             performance,
-            lambda sample: min(sample.microseconds) + to_microseconds(budget),
-            0.1,
-            expected,
-            "a queue that fills and drains, or parallel paths of different length",
+            limit=lambda sample: min(sample.microseconds) + to_microseconds(budget),
+            share=0.1,
+            expected=expected,
+            cause="a queue that fills and drains, or parallel paths of different length",
             advisory=not plan.budgets.declares("jitter"),
         ),
         gaps=_rtt_gaps(plan, performance),
@@ -284,6 +291,10 @@ def _is_only_below_peers(budgets: Budgets, found: Sequence[ThroughputSample]) ->
     return all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
 
 
+def _count_over(rtts: Sequence[int], limit: float) -> int:
+    return sum(rtt > limit for rtt in rtts)
+
+
 def _slow_places(
     performance: PathPerformance,
     limit: Callable[[RttSample], float],
@@ -296,7 +307,7 @@ def _slow_places(
     """Return the places where significantly more than `share` of the round trips exceed their limit."""
     samples = {sample.pair: sample for sample in performance.rtts if sample.microseconds}
     cells = {
-        pair: (sum(map(float(limit(sample)).__lt__, sample.microseconds)), len(sample.microseconds))
+        pair: (_count_over(sample.microseconds, limit(sample)), len(sample.microseconds))
         for pair, sample in samples.items()
     }
     findings = []

@@ -245,6 +245,7 @@ def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Fi
 
 @requirement("DB-SURV-005", disruptive=True)
 def test_no_acknowledged_write_is_lost(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+    """Verify that the clients' history of each outage is linearizable, and has lost no acknowledged write."""
     return check_durability(plan, outages)
 
 
