@@ -6,7 +6,7 @@ from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.formatting import format_list, format_megabytes
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.gate import WAIVER_LINE
-from meshproof.reporting.model import CheckEntry, Compliance, EnvironmentInfo, GateInfo, RequirementEntry
+from meshproof.reporting.model import ADVISORY, Compliance, EnvironmentInfo, GateInfo, RequirementEntry
 
 Status = Literal["passed", "failed", "broken", "skipped"]
 
@@ -34,17 +34,21 @@ def requirement_status(compliance: Compliance, row: RequirementEntry) -> Status:
     return step_status(row.verdict, fails_gate=row.id in compliance.gate.blocking)
 
 
-def finding_status(compliance: Compliance, check: CheckEntry, finding: Finding) -> Status:
+def finding_status(compliance: Compliance, row: RequirementEntry, finding: Finding) -> Status:
     """Return the status of one finding, which need not be the reason why its check fails."""
-    if not check.fails_gate or (finding.status.is_advisory and compliance.gate.level != "all"):
+    if finding.status.is_advisory and compliance.gate.level != "all":
         return "skipped"
-    return "broken" if finding.status.is_gap else "failed"
+    marks = {each.mark for each in row.marks}
+    if finding.status.is_gap:
+        return "broken" if "undecided" in marks else "skipped"
+    return "failed" if "failed" in marks else "skipped"
 
 
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
-    """Return "VERDICT: reason", with a note if a violated or inconclusive requirement is reported as skipped."""
+    """Return "VERDICT: reason", with its effect on the gate unless the verdict implies that."""
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
-    return f"{row.label}: {row.reason}" + (f" ({row.gate or 'does not fail the gate'})" if tolerated else "")
+    note = f" ({row.gate or 'does not fail the gate'})" if tolerated or row.label == ADVISORY else ""
+    return f"{row.label}: {row.reason}{note}"
 
 
 def gate_error(compliance: Compliance) -> str | None:

@@ -123,11 +123,11 @@ def _requirement_test(compliance: Compliance, area: str, row: RequirementEntry) 
         status=requirement_status(compliance, row),
         statusDetails=StatusDetails(message=None if row.verdict is Outcome.MET else status_message(compliance, row)),
         descriptionHtml=re.sub(r"`([^`<]+)`", r"<code>\1</code>", details),
-        steps=[_step(compliance, check) for check in row.tests],
+        steps=[_step(compliance, row, check) for check in row.tests],
     )
 
 
-def _step(compliance: Compliance, check: CheckEntry) -> TestStepResult:
+def _step(compliance: Compliance, row: RequirementEntry, check: CheckEntry) -> TestStepResult:
     status = step_status(check.verdict, fails_gate=check.fails_gate)
     values = {"expected": check.expected, "observed": check.reason}
     return TestStepResult(
@@ -136,7 +136,10 @@ def _step(compliance: Compliance, check: CheckEntry) -> TestStepResult:
         statusDetails=StatusDetails(message=check.reason, trace=check.traceback) if check.traceback else None,
         parameters=[Parameter(name, value) for name, value in values.items() if value],
         steps=[
-            TestStepResult(name=describe_finding(each), status=finding_status(compliance, check, each))
+            TestStepResult(
+                name=describe_finding(each),
+                status=finding_status(compliance, row, each) if check.fails_gate else status,
+            )
             for each in check.findings
         ],
         **_interval(compliance, check.seconds),

@@ -71,7 +71,7 @@ class Decisions:
         if observed.deviates:
             return worst_mark(marks)
         if not observed.incomplete:
-            return "ok" if self.rows else "neutral"
+            return "ok" if self.rows and not marks else "neutral"  # a finding can rest on more than this value
         if "undecided" in marks:
             return "undecided"
         return "ok" if observed.text and self.mark == "ok" else "neutral"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TypeVar
 
 from meshproof.model.facts import (
@@ -18,7 +18,6 @@ from meshproof.model.facts import (
 )
 from meshproof.model.formatting import NodeKey, grouped
 from meshproof.model.plan import Plan
-from meshproof.model.verdict import Outcome
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.model import Mark, worst_mark
 
@@ -45,12 +44,6 @@ class Matrix:
         """The worst mark of a cell."""
         return worst_mark(cell.mark for cell in (*self.regions.values(), *self.nodes.values()))
 
-    def unmarked(self) -> Matrix:
-        """Return the same values without marks."""
-        regions = {pair: replace(cell, mark="neutral") for pair, cell in self.regions.items()}
-        nodes = {pair: replace(cell, mark="neutral") for pair, cell in self.nodes.items()}
-        return Matrix(regions, nodes, self.rows)
-
 
 def build_matrices(
     plan: Plan,
@@ -73,13 +66,7 @@ def build_matrices(
         matrices["latency"] = _latency_matrix(performance, decisions["latency"])
     if mtu:
         matrices["mtu"] = _mtu_matrix(plan, mtu, decisions["mtu"])
-    return {name: _agreeing(matrix, decisions[name]) for name, matrix in matrices.items() if matrix.regions}
-
-
-def _agreeing(matrix: Matrix, decisions: Decisions) -> Matrix:
-    """A violation can rest on more than the cells show. They must not all look healthy then."""
-    is_violated = any(row.verdict is Outcome.VIOLATED for row in decisions.rows)
-    return matrix.unmarked() if is_violated and matrix.mark == "ok" else matrix
+    return {name: matrix for name, matrix in matrices.items() if matrix.regions}
 
 
 def _reachability_matrix(plan: Plan, probes: ReachabilityMatrix, decisions: Decisions, *, on_host: bool) -> Matrix:

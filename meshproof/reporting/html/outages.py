@@ -105,9 +105,6 @@ def _rto(compliance: Compliance, outage: OutageEntry) -> Cell | None:
     worst = max(budgeted, key=lambda each: (not each.kept, each.rto_s))
     text = f"{'' if worst.resumed else '≥ '}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
     detail = f"{worst.work} in {worst.region}"
-    has_finding = any(each.name == outage.name for row in decisions.rows for each in row.outages)
-    if worst.kept and has_finding:  # as after a partition that leaked
-        return Cell("neutral", text, detail)
     return decisions.cell(Observation(text, detail, deviates=not worst.kept), outage=outage.name)
 
 

@@ -159,7 +159,7 @@ def key_figures(
 ) -> list[tuple[str, str, Cell]]:
     """Return the label, the link target and the value of each figure."""
     rto, row = _worst([each.rto for each in outages if each.rto]), decisions["rto"].worst
-    if row and row.marks and rto.mark != row.mark:
+    if row and row.marks and rto.mark != worst_mark([rto.mark, row.mark]):
         rto = _figure(row, rto.text, rto.detail)
     figures = [("Worst RTO", "outages", rto), ("RPO", "outages", _worst([each.rpo for each in outages]))]
     for label, name, (text, detail) in (

@@ -118,7 +118,7 @@ def _compare(flows: list[ObservedFlow], decisions: Decisions, *, allowed: bool) 
         return decisions.cell(Observation(_describe(mismatches, what), deviates=True), _regions(mismatches))
     inconclusive = [flow for flow in flows if not _is_conclusive(flow)]
     text = _AS_INTENDED if len(inconclusive) < len(flows) else ""
-    cell = decisions.cell(Observation(text, incomplete=bool(inconclusive)), _regions(inconclusive))
+    cell = decisions.cell(Observation(text, incomplete=bool(inconclusive)), _regions(flows))
     if cell.mark == "undecided" or not text:
         return Cell(cell.mark, _describe(inconclusive, "inconclusive"))
     return cell

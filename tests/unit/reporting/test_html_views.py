@@ -67,11 +67,11 @@ def test_a_mark_has_the_regions_of_its_finding(tmp_path, subject, regions):
 @pytest.mark.parametrize(
     ("decisions", "marks"),
     [
-        (decided("failed", A, B), ["ok", "failed", "neutral"]),
-        (decided("failed", A), ["ok", "failed", "neutral"]),
+        (decided("failed", A, B), ["neutral", "failed", "neutral"]),
+        (decided("failed", A), ["neutral", "failed", "neutral"]),
         (decided("failed", A, C), ["ok", "neutral", "neutral"]),
-        (decided("undecided"), ["ok", "undecided", "undecided"]),
-        (decided("advisory"), ["ok", "advisory", "neutral"]),
+        (decided("undecided"), ["neutral", "undecided", "undecided"]),
+        (decided("advisory"), ["neutral", "advisory", "neutral"]),
         (decided("neutral"), ["ok", "neutral", "neutral"]),
         (decided("ok"), ["ok", "neutral", "ok"]),
         (Decisions(()), ["neutral", "neutral", "neutral"]),
@@ -86,13 +86,13 @@ def test_failing_node_among_500_has_its_own_row():
     matrix = matrices_of(decided("failed"), probe_matrix(500, 487))["pods"]
     assert len(matrix.rows) == MAX_ROWS
     assert (A, "493 other nodes") in matrix.rows
-    assert {source for (source, _), cell in matrix.nodes.items() if cell.mark != "ok"} == {(A, "node-487")}
+    assert {source for (source, _), cell in matrix.nodes.items() if cell.mark == "failed"} == {(A, "node-487")}
     assert matrix.regions[A, B] == Cell("failed", "998/1000", "2 TCP dropped")
 
 
 @pytest.mark.parametrize(("healthy", "status"), [(True, "failed"), (False, "undecided")])
 def test_loss_breaks_a_link_only_between_healthy_agents(healthy, status):
-    links = links_of(Decisions((entry("failed"), entry("undecided"))), probe_matrix(2, 1, healthy=healthy))
+    links = links_of(Decisions((entry("failed", A, B), entry("undecided", A, B))), probe_matrix(2, 1, healthy=healthy))
     assert {link.ends: link.mark for link in links} == {(A, B): status, (A, C): "ok", (B, C): "ok"}
 
 
