@@ -317,7 +317,7 @@ class TrialLab:
                 start_new_session=True,
             )
             try:
-                timeout = SUITE_TIMEOUT * self._topology.slowdown
+                timeout = SUITE_TIMEOUT * self._topology.slowdown**2  # as the budget that a fault can use up: rejoin
                 wait_for(lambda: process.poll() is not None or not self._lab.state.process.alive, timeout, "pytest")
             finally:
                 if self._outlives_run:
