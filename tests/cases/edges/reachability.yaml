@@ -110,4 +110,4 @@ NET-POD-023 on quality:
 - violated: database_routes.lookups[0] {route=blackhole, reference=''}; database_routes.lookups[2] {route=prohibit}
 - violated: database_routes.lookups[0] {route=dev eth0, origin=10.0.0.9, ports=[26257]}
 - met: database_routes.lookups[0] {route=dev eth0, reference=unreachable}
-- met: database_routes.lookups[0] {route=unreachable, origin=10.0.0.9}
+- remark: database_routes.lookups[0] {route=unreachable, origin=10.0.0.9}
