@@ -213,31 +213,35 @@ class FlowEvaluator:
         return FlowLayer.LISTENER, f"{detail}, nor to other probes: the target is down or behind a firewall"
 
     def _closed(self, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
-        outcome, witnesses = probe.trial.outcome, self._witnesses(probe)
-        if outcome is ProbeOutcome.OPEN:
+        if probe.trial.outcome is ProbeOutcome.OPEN:
             return Outcome.VIOLATED, f"open{self._prediction(probe)}", None
+        if missing := self._missing_control(attempt, probe):
+            return Outcome.INCONCLUSIVE, missing, None
+        witness = self._witnesses(probe)[0]
+        return Outcome.MET, f"closed, and the target answers {_describe(witness.source)}{self._prediction(probe)}", None
+
+    def _missing_control(self, attempt: FlowAttempt, probe: ObservedFlow) -> str:
+        """Return why a failed probe does not show that its flow is closed; "" if it does."""
+        outcome = probe.trial.outcome
         own = (each for each in self._trials if each.source == probe.source)
         accepted = self._accepts_others(probe)
         unsent = attempt.path is not None and self._trials[attempt.path].result is FlowResult.UNDECIDED
         decision = self._policy.decide(probe) if probe.target.kind is PeerKind.MEMBER else None
-        doubts = {
-            "the port refuses every probe, so a listener may be reachable": outcome in _ANSWERS and not accepted,
-            "the source reaches nothing else either": all(each.trial.outcome is not ProbeOutcome.OPEN for each in own),
-            "UDP without an answer proves nothing": probe.trial.protocol == "UDP" and not accepted,
-            "the target is not known to be alive: it answers no other probe": not witnesses,
-            (broken := self._broken_path(attempt)): broken,
-            "pod traffic between the two nodes could not be probed": unsent,
-            "policy allows it, and may not know the new pod yet": probe.source.listening
-            and decision
-            and decision.allowed,
-        }
-        if doubt := next((text for text, applies in doubts.items() if applies), ""):
-            return Outcome.INCONCLUSIVE, doubt, None
-        return (
-            Outcome.MET,
-            f"closed, and the target answers {_describe(witnesses[0].source)}{self._prediction(probe)}",
-            None,
-        )
+        if outcome in _ANSWERS and not accepted:
+            return "the port refuses every probe, so a listener may be reachable"
+        if all(each.trial.outcome is not ProbeOutcome.OPEN for each in own):
+            return "the source reaches nothing else either"
+        if probe.trial.protocol == "UDP" and not accepted:
+            return "UDP without an answer proves nothing"
+        if not self._witnesses(probe):
+            return "the target is not known to be alive: it answers no other probe"
+        if broken := self._broken_path(attempt):
+            return broken
+        if unsent:
+            return "pod traffic between the two nodes could not be probed"
+        if probe.source.listening and decision and decision.allowed:
+            return "policy allows it, and may not know the new pod yet"
+        return ""
 
     def _witnesses(self, probe: ObservedFlow) -> list[ObservedFlow]:
         """Return the probes that show that the target would have answered. With TCP, any port shows that."""
@@ -273,7 +277,8 @@ class FlowEvaluator:
                 own, other = self._policy.decide(probe), self._policy.decide(intended)
                 if own is None or other is None:
                     return f"policy could not be evaluated, and may treat {real.name} differently"
-                if own.allowed != other.allowed != (probe.result is FlowResult.PASSED):
+                passed = probe.result is FlowResult.PASSED
+                if other.allowed != own.allowed and other.allowed != passed:
                     return f"the real pod {real.name} is treated differently: {self._policy.describe(intended)}"
         return ""
 

@@ -80,7 +80,7 @@ class MultiplexedStream:
             if stream.ended:
                 raise ExecFailed("the persistent command has exited")
             self._distribute(stream.stdout)
-        stream.write(frame(DATA, KEEPALIVE), deadline)
+        self._write(KEEPALIVE, b"", deadline)
 
     def request(
         self, connect: Callable[[], ExecStream], stdin: bytes, deadline: float, on_stdout: StdoutHandler | None

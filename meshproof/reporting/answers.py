@@ -18,8 +18,7 @@ from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.subjects import Place
 from meshproof.model.verdict import Finding, Outcome, Status
 from meshproof.reporting.aggregation import RequirementResult, RunResults
-from meshproof.reporting.gate import count_advisories
-from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry
+from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry, count_advisories
 from meshproof.reporting.places import (
     RegionPair,
     common_place,

@@ -13,7 +13,7 @@ from meshproof.model.plan import GateScope, Waiver
 from meshproof.model.subjects import Location
 from meshproof.model.verdict import Decision, Outcome, Status
 from meshproof.reporting.aggregation import CheckResult, RequirementResult, RunResults
-from meshproof.reporting.model import Mark, MarkEntry, format_counts
+from meshproof.reporting.model import Mark, MarkEntry, format_labels, label_verdict
 
 EXIT_MET = 0
 EXIT_VIOLATED = 1
@@ -32,13 +32,6 @@ def describe_risk(requirement: Requirement) -> str:
     if requirement.refuses_outage:
         return f"{requirement.risk} Database outages are refused until you fix or waive it."
     return requirement.risk
-
-
-def count_advisories(count: int) -> str:
-    """Return "1 advisory" or "2 advisories"; "" for none."""
-    if count == 0:
-        return ""
-    return "1 advisory" if count == 1 else f"{count} advisories"
 
 
 @dataclass(frozen=True)
@@ -197,10 +190,10 @@ class Gate:
         return [self._effect(each, in_scope=in_scope) for each in decide_outcome(outcome, row.requirement)]
 
     def marks_of(self, row: RequirementResult) -> tuple[MarkEntry, ...]:
-        """Return where a requirement fails the gate or has an advisory. The reports take their colours from these."""
+        """Return where a requirement fails the gate, has an advisory or is waived. Reports take their colours here."""
         checks = (check for check in row.checks if not check.is_omitted)
         marks = [each for check in checks for each in self._marks_of_check(row.requirement, check)]
-        if self.blocks(row) and all(each.mark == "advisory" for each in marks):  # it lacks a check
+        if self.blocks(row) and all(each.mark in ("advisory", "neutral") for each in marks):  # it lacks a check
             marks.append(MarkEntry(mark="undecided"))
         return tuple(dict.fromkeys(marks))
 
@@ -210,7 +203,7 @@ class Gate:
         of_gaps = [each for each in check.locations if each not in violated]
         for decision in check.decisions_in(requirement):
             mark = _mark_of(decision, self._effect_in_check(decision, requirement, check))
-            if mark == "neutral":
+            if mark == "neutral" and decision.status is not Status.WAIVED:
                 continue
             for location in of_violations.get(decision) or of_gaps or [Location()]:
                 yield from _mark_entries(mark, location)
@@ -312,12 +305,10 @@ class Gate:
         """One line: the number of requirements per verdict, and the filters."""
         rows = list(filter(self._is_counted, self.results.rows))
         unmet = [row for row in rows if row.verdict is not Outcome.MET]
-        others = [row for row in unmet if not self._is_advisory(row)]
         noun = "selected requirements" if self.filters else "requirements"
         parts = [
             f"{self.verified} of {len(rows)} {noun} met",
-            format_counts(row.verdict for row in others),
-            count_advisories(len(unmet) - len(others)),
+            format_labels(label_verdict(row.verdict, self.marks_of(row)) for row in unmet),
         ]
         if self.expired:
             parts.append(pluralize(len(self.expired), "expired waiver"))
@@ -329,6 +320,3 @@ class Gate:
         if self.filters and row.verdict is Outcome.NOT_COVERED:
             return self.in_scope(row)
         return row.verdict is not Outcome.NOT_APPLICABLE
-
-    def _is_advisory(self, row: RequirementResult) -> bool:
-        return row.verdict is Outcome.VIOLATED and not self._is_failure(row)

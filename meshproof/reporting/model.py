@@ -148,7 +148,7 @@ class CheckEntry(_Model):
 
 
 class MarkEntry(_Model):
-    """Where findings of a requirement fail the gate, or are advisories."""
+    """Where findings of a requirement fail the gate, are advisories, or are waived (neutral)."""
 
     mark: Mark
     regions: tuple[str, ...] = Field(default=(), description="One, or the two ends of a path. None means any.")
@@ -196,9 +196,8 @@ class RequirementEntry(_Model):
 
     @property
     def label(self) -> str:
-        """Its verdict as the gate counts it: a violation that does not fail the gate is an advisory."""
-        marks = {each.mark for each in self.marks}
-        return ADVISORY if ADVISORY in marks and "failed" not in marks else self.verdict.value
+        """Its verdict as the gate counts it."""
+        return label_verdict(self.verdict, self.marks)
 
     @property
     def unfinished(self) -> bool:
@@ -400,7 +399,7 @@ class Compliance(_Model):
     def has_failing_violation(self) -> bool:
         """Whether a violation fails the gate."""
         violated = (row for row in self.requirements if row.verdict is Outcome.VIOLATED)
-        return any(row.id in self.gate.blocking for row in violated)
+        return any(row.id in self.gate.blocking and row.mark != "undecided" for row in violated)
 
     @property
     def cause_label(self) -> str:
@@ -474,6 +473,14 @@ def worst_mark(marks: Iterable[Mark]) -> Mark:
     return ranked[0] if ranked else "neutral"
 
 
+def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
+    """Return a verdict's value. A violation that does not fail the gate is an advisory, or inconclusive with a gap."""
+    if verdict is not Outcome.VIOLATED:
+        return verdict.value
+    labels = {"undecided": Outcome.INCONCLUSIVE.value, "advisory": ADVISORY}
+    return labels.get(worst_mark(each.mark for each in marks), verdict.value)
+
+
 def label_result(result: str) -> str:
     """Return the words for a value of `gate.result`. Those of every run that exits with 0 start with PASSED."""
     return "PASSED (incomplete)" if result == "INCOMPLETE" else result
@@ -489,6 +496,20 @@ def format_counts(verdicts: Iterable[Outcome]) -> str:
     """Format verdicts, worst first: "2 violated, 1 not tested"."""
     counted = Counter(verdicts)
     return ", ".join(f"{counted[each]} {each.value.replace('-', ' ')}" for each in reversed(Outcome) if counted[each])
+
+
+def format_labels(labels: Iterable[str]) -> str:
+    """Format the results of `label_verdict`, advisories last: "2 violated, 1 advisory"."""
+    counted = Counter(labels)
+    advisories = count_advisories(counted.pop(ADVISORY, 0))
+    return ", ".join(filter(None, (format_counts(map(Outcome, counted.elements())), advisories)))
+
+
+def count_advisories(count: int) -> str:
+    """Return "1 advisory" or "2 advisories"; "" for none."""
+    if count == 0:
+        return ""
+    return "1 advisory" if count == 1 else f"{count} advisories"
 
 
 def schema_text() -> str:

@@ -6,7 +6,7 @@ from meshproof.model.fleet import ClusterIdentity
 from meshproof.model.formatting import format_list, format_megabytes
 from meshproof.model.verdict import Finding, Outcome
 from meshproof.reporting.gate import WAIVER_LINE
-from meshproof.reporting.model import ADVISORY, Compliance, EnvironmentInfo, GateInfo, RequirementEntry
+from meshproof.reporting.model import Compliance, EnvironmentInfo, GateInfo, RequirementEntry
 
 Status = Literal["passed", "failed", "broken", "skipped"]
 
@@ -47,7 +47,7 @@ def finding_status(compliance: Compliance, row: RequirementEntry, finding: Findi
 def status_message(compliance: Compliance, row: RequirementEntry) -> str:
     """Return "VERDICT: reason", with its effect on the gate unless the verdict implies that."""
     tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
-    note = f" ({row.gate or 'does not fail the gate'})" if tolerated or row.label == ADVISORY else ""
+    note = f" ({row.gate or 'does not fail the gate'})" if tolerated or row.label != row.verdict.value else ""
     return f"{row.label}: {row.reason}{note}"
 
 

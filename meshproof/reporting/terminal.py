@@ -13,7 +13,7 @@ from meshproof.model.unreachable import REQUIREMENT
 from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
-from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_counts
+from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_labels
 
 SCREEN_COLUMNS = 120
 SCREEN_ROWS = 23
@@ -299,17 +299,17 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
     if compliance.has_failing_violation:
         yield from _root_cause(compliance, heading, first)
         violated = [row for row in violated if row.id in compliance.gate.blocking]
-        priority, colour = _Priority.ALWAYS, "red"
+        priority, colour, also = _Priority.ALWAYS, "red", "Also violated"
     else:
         yield from _advisory(compliance, heading, first)
-        priority, colour = _Priority.NORMAL, "yellow"
+        priority, colour, also = _Priority.NORMAL, "yellow", "Also advisory"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], 2, priority, colour)
         yield _Field("  remedy", [_remedy(cause)], None, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
-        yield _Field("Also violated", [_first_violation(violated)], 1, priority, colour)
+        yield _Field(also, [_first_violation(violated)], 1, priority, colour)
 
 
 def _what_is_wrong(cause: RootCauseEntry) -> str:
@@ -319,9 +319,7 @@ def _what_is_wrong(cause: RootCauseEntry) -> str:
 def _first_violation(rows: Sequence[RequirementEntry]) -> str:
     """Say what is wrong in the first of some requirements, and count the others."""
     first, *others = rows
-    name = f"{first.id} (an advisory)" if first.advisory else first.id
-    if others:
-        name += f" and {len(others)} more in the report"
+    name = f"{first.id} and {len(others)} more in the report" if others else first.id
     return f"{name}: {first.reason}"
 
 
@@ -343,7 +341,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     elif row.repeat:
         yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
     if effects := compliance.consequences(cause):
-        text = f"{format_counts(each.verdict for each in effects)}, in {_areas(compliance, effects)}"
+        text = f"{format_labels(each.label for each in effects)}, in {_areas(compliance, effects)}"
         yield _Field("  explains", [text], 1, _Priority.LOW)
 
 
@@ -354,6 +352,8 @@ def _remedy(cause: RootCauseEntry) -> str:
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
     row = compliance.requirement(cause.requirement)
     yield _Field(heading, [f"{row.id}: {_what_is_wrong(cause)}"], 2, _Priority.NORMAL, "yellow")
+    if row.mark == "undecided":
+        yield _Field("  gate", [row.gate], 2, _Priority.HIGH)
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)
     yield _Field("  remedy", [cause.remedy], None, _Priority.NORMAL)
 
@@ -451,7 +451,7 @@ def _hidden_by_place(compliance: Compliance) -> list[str]:
 
 def _flows(compliance: Compliance) -> Iterator[_Field]:
     rows = (row for row in compliance.in_area("NET-FLOW") if row.remarks)
-    items = [f"{row.verdict.value}: {', '.join(row.objects) or row.reason}" for row in rows]
+    items = [f"{row.label}: {', '.join(row.objects) or row.reason}" for row in rows]
     yield _Field("Flows", _first(items), 2, _Priority.LOW)
 
 

@@ -349,10 +349,13 @@ class PodChurn:
         """A subject without a place can be in any region. Its findings must not concern only the observers."""
         return subject if locate(subject).places else Subject(subject, *map(RegionRef, self._clusters.regions))
 
-    def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
-        """Return whether the condition holds at any observer, without recording samples."""
+    def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition, *, if_unknown: bool = False) -> bool:
+        """Return whether the condition holds at any observer, without recording samples.
+
+        An observer at which it cannot be evaluated counts as `if_unknown`.
+        """
         results = self._clusters.each(observers, lambda observer: observer.region, condition)
-        return any(isinstance(result, tuple) and result[0] for _, result in results)
+        return any(result[0] if isinstance(result, tuple) else if_unknown for _, result in results)
 
     def addressing(self) -> Addressing:
         """Read the current IP pools and IPAM blocks."""

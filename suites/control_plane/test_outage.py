@@ -128,12 +128,13 @@ def create_pod_during_outage(
     with control_plane.stopped(region.name):
         for _ in range(MAX_POD_ATTEMPTS):
             pod = churn.start(region.name, control_pod.node)
-            stale = initially_false and churn.holds_anywhere(observers, condition(pod))
+            stale = initially_false and churn.holds_anywhere(observers, condition(pod), if_unknown=True)
             if not stale:
                 break
     recovered_at = time.monotonic()
     if stale:
-        churn.record_gap(region.name, "a pod with an unused IP", f"remote agents have a stale entry for {pod.address}")
+        observed = f"remote agents have a stale entry for {pod.address}, or could not be read"
+        churn.record_gap(region.name, "a pod with an unused IP", observed)
         return
     cause = "the control plane lost changes made during the outage, or remote clusters did not resynchronize"
     churn.await_convergence(

@@ -604,7 +604,7 @@ def _exposed_ports(dns: Dns) -> Iterator[Finding]:
 
 
 def _reached_addresses(dns: Dns, underlay: Underlay) -> set[str]:
-    """Return the addresses that a control reached. For a load balancer, that is a direct query from another cluster."""
+    """Return the addresses that a control reached. For a load balancer, that is any DNS query that it answered."""
     balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
     responding = {str(each.server) for each in dns.responses if each.code and each.server in balancers}
     return {*confirmed_public_addresses(underlay), *responding}

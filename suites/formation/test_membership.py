@@ -141,7 +141,7 @@ def gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
 
 
 @requirement("DB-FORM-002")
-def test_all_nodes_belong_to_one_database(plan: Plan, database: Database) -> Verdict:
+def test_all_regions_reach_one_database(plan: Plan, database: Database) -> Verdict:
     """Verify that all regions report the same cluster ID."""
     ids: defaultdict[str, list[str]] = defaultdict(list)
     for gateway in database.gateways:

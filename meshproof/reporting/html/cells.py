@@ -62,8 +62,12 @@ class Decisions:
             return [each for each in marks if each.outage in ("", outage)]
         return [each for each in marks if set(each.regions).issubset(regions)]
 
+    def has_finding_about(self, regions: Collection[str]) -> bool:
+        """Return whether a finding is about exactly this region, or the link between these two."""
+        return any(set(each.regions) == set(regions) for each in self.marks_at(regions))
+
     def cell(self, observed: Observation, regions: Collection[str] = (), outage: str = "") -> Cell:
-        """Mark an observation. A deviation without a finding, such as a waived one, is shown without a mark."""
+        """Mark an observation. A deviation whose finding is waived, or that has none, is neutral."""
         marks = {each.mark for each in self.marks_at(regions, outage)}
         return Cell(self._mark_of(observed, marks), observed.text, observed.detail)
 

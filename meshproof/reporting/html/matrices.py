@@ -143,7 +143,7 @@ def _latency_matrix(performance: PathPerformance, decisions: Decisions) -> Matri
         observed = Observation(
             text="" if pair.pod_rtt is None else format_milliseconds(pair.pod_rtt),
             detail=pair.detail if pair.node_rtt is None else f"{format_milliseconds(pair.node_rtt)} ms between nodes",
-            deviates=any(set(each.regions) == set(ends) for each in decisions.marks_at(ends)),
+            deviates=decisions.has_finding_about(ends),
             incomplete=pair.pod_rtt is None,
         )
         cells[ends] = decisions.cell(observed, ends)

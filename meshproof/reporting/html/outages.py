@@ -57,7 +57,7 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
     def rank(outage: OutageEntry) -> tuple[bool, float]:
         cells = _rto(run.compliance, outage), _rpo(run.compliance, outage), _rejoin(run, outage)
         failed = outage.rejoined_s is None or any(cell and cell.mark == "failed" for cell in cells)
-        return failed, max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
+        return failed, longest_rto_s(outage)
 
     rows, size = [], 0
     for outage in sorted(run.compliance.outages, key=rank, reverse=True):
@@ -68,6 +68,11 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
         rto = _rto(run.compliance, outage)
         rows.append(OutageRow(outage, title, rto, _rpo(run.compliance, outage), _rejoin(run, outage), embedded))
     return rows
+
+
+def longest_rto_s(outage: OutageEntry) -> float:
+    """Return the longest downtime of a region that must remain available; 0 if there is none."""
+    return max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
 
 
 def _title(outage: OutageEntry) -> str:

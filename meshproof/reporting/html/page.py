@@ -28,20 +28,18 @@ from meshproof.model.plan import Plan
 from meshproof.model.unreachable import REQUIREMENT as NODES
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.answers import SURVIVAL
-from meshproof.reporting.gate import count_advisories
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.html.matrices import build_matrices, format_milliseconds
-from meshproof.reporting.html.outages import FAILOVER, OutageRow, outage_rows
+from meshproof.reporting.html.outages import FAILOVER, OutageRow, longest_rto_s, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
 from meshproof.reporting.html.topology import build_links, down_by_region, place_regions
 from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.model import (
-    ADVISORY,
     Answer,
     Compliance,
     RequirementEntry,
     SurvivalEntry,
-    format_counts,
+    format_labels,
     worst_mark,
 )
 from meshproof.reporting.status import header_fields
@@ -61,7 +59,8 @@ EVALUATED_BY = {
     "pods": ("NET-POD-002", "NET-POD-006"),
     "ipv6": ("NET-POD-002", "NET-POD-006"),
     "underlay": ("NET-UNDR-006",),
-    "sessions": ("NET-ROUTE-006", "MESH-CP-002"),
+    "peering": ("NET-ROUTE-006",),
+    "datastore": ("MESH-CP-002",),
     "nodes": (NODES,),
 }
 """The requirements behind each figure and matrix."""
@@ -107,7 +106,7 @@ def _measurements(run: FinishedRun) -> dict[str, Any]:
         "plan": plan,
         "positions": place_regions(plan),
         "matrices": matrices,
-        "links": build_links(plan, matrices, routing, federation, decisions["sessions"]),
+        "links": build_links(plan, matrices, routing, federation, decisions),
         "down": down_by_region(run.fleet, run.facts("inventory", Inventory), decisions["nodes"]),
         "refuted_survival": _refuted_survival(run.compliance),
         "survival_cells": {each: _survival_cell(plan, each, decisions["survival"]) for each in run.compliance.survival},
@@ -136,9 +135,7 @@ def _prose(text: str, limit: int | None = MAX_TEXT) -> Markup:
 
 
 def _counts(rows: Sequence[RequirementEntry]) -> str:
-    """Count as the headline does: "2 violated, 1 advisory"."""
-    verdicts = [row.verdict for row in rows if row.label != ADVISORY]
-    return ", ".join(filter(None, (format_counts(verdicts), count_advisories(len(rows) - len(verdicts)))))
+    return format_labels(row.label for row in rows)
 
 
 def decisions_by_figure(compliance: Compliance) -> dict[str, Decisions]:
@@ -158,7 +155,7 @@ def key_figures(
     run: FinishedRun, plan: Plan, outages: Sequence[OutageRow], decisions: Mapping[str, Decisions]
 ) -> list[tuple[str, str, Cell]]:
     """Return the label, the link target and the value of each figure."""
-    rto, row = _worst([each.rto for each in outages if each.rto]), decisions["rto"].worst
+    rto, row = _longest_rto(outages), decisions["rto"].worst
     if row and row.marks and rto.mark != worst_mark([rto.mark, row.mark]):
         rto = _figure(row, rto.text, rto.detail)
     figures = [("Worst RTO", "outages", rto), ("RPO", "outages", _worst([each.rpo for each in outages]))]
@@ -183,8 +180,16 @@ def _figure(row: RequirementEntry, text: str, detail: str) -> Cell:
     return Cell(row.mark, text, detail) if text else Cell("neutral", "not measured")
 
 
+def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
+    """A shorter RTO is the worst only if it fails the gate. One that was not measured could be any length."""
+    longest_first = sorted(outages, key=lambda each: (bool(each.entry.service), -longest_rto_s(each.entry)))
+    cells = [each.rto for each in longest_first if each.rto]
+    mark = worst_mark(each.mark for each in cells)
+    return _worst(cells if mark == "failed" else [replace(each, mark=mark) for each in cells])
+
+
 def _worst(cells: Sequence[Cell]) -> Cell:
-    """`cells` are in descending order of RTO."""
+    """Return the first cell with the worst mark, and count the outages."""
     if not cells:
         return Cell("neutral", "not measured", "no outage was recorded")
     mark = worst_mark(each.mark for each in cells)

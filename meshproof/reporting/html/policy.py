@@ -55,7 +55,7 @@ def access_rows(intent: PolicyPlan, enforcement: Enforcement, compliance: Compli
                 suffix += " (IPv6)" if flow.source.family == 6 else ""
                 groups[_peer(flow.source) + suffix, _peer(flow.target)][allowed].append(flow)
     rows = [_row(peers, flows[True], flows[False], compliance) for peers, flows in groups.items()]
-    return sorted(rows, key=lambda row: get_args(Mark).index(row.result.mark))
+    return sorted(rows, key=lambda row: (get_args(Mark).index(row.result.mark), row.result.text == _AS_INTENDED))
 
 
 def database_ports(intent: PolicyPlan, enforcement: Enforcement) -> tuple[str, list[str]]:
@@ -115,7 +115,8 @@ def _ports(flows: list[ObservedFlow], deny: list[ObservedFlow]) -> str:
 def _compare(flows: list[ObservedFlow], decisions: Decisions, *, allowed: bool) -> Cell:
     wrong, what = (FlowResult.BLOCKED, "blocked") if allowed else (FlowResult.PASSED, "not denied")
     if mismatches := [flow for flow in flows if flow.result is wrong]:
-        return decisions.cell(Observation(_describe(mismatches, what), deviates=True), _regions(mismatches))
+        cell = decisions.cell(Observation(_describe(mismatches, what), deviates=True), _regions(mismatches))
+        return Cell(cell.mark, _describe(mismatches, "inconclusive")) if cell.mark == "undecided" else cell
     inconclusive = [flow for flow in flows if not _is_conclusive(flow)]
     text = _AS_INTENDED if len(inconclusive) < len(flows) else ""
     cell = decisions.cell(Observation(text, incomplete=bool(inconclusive)), _regions(flows))

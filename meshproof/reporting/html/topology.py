@@ -1,5 +1,6 @@
 """The regions, with what is down in each, and the state of the links between them."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
@@ -9,7 +10,8 @@ from math import cos, pi, sin
 from meshproof.model.facts import Federation, Inventory, Routing
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list, grouped, pluralize
-from meshproof.model.plan import Plan, regions_by_mesh_name
+from meshproof.model.plan import Cni, Plan, regions_by_mesh_name
+from meshproof.model.unreachable import REQUIREMENT as NODES
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.html.matrices import Matrix
 from meshproof.reporting.model import Mark, worst_mark
@@ -41,17 +43,20 @@ def build_links(
     matrices: Mapping[str, Matrix],
     routing: Routing | None,
     federation: Federation | None,
-    decisions: Decisions,
+    decisions: Mapping[str, Decisions],
 ) -> list[Link]:
-    """Return a link per pair of regions, broken ones first. `decisions` are those about sessions.
+    """Return a link per pair of regions, broken ones first. `decisions` has the keys "peering" and "datastore".
 
-    Layers without any observation are omitted.
+    Layers without any observation or finding are omitted.
     """
     measured = {name: matrix.regions for name, matrix in matrices.items()}
+    peering, datastore = decisions["peering"], decisions["datastore"]
+    if plan.cni is not Cni.CALICO_BGP:  # Cilium exchanges routes through the datastore
+        peering, datastore = Decisions(()), Decisions(peering.rows + datastore.rows)
     layers = {
         "Underlay": measured.get("underlay"),
-        "BGP": _session_cells(_bgp_sessions(plan, routing), decisions) if routing else None,
-        "Datastore": _session_cells(_datastore_sessions(plan, federation), decisions) if federation else None,
+        "BGP": _session_cells(plan, _bgp_sessions(plan, routing) if routing else (), peering),
+        "Datastore": _session_cells(plan, _datastore_sessions(plan, federation) if federation else (), datastore),
         "Pods": measured.get("pods"),
         "IPv6": measured.get("ipv6"),
         "MTU": measured.get("mtu"),
@@ -87,21 +92,39 @@ def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[Re
             yield (each.region, by_name[each.remote].name), each.ready
 
 
-def _session_cells(sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions) -> dict[RegionPair, Cell]:
-    return {
-        pair: decisions.cell(Observation(f"{sum(up)}/{len(up)}", deviates=not all(up)), pair)
-        for pair, up in grouped(sessions).items()
-        if pair[0] != pair[1]
-    }
+def _session_cells(
+    plan: Plan, sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions
+) -> dict[RegionPair, Cell]:
+    """A count shows neither a missing peering nor a rejected route, so a finding about the link marks it too."""
+    states = grouped(sessions)
+    cells = {}
+    for a, b in combinations((region.name for region in plan.regions), 2):
+        directions = {pair: states.get(pair, []) for pair in ((a, b), (b, a))}
+        has_hidden_fault = decisions.has_finding_about((a, b)) and all(map(all, directions.values()))
+        for pair, up in directions.items():
+            if up or has_hidden_fault:
+                text = f"{sum(up)}/{len(up)}" if up else "none seen"
+                cells[pair] = decisions.cell(Observation(text, deviates=has_hidden_fault or not all(up)), pair)
+    return cells
 
 
 def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisions) -> dict[str, Cell]:
     """Say which regions are lost or unreachable, or have faulty nodes. `decisions` are those about nodes."""
-    observed = _faulty_nodes(inventory) if inventory else {}
+    observed = _node_counts(fleet.plan, inventory, decisions) | _faulty_nodes(inventory) if inventory else {}
     for cluster in (*(inventory.unreachable if inventory else ()), *fleet.unreachable):
         text = "region lost" if cluster.lost else "API unreachable"
         observed[cluster.region] = Observation(text, cluster.observed, deviates=True)
     return {region: decisions.cell(each, [region]) for region, each in observed.items()}
+
+
+def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict[str, Observation]:
+    """A node that was deleted shows only in the finding about its region."""
+    counts = Counter(node.region for node in inventory.registered_nodes)
+    return {
+        region.name: Observation(pluralize(counts[region.name], "node"), f"see {NODES}", deviates=True)
+        for region in plan.regions
+        if decisions.has_finding_about([region.name])
+    }
 
 
 def _faulty_nodes(inventory: Inventory) -> dict[str, Observation]:

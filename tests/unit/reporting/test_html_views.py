@@ -5,7 +5,15 @@ from dataclasses import replace
 import pytest
 
 from meshproof.model.catalogue import load_catalogue
-from meshproof.model.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
+from meshproof.model.facts import (
+    Enforcement,
+    Inventory,
+    Mtu,
+    PathPerformance,
+    ProbeOutcome,
+    RegionPairPerformance,
+    Routing,
+)
 from meshproof.model.subjects import InOutage, LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.html import outages
@@ -13,8 +21,8 @@ from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.html.matrices import MAX_ROWS, build_matrices
 from meshproof.reporting.html.page import EVALUATED_BY, decisions_by_figure, key_figures
 from meshproof.reporting.html.policy import access_rows
-from meshproof.reporting.html.topology import build_links
-from meshproof.reporting.model import Compliance, MarkEntry, RequirementEntry
+from meshproof.reporting.html.topology import build_links, down_by_region
+from meshproof.reporting.model import Compliance, MarkEntry, RequirementEntry, label_verdict
 from meshproof.storage.facts import facts_file, read_facts
 from tests.unit.analysis.survival.outage_samples import UNTIL_HEALED, outage
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, A, B, C, finished_run, probe_matrix
@@ -34,7 +42,7 @@ VERDICTS = {
 
 
 def entry(mark, *regions, identifier=""):
-    marks = () if mark in ("ok", "neutral") else (MarkEntry(mark=mark, regions=regions),)
+    marks = () if mark == "ok" else (MarkEntry(mark=mark, regions=regions),)
     return RequirementEntry.model_construct(id=identifier, verdict=VERDICTS[mark], marks=marks)
 
 
@@ -47,7 +55,11 @@ def matrices_of(decisions, probes=None, performance=None, mtu=None):
 
 
 def links_of(decisions, probes):
-    return build_links(PLAN, matrices_of(decisions, probes), None, None, decisions)
+    return build_links(PLAN, matrices_of(decisions, probes), None, None, about_peering(Decisions(())))
+
+
+def about_peering(decisions):
+    return {"peering": decisions, "datastore": Decisions(())}
 
 
 @pytest.mark.parametrize(
@@ -72,7 +84,8 @@ def test_a_mark_has_the_regions_of_its_finding(tmp_path, subject, regions):
         (decided("failed", A, C), ["ok", "neutral", "neutral"]),
         (decided("undecided"), ["neutral", "undecided", "undecided"]),
         (decided("advisory"), ["neutral", "advisory", "neutral"]),
-        (decided("neutral"), ["ok", "neutral", "neutral"]),
+        (decided("neutral"), ["neutral", "neutral", "neutral"]),
+        (decided("neutral", C), ["ok", "neutral", "neutral"]),
         (decided("ok"), ["ok", "neutral", "ok"]),
         (Decisions(()), ["neutral", "neutral", "neutral"]),
     ],
@@ -111,9 +124,36 @@ def test_sessions_can_break_a_link_but_not_prove_it():
         replace(each, state="Active") if (each.region, each.peer_as) == (C, PLAN.region(B).as_number) else each
         for each in recorded(Routing).sessions
     ]
-    links = build_links(PLAN, {}, Routing(tuple(sessions), ()), None, decided("failed"))
+    links = build_links(PLAN, {}, Routing(tuple(sessions), ()), None, about_peering(decided("failed")))
     assert (links[0].ends, links[0].broken) == ((B, C), ["BGP"])
     assert [link.mark for link in links] == ["failed", "neutral", "neutral"]
+
+
+@pytest.mark.parametrize(("has_sessions", "text"), [(True, "1/1"), (False, "none seen")])
+def test_a_finding_breaks_a_link_on_which_no_session_is_down(has_sessions, text):
+    routing = recorded(Routing) if has_sessions else None
+    matrices = matrices_of(decided("ok"), probe_matrix(2))
+    links = build_links(PLAN, matrices, routing, None, about_peering(decided("failed", B, C)))
+    assert [link.mark for link in links] == ["failed", "ok", "ok"]
+    assert (links[0].ends, links[0].broken, links[0].layers["BGP"][0].text) == ((B, C), ["BGP"], text)
+
+
+def test_a_region_that_lacks_a_node_is_marked(tmp_path):
+    run = finished_run(tmp_path, {"NET-ADDR-013": RegionRef(B)})
+    down = down_by_region(run.fleet, recorded(Inventory), decisions_by_figure(run.compliance)["nodes"])
+    assert down == {B: Cell("failed", "2 nodes", "see NET-ADDR-013")}
+
+
+@pytest.mark.parametrize(
+    ("marks", "label"),
+    [
+        (("advisory", "failed", "undecided"), "violated"),
+        (("advisory", "undecided"), "inconclusive"),
+        (("advisory", "neutral"), "advisory"),
+    ],
+)
+def test_only_what_passes_the_gate_is_called_an_advisory(marks, label):
+    assert label_verdict(Outcome.VIOLATED, [MarkEntry(mark=each) for each in marks]) == label
 
 
 @pytest.mark.parametrize(("shortfall", "status"), [(0, "ok"), (150, "failed"), (None, "undecided")])
@@ -175,6 +215,18 @@ def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
     violated = {"DB-SURV-001": record.about(), "DB-SURV-005": record.about(anomaly=anomaly)}
     (row,) = outages.outage_rows(finished_run(tmp_path, violated, outage=record))
     assert (row.rto.mark, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
+
+
+@pytest.mark.parametrize(
+    ("short", "shown"), [("ok", "long"), ("neutral", "long"), ("undecided", "long"), ("failed", "short")]
+)
+def test_the_worst_rto_is_the_longest_unless_another_fails(tmp_path, short, shown):
+    run = finished_run(tmp_path, outage=outage())
+    (row,) = outages.outage_rows(run)
+    slower = row.entry.model_copy(update={"service": [x.model_copy(update={"rto_s": 99}) for x in row.entry.service]})
+    rows = [replace(row, rto=Cell(short, "short")), replace(row, entry=slower, rto=Cell("ok", "long"))]
+    _, _, figure = key_figures(run, PLAN, rows, decisions_by_figure(run.compliance))[0]
+    assert (figure.mark, figure.text) == (short, shown)
 
 
 def test_outage_figures_agree_with_the_verdicts(tmp_path):

@@ -219,3 +219,9 @@ def test_reuses_only_an_intact_pod_on_the_same_node(churn, node, metadata, resta
     successor.take_over(churn)
     assert successor.reuse_or_start("east", node) == (left if is_reused else successor.start.return_value)
     assert successor.stop.called is not is_reused
+
+
+@pytest.mark.parametrize("if_unknown", [True, False])
+def test_the_caller_decides_what_a_failed_observation_counts_as(churn, if_unknown):
+    condition = scripted(False, ProbeError("the agent does not respond"))
+    assert churn.holds_anywhere(PODS[2:], condition, if_unknown=if_unknown) is if_unknown

@@ -127,14 +127,14 @@ def test_unknown_liveness_is_inconclusive(plan, database):
 def test_reports_second_cluster_id(plan, database):
     last = plan.regions[-1].name
     broken = change(database, "gateways", lambda gateway: replace(gateway, cluster="d00d"), at(last))
-    verdict = test_membership.test_all_nodes_belong_to_one_database(plan, broken)
+    verdict = test_membership.test_all_regions_reach_one_database(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"database in {last}: cluster d00d"]
 
 
 def test_missing_cluster_id_is_inconclusive(plan, database, first):
     broken = change(database, "gateways", lambda gateway: replace(gateway, node="", cluster=""), at(first))
-    assert test_membership.test_all_nodes_belong_to_one_database(plan, broken).outcome is INCONCLUSIVE
+    assert test_membership.test_all_regions_reach_one_database(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_reports_missing_region_tier(plan, database):
