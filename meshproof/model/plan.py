@@ -193,6 +193,10 @@ class Budgets(Section):
         is_default = key in self.scaled_defaults or getattr(self, key) == getattr(Budgets, key)
         return key in self.written_defaults or not is_default
 
+    def extend(self, timeout: timedelta) -> timedelta:
+        """Lengthen a wait for a kubelet or a controller in proportion to `convergence`, if that exceeds its default."""
+        return timeout * max(1.0, self.convergence / Budgets.convergence)
+
     @property
     def throughput(self) -> int:
         """`throughput_mbps` in bytes per second."""

@@ -123,9 +123,10 @@ class DnsOutage:
         def replacements() -> list[KubeObject]:  # an operator may choose a new name
             return [pod for pod in self._members(region) if pod["metadata"]["uid"] not in known and ipv4_of(pod)]
 
-        name, new = self._first_record(region, poll(replacements, until=bool, within=RECREATE_TIMEOUT))
+        timeout = self._clusters.fleet.plan.budgets.extend(RECREATE_TIMEOUT)
+        name, new = self._first_record(region, poll(replacements, until=bool, within=timeout))
         if new is None:
-            raise DeadlineExceeded(f"{region}: no new database pod after {RECREATE_TIMEOUT.total_seconds():g} s")
+            raise DeadlineExceeded(f"{region}: no new database pod after {timeout.total_seconds():g} s")
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:

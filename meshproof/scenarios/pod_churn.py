@@ -190,14 +190,17 @@ class PodChurn:
         else:
             cluster.delete(f"{path}/{pod.name}", grace_seconds=1)
         selector = f"{RUN}={self.run}"
+        timeout = self._extended(DELETE_TIMEOUT)
         exists = poll(
             lambda: any(item["metadata"]["name"] == pod.name for item in cluster.items(path, labelSelector=selector)),
             until=lambda listed: not listed,
-            within=DELETE_TIMEOUT,
+            within=timeout,
         )
         if exists:
-            timeout = f"{DELETE_TIMEOUT.total_seconds():g} s"
-            raise DeadlineExceeded(f"{pod.identity} still exists {timeout} after it was deleted")
+            raise DeadlineExceeded(f"{pod.identity} still exists {timeout.total_seconds():g} s after it was deleted")
+
+    def _extended(self, timeout: timedelta) -> timedelta:
+        return self._clusters.fleet.plan.budgets.extend(timeout)
 
     def record_gap(self, region: str, subject: str, error: Exception | str) -> None:
         """Record a step or observation that failed."""
@@ -340,7 +343,8 @@ class PodChurn:
         if within is None and self.has_dead_path(observers, region):
             failure = first_failure()
         else:
-            failure = poll(first_failure, until=lambda failure: not failure, within=within or CONTROL_TIMEOUT)
+            timeout = within or self._extended(CONTROL_TIMEOUT)
+            failure = poll(first_failure, until=lambda failure: not failure, within=timeout)
         if failure:
             self.record_gap(region, what, failure)
         return not failure
@@ -363,12 +367,12 @@ class PodChurn:
         return addressing
 
     def wait_for_block(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
-        """Wait until an IPAM block gains or loses its node affinity; return False on timeout."""
+        """Wait until an IPAM block gains or loses its node affinity; return False after `within`, as extended."""
         return (
             poll(
                 lambda: any(block.cidr == cidr and block.node for block in self.addressing().blocks),
                 until=lambda found: found is owned,
-                within=within,
+                within=self._extended(within),
             )
             is owned
         )

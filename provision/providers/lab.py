@@ -33,7 +33,7 @@ from meshproof.lab.runtime.paths import LabFolder
 from meshproof.lab.runtime.stages import Stage
 from meshproof.lab.topology import TOPOLOGIES, LabTopology
 from meshproof.model.facts import POSTGRESQL, CloudNetworks, Gap
-from meshproof.model.fleet import SCALED_BUDGETS, Capability, ClusterHandle, Fleet, OutageMode
+from meshproof.model.fleet import DEFAULT_REQUEST_TIMEOUT, SCALED_BUDGETS, Capability, ClusterHandle, Fleet, OutageMode
 from meshproof.model.plan import Budgets, Cni, Encapsulation
 from meshproof.model.section import keys
 from meshproof.model.suggestions import did_you_mean
@@ -89,7 +89,7 @@ class LabProvider:
                     region.name,
                     str(environment.kubeconfig_of(region) if settings.name else lab.folder.verifier_kubeconfig),
                     environment.context_of(region),
-                    environment.probes.request_timeout,
+                    request_timeout(topology, environment),
                 )
                 for region in environment.regions
             ),
@@ -231,6 +231,12 @@ def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple
         *(_NO_TCP_MD5 if Capability.BGP in profile.capabilities and not supports_tcp_md5() else ()),
         *([database] if topology.database and topology.engine == POSTGRESQL else []),
     )
+
+
+def request_timeout(topology: LabTopology, environment: Environment) -> timedelta:
+    """Return `probes.request_timeout`. The default grows on a slow host, whose cores the API servers share."""
+    timeout = environment.probes.request_timeout
+    return timeout * topology.slowdown if timeout == DEFAULT_REQUEST_TIMEOUT else timeout
 
 
 def scaling_note(topology: LabTopology, budgets: Budgets) -> tuple[tuple[str, str], ...]:

@@ -104,8 +104,9 @@ class _Clients:
     def run(self, pods: Sequence[ProbePod]) -> None:
         """Connect until all clusters have answered. The budget starts once the nodes have programmed the Service."""
         self.pending = list(pods)
-        budget = self.clusters.fleet.plan.budgets.convergence
-        poll(self._connect, until=lambda _: self._all_served(), within=DATAPATH_TIMEOUT, wait=POLL_BACKOFF)
+        budgets = self.clusters.fleet.plan.budgets
+        timeout, budget = budgets.extend(DATAPATH_TIMEOUT), budgets.convergence
+        poll(self._connect, until=lambda _: self._all_served(), within=timeout, wait=POLL_BACKOFF)
         if self.pending:
             poll(self._connect, until=lambda _: not self.pending, within=budget, wait=POLL_BACKOFF, min_attempts=2)
 

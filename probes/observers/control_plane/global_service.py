@@ -156,7 +156,8 @@ def probe_global_service(
             reached = {region for region, _ in trial.served_by}
             return all(region in reached or mesh_name(plan.region(region)) not in known for region in trial.direct)
 
-        known = poll(backend_clusters, until=bool, within=FIRST_BACKEND_TIMEOUT, wait=POLL_BACKOFF, min_attempts=2)
+        timeout = plan.budgets.extend(FIRST_BACKEND_TIMEOUT)
+        known = poll(backend_clusters, until=bool, within=timeout, wait=POLL_BACKOFF, min_attempts=2)
         if known or plan.cni is Cni.CILIUM_CLUSTERMESH:
             known = poll(
                 backend_clusters,
@@ -169,7 +170,7 @@ def probe_global_service(
         return poll(
             partial(connect_to_service, cluster, pod, service, backends, known),
             until=reaches_all,
-            within=DATAPATH_TIMEOUT,
+            within=plan.budgets.extend(DATAPATH_TIMEOUT),
             wait=POLL_BACKOFF,
             min_attempts=2,
         )

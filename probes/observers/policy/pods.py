@@ -209,9 +209,8 @@ def _start_test_pods(
 
     def start(cluster: Cluster) -> list[tuple[ProbePod, tuple[ProbePod, tuple[tuple[str, int], ...]] | ProbeError]]:
         pods = [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region]
-        return deploy.start_when_ready(
-            cluster, pods, probe_set.run, START_TIMEOUT, partial(listen_in_new_pod, ports=ports)
-        )
+        timeout = clusters.fleet.plan.budgets.extend(START_TIMEOUT)
+        return deploy.start_when_ready(cluster, pods, probe_set.run, timeout, partial(listen_in_new_pod, ports=ports))
 
     for pod, started in chain.from_iterable(clusters.observe_regions(start, gaps, "policy test pods").values()):
         test_pod = by_pod[pod.identity]

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from tenacity import wait_fixed, wait_none
@@ -14,6 +14,7 @@ from tenacity import wait_fixed, wait_none
 from meshproof import polling
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.kube.errors import ProbeError
+from meshproof.model.plan import Budgets
 from meshproof.model.verdict import Outcome
 from meshproof.polling import poll
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -225,3 +226,14 @@ def test_reuses_only_an_intact_pod_on_the_same_node(churn, node, metadata, resta
 def test_the_caller_decides_what_a_failed_observation_counts_as(churn, if_unknown):
     condition = scripted(False, ProbeError("the agent does not respond"))
     assert churn.holds_anywhere(PODS[2:], condition, if_unknown=if_unknown) is if_unknown
+
+
+@pytest.mark.parametrize(("convergence", "seconds"), [(10, 30), (30, 30), (120, 120)])
+def test_the_wait_for_a_deletion_grows_with_the_budget(fake_clock, convergence, seconds):
+    clusters = Mock(**{"cluster.return_value.items.return_value": [{"metadata": {"name": PODS[0].name}}]})
+    clusters.fleet.plan.budgets = Budgets(convergence=timedelta(seconds=convergence))
+    with (
+        patch.object(polling, "POLL_BACKOFF", wait_fixed(1)),
+        pytest.raises(ProbeError, match=f"still exists {seconds} s after"),
+    ):
+        PodChurn(clusters, ProbeSet("run-1", "meshproof", "", PODS)).stop(PODS[0])

@@ -15,7 +15,7 @@ from meshproof.model.section import keys
 from meshproof.probes.database.interface import workload_timeout
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.provider import resolve_environment
-from meshproof.provision.providers.lab import LabProvider, scaling_note, with_scaled_defaults
+from meshproof.provision.providers.lab import LabProvider, request_timeout, scaling_note, with_scaled_defaults
 
 SLOW = replace(aws_calico("slow"), slowdown=2.5)
 FACTORS = [1.0, 1.5, 2.5, speed.MAX_SLOWDOWN]
@@ -106,6 +106,13 @@ def test_a_slow_host_declares_the_same_budgets(slowdown):
 )
 def test_clients_of_the_stand_in_wait_longer_on_a_slow_host(slowdown, engine, seconds):
     assert workload_timeout(replace(SLOW, slowdown=slowdown).plan, engine) == timedelta(seconds=seconds)
+
+
+@pytest.mark.parametrize(("written", "seconds"), [(30, 75), (20, 20)])
+def test_only_the_default_request_timeout_is_scaled(written, seconds):
+    environment = resolve_environment("lab")
+    environment = replace(environment, probes=replace(environment.probes, request_timeout=timedelta(seconds=written)))
+    assert request_timeout(SLOW, environment) == timedelta(seconds=seconds)
 
 
 def test_the_note_names_the_factor_and_only_the_scaled_budgets():
