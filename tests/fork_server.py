@@ -51,9 +51,16 @@ def fork_server():
 
 
 def preload():
-    """Import what the plugins import. pytest must import the plugins themselves, to rewrite their assertions."""
+    """Import what the plugins import, and build the parsers of the facts.
+
+    pytest must import the plugins themselves, to rewrite their assertions.
+    """
     from meshproof.fixtures.plugin import pytest_plugins
     from meshproof.model.catalogue import load_catalogue
+    from meshproof.model.fleet import Fleet
+    from meshproof.model.section import adapter
+    from meshproof.model.suites import suite_modules
+    from meshproof.probes.observers.observer import families
     from tests import nested_runs
 
     nested_runs.preload()
@@ -64,6 +71,9 @@ def preload():
         if name.startswith(("meshproof.fixtures", "xdist", "pytest_timeout")):
             del sys.modules[name]
     load_catalogue(ROOT / "suites")
+    list(suite_modules("test_*.py"))
+    for kind in (Fleet, *(family.kind for family in families().values())):
+        adapter(kind)
     gc.freeze()
 
 

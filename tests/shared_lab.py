@@ -166,8 +166,15 @@ def no_shared_lab(shared_lab):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "changes_lab: the shared lab must recover before the next test starts")
+    config.addinivalue_line("markers", "ends_lab: it is the last test of its directory, and its lab is then stopped")
     config.stash[_SHARED] = SharedLab()
     config.add_cleanup(config.stash[_SHARED].stop)
+
+
+def pytest_collection_modifyitems(items):
+    for item in [each for each in items if each.get_closest_marker("ends_lab")]:
+        last = max(index for index, each in enumerate(items) if each.path.parent == item.path.parent)
+        items.insert(last, items.pop(items.index(item)))
 
 
 def pytest_runtest_makereport(item, call):
@@ -200,7 +207,7 @@ def _release(item):
             item.session._setupstate.teardown_exact(None)
         shared.stop()
         pytest.fail(f"the shared lab is not healthy after this test, and is replaced: {problem}", pytrace=False)
-    if item is next(filter(_uses_lab, reversed(item.session.items))):
+    if item.get_closest_marker("ends_lab") or item is next(filter(_uses_lab, reversed(item.session.items))):
         shared.stop()
 
 

@@ -16,7 +16,7 @@ from tests.lab.drafts import init
 CERTIFICATES = {"ca.pem": "ca.crt", "root.pem": "client.root.crt", "root-key.pem": "client.root.key"}
 
 
-@pytest.mark.changes_lab
+@pytest.mark.ends_lab
 def test_a_lost_region_is_the_root_cause(lab, control, admins, meshproof, tmp_path):
     *others, lost = control.topology.regions
     for source, target in CERTIFICATES.items():
