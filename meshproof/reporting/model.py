@@ -475,10 +475,11 @@ def worst_mark(marks: Iterable[Mark]) -> Mark:
 
 def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
     """Return a verdict's value. A violation that does not fail the gate is an advisory, or inconclusive with a gap."""
+    label: str = verdict.value
     if verdict is not Outcome.VIOLATED:
-        return verdict.value
-    labels = {"undecided": Outcome.INCONCLUSIVE.value, "advisory": ADVISORY}
-    return labels.get(worst_mark(each.mark for each in marks), verdict.value)
+        return label
+    labels: dict[Mark, str] = {"undecided": Outcome.INCONCLUSIVE.value, "advisory": ADVISORY}
+    return labels.get(worst_mark(each.mark for each in marks), label)
 
 
 def label_result(result: str) -> str:

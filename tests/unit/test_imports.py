@@ -4,8 +4,10 @@ Only the files that this process has not imported are examined, so the rest is n
 """
 
 import os
+import re
 import subprocess
 import sys
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -56,6 +58,7 @@ def run_python(*arguments):
     result = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True)
     if result.returncode:
         pytest.fail(result.stdout[-4000:] + result.stderr, pytrace=False)
+    return result.stdout
 
 
 def test_every_module_can_be_imported():
@@ -66,3 +69,10 @@ def test_every_test_can_be_collected_and_has_its_fixtures():
     files = filter(has_tests, files_not_imported())
     # Without any file, pytest would select the suites.
     run_python("-m", "pytest", "--setup-plan", "--quiet", "--assert=plain", "-p", "no:cacheprovider", __file__, *files)
+
+
+def test_the_tests_of_a_lab_run_together():
+    """Otherwise it starts twice. The plugins of the suites see these tests too, and must not reorder them."""
+    output = run_python("-m", "pytest", "--collect-only", "-q", "--assert=plain", "-p", "no:cacheprovider", "tests/lab")
+    labs = [lab for lab, _ in groupby(re.findall(r"^tests/lab/(\w+)", output, re.MULTILINE))]
+    assert len(labs) == len(set(labs)) > 1
