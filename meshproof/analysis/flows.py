@@ -215,12 +215,13 @@ class FlowEvaluator:
     def _closed(self, attempt: FlowAttempt, probe: ObservedFlow) -> _Result:
         if probe.trial.outcome is ProbeOutcome.OPEN:
             return Outcome.VIOLATED, f"open{self._prediction(probe)}", None
-        if missing := self._missing_control(attempt, probe):
+        witnesses = self._witnesses(probe)
+        if missing := self._missing_control(attempt, probe, witnesses):
             return Outcome.INCONCLUSIVE, missing, None
-        witness = self._witnesses(probe)[0]
+        witness = witnesses[0]
         return Outcome.MET, f"closed, and the target answers {_describe(witness.source)}{self._prediction(probe)}", None
 
-    def _missing_control(self, attempt: FlowAttempt, probe: ObservedFlow) -> str:
+    def _missing_control(self, attempt: FlowAttempt, probe: ObservedFlow, witnesses: list[ObservedFlow]) -> str:
         """Return why a failed probe does not show that its flow is closed; "" if it does."""
         outcome = probe.trial.outcome
         own = (each for each in self._trials if each.source == probe.source)
@@ -233,7 +234,7 @@ class FlowEvaluator:
             return "the source reaches nothing else either"
         if probe.trial.protocol == "UDP" and not accepted:
             return "UDP without an answer proves nothing"
-        if not self._witnesses(probe):
+        if not witnesses:
             return "the target is not known to be alive: it answers no other probe"
         if broken := self._broken_path(attempt):
             return broken

@@ -193,9 +193,14 @@ class Budgets(Section):
         is_default = key in self.scaled_defaults or getattr(self, key) == getattr(Budgets, key)
         return key in self.written_defaults or not is_default
 
+    @property
+    def timeout_factor(self) -> float:
+        """The ratio of `convergence` to its default, but at least 1."""
+        return max(1.0, self.convergence / Budgets.convergence)
+
     def extend(self, timeout: timedelta) -> timedelta:
-        """Lengthen a wait for a kubelet or a controller in proportion to `convergence`, if that exceeds its default."""
-        return timeout * max(1.0, self.convergence / Budgets.convergence)
+        """Lengthen a wait for a kubelet or a controller by `timeout_factor`."""
+        return timeout * self.timeout_factor
 
     @property
     def throughput(self) -> int:
