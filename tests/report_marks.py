@@ -48,5 +48,7 @@ def assert_marks_follow_decisions(folder):
     assert all(shown[each] <= decided[each] for each in shown)
     if any((each["question"], each["answer"]) == ("survival", "no") for each in report["answers"]):
         assert not re.search(r'survive a region loss</small><b class="ok">', page)
+    for listed in re.findall(r"<dt>Advisories</dt>.*?</dd>", page, re.DOTALL):
+        assert not decided.keys() & set(re.findall(r'href="#(.*?)"', listed))
     advisories = re.search(r"(\d+) advisor", report["gate"]["coverage"])
     assert page.count('data-verdict="advisory"') == (int(advisories[1]) if advisories else 0)

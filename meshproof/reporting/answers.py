@@ -438,7 +438,7 @@ def _why_undecided(basis: _Basis) -> str:
     if row in basis.violated:  # it also has gaps
         return f"{row.requirement.id} is violated"
     if row.follows_from:
-        return f"fix {row.follows_from[0]} first"
+        return f"depends on {row.follows_from[0]}"
     return f"{row.requirement.id} is inconclusive"
 
 

@@ -15,7 +15,7 @@ from urllib3.util import wait_for_read
 
 from meshproof.kube import multiplex
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import DeadlineExceeded
+from meshproof.kube.errors import DeadlineExceeded, ExecFailed
 from meshproof.probes.runtime.agent_client import MULTIPLEX_COMMAND, AgentCrashed, run_agent
 
 WITHIN = timedelta(seconds=30)
@@ -152,6 +152,19 @@ def test_keepalives_continue_during_a_request(api, cluster, monkeypatch):
         answered.wait(WITHIN.total_seconds())
         stop.set()
         assert (answered.is_set(), watch.result().retries, len(api.execs)) == (True, 0, 1)
+
+
+def test_a_keepalive_that_was_sent_in_part_ends_the_stream(cluster, monkeypatch):
+    def time_out(*_):
+        raise DeadlineExceeded("the peer does not read")
+
+    request(cluster)
+    (stream,) = cluster._streams.values()
+    monkeypatch.setattr(stream._stream, "write", time_out)
+    stream.keep_alive()
+    assert not stream.usable
+    with pytest.raises(ExecFailed, match="only in part"):
+        stream.request(pytest.fail, b"", time.monotonic() + WITHIN.total_seconds(), None)
 
 
 def test_keepalives_start_with_the_first_stream_and_end_with_the_client(cluster, monkeypatch):
