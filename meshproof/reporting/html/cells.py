@@ -45,6 +45,10 @@ class Decisions:
         """Select requirements by id. One that was not tested says nothing about what another has measured."""
         return cls(tuple(row for row in compliance.requirements if row.id in ids and row.verdict in _TESTED))
 
+    def without(self, identifier: str) -> Self:
+        """Return the results of the other requirements."""
+        return type(self)(tuple(row for row in self.rows if row.id != identifier))
+
     @property
     def mark(self) -> Mark:
         """The worst mark of the requirements; neutral if there are none."""

@@ -24,6 +24,9 @@ from meshproof.reporting.model import Mark, worst_mark
 MAX_ROWS = 24
 """Of a node matrix, unless that leaves fewer than two per region."""
 
+WITHIN_CLUSTERS = "NET-POD-006"
+"""Its findings say nothing about the paths between two regions."""
+
 T = TypeVar("T")
 
 
@@ -110,9 +113,15 @@ def _matrix(
     regions: defaultdict[tuple[str, str], list[T]] = defaultdict(list)
     for (source, target), group in groups.items():
         regions[source[0], target[0]] += group
+    between_regions = decisions.without(WITHIN_CLUSTERS)
+
+    def cell(source: str, target: str, group: list[T]) -> Cell:
+        deciding = decisions if source == target else between_regions
+        return deciding.cell(summarize(group), (source, target))
+
     return Matrix(
-        {pair: decisions.cell(summarize(group), pair) for pair, group in regions.items()},
-        {(a, b): decisions.cell(summarize(group), (a[0], b[0])) for (a, b), group in groups.items()},
+        {pair: cell(*pair, group) for pair, group in regions.items()},
+        {(a, b): cell(a[0], b[0], group) for (a, b), group in groups.items()},
         list(dict.fromkeys(rows)),
     )
 

@@ -29,7 +29,7 @@ from meshproof.model.unreachable import REQUIREMENT as NODES
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.html.cells import Cell, Decisions, Observation
-from meshproof.reporting.html.matrices import build_matrices, format_milliseconds
+from meshproof.reporting.html.matrices import WITHIN_CLUSTERS, build_matrices, format_milliseconds
 from meshproof.reporting.html.outages import FAILOVER, OutageRow, longest_rto_s, outage_rows
 from meshproof.reporting.html.policy import access_rows, database_ports
 from meshproof.reporting.html.topology import build_links, down_by_region, place_regions
@@ -56,8 +56,8 @@ EVALUATED_BY = {
     "latency": ("NET-POD-017", "NET-POD-012"),
     "expiry": ("SEC-TLS-012",),
     "mtu": ("NET-MTU-002",),
-    "pods": ("NET-POD-002", "NET-POD-006"),
-    "ipv6": ("NET-POD-002", "NET-POD-006"),
+    "pods": ("NET-POD-002", WITHIN_CLUSTERS),
+    "ipv6": ("NET-POD-002", WITHIN_CLUSTERS),
     "underlay": ("NET-UNDR-006",),
     "peering": ("NET-ROUTE-006",),
     "datastore": ("MESH-CP-002",),

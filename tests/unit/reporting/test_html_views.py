@@ -109,6 +109,12 @@ def test_loss_breaks_a_link_only_between_healthy_agents(healthy, status):
     assert {link.ends: link.mark for link in links} == {(A, B): status, (A, C): "ok", (B, C): "ok"}
 
 
+def test_a_fault_within_a_cluster_marks_no_link():
+    waived, within = entry("neutral", A, B, identifier="NET-POD-002"), entry("failed", A, identifier="NET-POD-006")
+    links = links_of(Decisions((waived, within)), probe_matrix(2, 1))
+    assert {link.ends: link.mark for link in links} == {(A, B): "neutral", (A, C): "ok", (B, C): "ok"}
+
+
 def test_filtered_tcp_port_is_not_an_underlay_failure():
     matrix = probe_matrix(2, 1)
     hosts = replace(matrix, endpoints=tuple(replace(end, on_host=True) for end in matrix.endpoints))
