@@ -162,7 +162,7 @@ def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout
 def _too_few_regions_finding(
     plan: Plan, layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, database: Database
 ) -> Finding:
-    subject, cause = _subject(units, layout.regions), placement_cause(layout, units, min_regions, database.zones)
+    subject, cause = _subject(units, layout.regions), placement_cause(layout, units, min_regions, database)
     if not cause:
         cause = "a node was down when the replicas were placed"
         # That node is in a region without a replica, so a violation there can explain this one.

@@ -67,6 +67,11 @@ def count_planned_nodes(plan: Plan) -> int:
     return sum(database_of(plan).replicas_in(region.name) for region in plan.regions)
 
 
+def lacks_members(plan: Plan, database: Database) -> bool:
+    """Return whether fewer members may be live than are planned."""
+    return sum(node.live is not False for node in database.nodes) < count_planned_nodes(plan)
+
+
 def describe_replicas(plan: Plan) -> str:
     """Return "3 per region", or each region's number if they differ."""
     counts = {region.name: database_of(plan).replicas_in(region.name) for region in plan.regions}

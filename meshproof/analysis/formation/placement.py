@@ -13,7 +13,13 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from meshproof.analysis.formation.members import database_of, has_other_localities, has_primary, region_of_node
+from meshproof.analysis.formation.members import (
+    database_of,
+    has_other_localities,
+    has_primary,
+    lacks_members,
+    region_of_node,
+)
 from meshproof.model.facts import Database, Placement, Replica, SurvivalGoal, ZoneConfiguration
 from meshproof.model.facts.database import count_ranges, quote, split_owner
 from meshproof.model.facts.findings import gap_findings
@@ -29,6 +35,7 @@ PATRONI_REMEDY = "enable synchronous_mode and synchronous_mode_strict in Patroni
 ZONE = "zone"
 """The survival goal that does not cover a region failure."""
 
+_MEMBERSHIP = "DB-FORM-001"
 _NUM_REPLICAS = re.compile(r"\bnum_replicas = (\d+)")
 _CONSTRAINTS = re.compile(r"\bconstraints = '([^']*)'")
 _PER_REPLICA_CONSTRAINT = re.compile(r'"?\+region=[^:,"}]+"?: ?(\d+)')
@@ -55,7 +62,8 @@ class ReplicaLayout:
     def __str__(self) -> str:
         """Format as "voters: 2 in us-east-1, 1 in us-east-2; non-voters in us-west-1"."""
         voters = ", ".join(f"{number} in {region or 'no region'}" for region, number in self.voters) or "none"
-        return f"voters: {voters}" + (f"; non-voters in {format_list(self.non_voting)}" if self.non_voting else "")
+        others = format_list(region or "no region" for region in self.non_voting)
+        return f"voters: {voters}" + (f"; non-voters in {others}" if self.non_voting else "")
 
 
 def replica_layout(placement: Placement) -> ReplicaLayout:
@@ -155,7 +163,7 @@ def _survival(
         reasons = (
             "declared in database.single_region" if declared else "",
             "all databases depend on the system ranges" if unit.system and not has_primary(database) else setting,
-            placement_cause(layout, [unit], MIN_REGIONS, database.zones),
+            placement_cause(layout, [unit], MIN_REGIONS, database),
             f"{pluralize(count_ranges(stable), 'range')} without quorum, "
             f"such as {unit.unit} of {unit.owner} ({layout})",
         )
@@ -206,9 +214,9 @@ def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Seque
     found = Findings()
     if undeclared:
         observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
-        found.violations.append(
-            Finding(subject, "to survive the loss of any region", observed, cause=undeclared[0].why)
-        )
+        symptom_of = _MEMBERSHIP if _may_recover_with_members(plan, database, goal) else ""
+        expected = "to survive the loss of any region"
+        found.violations.append(Finding(subject, expected, observed, cause=undeclared[0].why, symptom_of=symptom_of))
     elif _needs_region_goal(plan, database, goal):
         observed = 'its goal is "zone", so nothing keeps a quorum of its voters outside its primary region'
         found.violations.append(Finding(subject, "a goal that covers the loss of any region", observed))
@@ -219,6 +227,12 @@ def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Seque
             f"{subject} has no survival goal that covers a region; that depends on its current voters"
         )
     return found
+
+
+def _may_recover_with_members(plan: Plan, database: Database, goal: SurvivalGoal) -> bool:
+    """Return whether members are down, and no setting keeps the database from surviving once they are back."""
+    is_configured_to_survive = database.synchronous if has_primary(database) else goal.goal != ZONE
+    return bool(is_configured_to_survive) and lacks_members(plan, database)
 
 
 def _own_units(database: Database, name: str) -> list[Placement]:
@@ -309,13 +323,13 @@ def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
     return f"run `{statements}`{choice}"
 
 
-def placement_cause(
-    layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
-) -> str:
-    """Return the locality or zone configuration that explains a layout, or ""."""
+def placement_cause(layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, database: Database) -> str:
+    """Return the member, locality or zone configuration that explains a layout, or ""."""
     if "" in {*dict(layout.voters), *layout.non_voting}:
-        return "a node's locality has no region tier"
-    targets = (find_restricting_zone(owner, min_regions, zones) for unit in units for owner in unit.owners)
+        dead = {node.name for node in database.nodes if node.live is False}  # `by_actual_region` gives them no region
+        is_on_dead_node = any(replica.node in dead for unit in units for replica in unit.replicas)
+        return "a replica is on a node that is not live" if is_on_dead_node else "a node's locality has no region tier"
+    targets = (find_restricting_zone(owner, min_regions, database.zones) for unit in units for owner in unit.owners)
     return next((f"the zone configuration of {target} allows fewer regions" for target in targets if target), "")
 
 

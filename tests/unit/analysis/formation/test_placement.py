@@ -275,6 +275,30 @@ def test_rejects_zone_goal(plan, database):
     assert "SURVIVE REGION FAILURE" in verdict.remedy
 
 
+def without_region(database, region):
+    return change(database, "nodes", lambda node: replace(node, live=False), lambda node: node.region == region)
+
+
+@pytest.mark.parametrize(("goal", "symptom_of"), [("region", "DB-FORM-001"), ("zone", "")])
+def test_dead_members_explain_a_lack_of_voters_but_not_a_zone_goal(plan, database, goal, symptom_of):
+    verdict = check_zone_goals(plan, without_region(goals(database, goal=goal), C))
+    (finding,) = (each for each in verdict.violations if each.subject == "database meshproof")
+    assert finding.symptom_of == symptom_of
+    assert "a replica is on a node that is not live" in finding.cause
+
+
+@pytest.mark.parametrize(("synchronous", "symptom_of"), [(True, "DB-FORM-001"), (False, "")])
+def test_dead_standbys_explain_the_goal_of_a_synchronous_primary(stand_in, synchronous, symptom_of):
+    plan, database = stand_in
+    alone = change(database, "nodes", lambda node: replace(node, live=False), lambda node: node.role != "primary")
+    (finding,) = check_zone_goals(plan, replace(goals(alone, goal="zone"), synchronous=synchronous)).violations
+    assert finding.symptom_of == symptom_of
+
+
+def test_layout_names_a_replica_without_a_region():
+    assert str(replica_layout(unit(A, others=("",)))) == f"voters: 1 in {A}; non-voters in no region"
+
+
 def test_asynchronous_stand_in_violates_survival_goal(stand_in):
     plan, database = stand_in
     asynchronous = goals(database, goal="zone")
