@@ -192,8 +192,10 @@ def check_zone_goals(plan: Plan, database: Database) -> Verdict:
     if not database.goals and not found.gaps:
         found.gaps.append(Finding("databases", "to be observed", "none is listed"))
     found.gaps += _undecided_ranges(plan, located)
+    recovering = _recovering_databases(plan, database)
     for goal in database.goals:
-        found.add(_check_goal(plan, located, goal, cells[goal.database]))
+        symptom_of = _MEMBERSHIP if goal.database in recovering else ""
+        found.add(_check_goal(plan, located, goal, cells[goal.database], symptom_of))
     return conclude(
         expected="every database that is not in database.single_region tolerates the loss of a region",
         examined=len(database.goals),
@@ -206,7 +208,9 @@ def check_zone_goals(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Sequence[Survival]) -> Findings:
+def _check_goal(
+    plan: Plan, database: Database, goal: SurvivalGoal, cells: Sequence[Survival], symptom_of: str
+) -> Findings:
     subject = f"database {goal.database}"
     lost = [cell for cell in cells if cell.survives is False]
     undeclared = [cell for cell in lost if not cell.declared]
@@ -214,7 +218,6 @@ def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Seque
     found = Findings()
     if undeclared:
         observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
-        symptom_of = _MEMBERSHIP if _may_recover_with_members(plan, database, goal) else ""
         expected = "to survive the loss of any region"
         found.violations.append(Finding(subject, expected, observed, cause=undeclared[0].why, symptom_of=symptom_of))
     elif _needs_region_goal(plan, database, goal):
@@ -229,10 +232,19 @@ def _check_goal(plan: Plan, database: Database, goal: SurvivalGoal, cells: Seque
     return found
 
 
-def _may_recover_with_members(plan: Plan, database: Database, goal: SurvivalGoal) -> bool:
-    """Return whether members are down, and no setting keeps the database from surviving once they are back."""
-    is_configured_to_survive = database.synchronous if has_primary(database) else goal.goal != ZONE
-    return bool(is_configured_to_survive) and lacks_members(plan, database)
+def _recovering_databases(plan: Plan, database: Database) -> set[str]:
+    """Return the databases that may survive the loss of any region again, once the missing members are back."""
+    if not lacks_members(plan, database):
+        return set()
+    if has_primary(database):  # its goal is derived from the standbys that replicate at present
+        return {goal.database for goal in database.goals if database.synchronous}
+    names = {goal.database for goal in database.goals if goal.goal != ZONE}
+    live_regions = {region_of_node(plan, node) for node in database.nodes if node.live is not False}
+    if any(region.name not in live_regions for region in plan.regions):
+        return names  # that region's voters move to the others
+    restored = replace(database, nodes=tuple(replace(node, live=True) for node in database.nodes))
+    misplaced = (cell for cell in survival_table(plan, restored) if cell.survives is False and not cell.declared)
+    return names - {cell.database for cell in misplaced}
 
 
 def _own_units(database: Database, name: str) -> list[Placement]:
@@ -282,6 +294,13 @@ def survival_remedy(plan: Plan, database: Database) -> str | None:
     """
     if len(plan.regions) < MIN_REGIONS:
         return f"use {MIN_REGIONS} regions, or waive this requirement: one of two regions is no quorum"
+    remedy = _configuration_remedy(plan, database)
+    if remedy and lacks_members(plan, database):
+        return f"restore the members that are not live ({_MEMBERSHIP}); only if this still fails then, {remedy}"
+    return remedy
+
+
+def _configuration_remedy(plan: Plan, database: Database) -> str | None:
     if has_primary(database):
         return PATRONI_REMEDY
     names = {goal.database for goal in database.goals if _needs_region_goal(plan, database, goal)}

@@ -285,6 +285,15 @@ def test_dead_members_explain_a_lack_of_voters_but_not_a_zone_goal(plan, databas
     (finding,) = (each for each in verdict.violations if each.subject == "database meshproof")
     assert finding.symptom_of == symptom_of
     assert "a replica is on a node that is not live" in finding.cause
+    assert verdict.remedy.startswith("restore the members that are not live")
+
+
+@pytest.mark.parametrize(("voters", "symptom_of"), [("147", "DB-FORM-001"), ("123", "")])
+def test_a_dead_member_explains_only_what_its_return_would_mend(plan, database, voters, symptom_of):
+    replicas = tuple(Replica(node.name, node.region, voter=True) for node in database.nodes if node.name in voters)
+    placed = replace(database, placement=(Placement("range 99", "meshproof.ledger", replicas),))
+    degraded = change(placed, "nodes", lambda node: replace(node, live=False), lambda node: node.name == "7")
+    assert [each.symptom_of for each in check_zone_goals(plan, degraded).violations] == [symptom_of]
 
 
 @pytest.mark.parametrize(("synchronous", "symptom_of"), [(True, "DB-FORM-001"), (False, "")])
