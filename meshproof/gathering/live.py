@@ -46,7 +46,7 @@ from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet, UnprobedNode
-from meshproof.probes.runtime.replacement import replace_lost_pods
+from meshproof.probes.runtime.replacement import misses_workloads, replace_lost_pods
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
@@ -147,6 +147,8 @@ class LiveSource:
             ready.result()
             clusters = self.clusters(run, fleet)
             clusters.fleet = fleet = resolve_probe_traffic(clusters, self.probe_set(run))
+            if misses_workloads(clusters, self.probe_set(run)):
+                self._replace_probes(run, fleet, redeploy=True)
             self._open_idle_connections(run, fleet, self.probe_set(run))
             return replace(fleet, identities=identities.result())
         finally:

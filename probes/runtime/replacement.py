@@ -17,6 +17,7 @@ from meshproof.polling import poll
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, UnprobedNode
+from meshproof.probes.runtime.workloads import nodes_to_enter
 
 DELETE_TIMEOUT = timedelta(seconds=10)
 
@@ -78,6 +79,20 @@ def intact_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> list[Pro
     """Return those pods of a cluster that need no successor. Raises ProbeError."""
     listed = _list_probe_pods(fleet, probe_set, cluster)
     return [pod for pod in probe_set.pods if pod.region == cluster.region and _is_intact(pod, listed.get(pod.name))]
+
+
+def misses_workloads(clusters: Clusters, probe_set: ProbeSet) -> bool:
+    """Return whether a workload is on a node whose hostNetwork pod may not enter it, which `redeploy` corrects.
+
+    That happens if the workload was scheduled after the probe pods. A cluster that cannot be read does not count.
+    """
+
+    def misses(cluster: Cluster) -> bool:
+        local = (pod for pod in probe_set.on_hosts() if pod.region == cluster.region)
+        unprivileged = {pod.node for pod in local if not pod.may_enter}
+        return not unprivileged.isdisjoint(nodes_to_enter(clusters.fleet, cluster))
+
+    return any(result is True for _region, result in clusters.each_region(misses))
 
 
 def _place(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster, *, redeploy: bool, avoid: Container[str]) -> _Placement:

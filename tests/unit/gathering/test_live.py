@@ -116,6 +116,17 @@ def test_setup_and_teardown_order(run, calls):
     assert calls[5:] == ["remove", "down"]
 
 
+def test_probe_pods_follow_the_workloads_that_started_with_the_environment(run, calls, monkeypatch):
+    scheduled = []
+    monkeypatch.setattr("meshproof.gathering.live.misses_workloads", lambda *_: bool(scheduled))
+    live = source(calls)
+    monkeypatch.setattr(live.provider, "wait_ready", lambda *_: scheduled.append("cockroachdb-0"))
+    monkeypatch.setattr(live, "_replace_probes", replace_probes := Mock())
+    live.open(run, NoProgress())
+    live.close(run)
+    replace_probes.assert_called_once_with(run, FLEET, redeploy=True)
+
+
 def test_a_database_that_was_not_dropped_is_left_behind(run, calls, monkeypatch):
     monkeypatch.setattr("meshproof.gathering.live.open_database", Mock(side_effect=DatabaseError("refused")))
     live = source(calls)

@@ -14,7 +14,7 @@ from meshproof.model.errors import ObservationError
 from meshproof.model.facts.availability import State
 from meshproof.probes.observers.inventory import exclusion_reason
 from meshproof.probes.runtime import deploy
-from meshproof.probes.runtime.replacement import replace_lost_pods
+from meshproof.probes.runtime.replacement import misses_workloads, replace_lost_pods
 from meshproof.scenarios.pod_churn import PodChurn
 
 NAMESPACE = "/api/v1/namespaces/meshproof"
@@ -140,6 +140,21 @@ def test_node_is_probed_again_once_its_pod_has_started(mesh, cluster):
     status |= next(pod["status"] for pod in cluster.items(PODS) if pod["spec"]["nodeName"] == "east-1")
     after = replace_lost_pods(mesh, probe_set, redeploy=True)
     assert ({pod.node for pod in after.pods}, after.unprobed) == ({"east-1", "east-2"}, ())
+
+
+def test_a_workload_that_is_scheduled_after_the_probe_pods_is_entered(mesh, monkeypatch):
+    workload_nodes = Mock(return_value=set())
+    monkeypatch.setattr(deploy, "nodes_to_enter", workload_nodes)
+    monkeypatch.setattr("meshproof.probes.runtime.replacement.nodes_to_enter", workload_nodes)
+    before = deploy.deploy(mesh)
+    assert not misses_workloads(mesh, before)
+    workload_nodes.return_value = {"east-2", "a node without probe pods"}
+    assert misses_workloads(mesh, before)
+    after = replace_lost_pods(mesh, before, redeploy=True)
+    assert set(after.pods) - set(before.pods) == {after.entering("us-east-1", "east-2")}
+    assert not misses_workloads(mesh, after)
+    workload_nodes.side_effect = ProbeError("connection refused")
+    assert not misses_workloads(mesh, before)
 
 
 def test_pods_that_fit_nowhere_are_no_fault_of_the_nodes(mesh, cluster):
