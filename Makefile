@@ -134,7 +134,8 @@ schema: ## Regenerate the JSON schemas of the environment file and compliance.js
 verdicts: ## Store the present verdicts in tests/recordings/verdicts and tests/snapshots
 	@.ci/setup.sh --dev
 	@UPDATE_VERDICTS=1 $(PYTEST) -q tests/fixtures/test_recordings.py tests/unit/cli/test_demo.py tests/unit/analysis/test_gap_table.py \
-		tests/unit/analysis/test_suites_cover_catalogue.py $$(find tests/snapshots -name '*.txt' | sed 's|snapshots/||; s|txt$$|py|' | sort)
+		tests/unit/analysis/test_suites_cover_catalogue.py tests/unit/probes/database/cockroachdb/test_state.py \
+		$$(find tests/snapshots -name '*.txt' | sed 's|snapshots/||; s|txt$$|py|' | sort)
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
 	@test -x .venv/bin/uv || .ci/setup.sh --dev

@@ -92,6 +92,15 @@ class FactCache:
                 gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
             return self._loaded[family]
 
+    def read_again(self, family: str) -> Any:
+        """Observe a family anew, and leave the run's own facts as they are. Raises RequirementInconclusive."""
+        try:
+            with timed(f"read {family} facts again"):
+                return self._source.observe_again(family, self._run, self._fleet)
+        except Exception as error:
+            context = f"cannot gather {family} facts"
+            raise as_inconclusive(error, component=f"the {family} observer", context=context) from error
+
     def _load(self, family: str) -> object:
         read = read_facts if self._source.live else read_recorded  # in a live run, an invalid file is a bug
         try:

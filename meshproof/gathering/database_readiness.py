@@ -1,34 +1,36 @@
-"""Decide, once per run, whether the database is degraded. A start, a restart or a rollout is waited out first."""
+"""Decide, before the first observation, whether the database is degraded. A start or a restart is waited out."""
 
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from datetime import datetime, timedelta
-from functools import cache
+from functools import cache, partial
 from itertools import product
+from operator import attrgetter
 from typing import NamedTuple
 
 from filelock import FileLock
 
 from meshproof.analysis.diagnosis.partition import NodePaths
 from meshproof.analysis.formation.members import database_of
+from meshproof.analysis.service.state import DatabaseState
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.database import list_database_pods
 from meshproof.kube.errors import ProbeError
-from meshproof.kube.objects import is_ready
 from meshproof.kube.pod_status import pod_problem
 from meshproof.logs import ignore_errors, log
-from meshproof.model.database_condition import HEALTHY, DatabaseCondition, Endpoint
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition, Endpoint, PodListing
+from meshproof.model.facts import Database
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.fleet import Capability
-from meshproof.model.subjects import PodRef
 from meshproof.polling import poll
 from meshproof.probes.database import factory
 from meshproof.probes.database.endpoints import find_silent
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.observers.database_pods import list_members
+from meshproof.probes.observers.formation.database import query_database
+from meshproof.probes.observers.formation.workloads import read_pods_with_objects
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.files import write_text
@@ -95,6 +97,12 @@ def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, dead_paths: Callab
     return _condition_of(lost_since) if lost_since and not condition.degraded else condition
 
 
+def read_status(clusters: Clusters, probe_set: ProbeSet) -> Database:
+    """Return the database's present status, without a write. Raises as `query_database`."""
+    find_silent_endpoints = partial(_find_silent, clusters, probe_set)
+    return query_database(clusters, probe_set, lambda database: database.read_status(), find_silent_endpoints)
+
+
 class _Absence(NamedTuple):
     """Why a member does not serve. `is_lasting` rules out a restart, and `is_down` the network as the cause."""
 
@@ -130,10 +138,11 @@ def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is
     """Ask Kubernetes first, since a request to a member that does not serve can only time out."""
 
     def read_status() -> str:
-        for absence in _find_absences(clusters, probe_set):
+        absences = _find_absences(clusters, probe_set)
+        for absence in absences:
             if absence.is_lasting or not _may_be_new(clusters):  # only the database shows the progress of its start
                 return absence.text
-        return database.unhealthy_reason()
+        return database.unhealthy_reason() or next((absence.text for absence in absences), "")
 
     def is_futile() -> bool:
         is_lasting = any(each.is_lasting for each in _find_absences(clusters, probe_set))
@@ -169,21 +178,26 @@ def _find_absences(clusters: Clusters, probe_set: ProbeSet) -> list[_Absence]:
 
 
 def _absent_pods(clusters: Clusters, cluster: Cluster) -> Iterator[_Absence]:
-    plan, region = database_of(clusters.fleet.plan), cluster.region
-    pods, planned = list_database_pods(cluster, plan), plan.replicas_in(region)
-    if sum(map(is_ready, pods)) >= planned:
-        return
+    """Yield what the assessment finds in a region's pods. Their objects show whether that can be a restart."""
+    plan, region = clusters.fleet.plan, cluster.region
+    listed = read_pods_with_objects(cluster, database_of(plan))
+    pods = {f"{region}/{pod.name}": (pod, item) for pod, item in listed}
+    state = DatabaseState(plan, None, PodListing(tuple(pod for pod, _ in listed), (region,)))
     is_established = not _may_be_new(clusters)
-    if len(pods) < planned:
-        yield _Absence(f"{region} has {len(pods)} of {planned} database pods", is_lasting=is_established)
-    unready_nodes = {node["metadata"]["name"] for node in cluster.items("/api/v1/nodes") if not is_ready(node)}
-    for pod in pods:
-        name = PodRef(region, pod["metadata"]["name"])
-        if pod["spec"].get("nodeName") in unready_nodes:
-            yield _Absence(f"the node of {name} is not Ready")
-        elif problem := pod_problem(pod):
+    for member in filter(attrgetter("reason"), state.members):
+        if member.name not in pods:
+            yield _Absence(state.fault, is_lasting=is_established)
+            continue
+        pod, item = pods[member.name]
+        if pod.node_state:
+            yield _Absence(f"{member.name} is {member.reason}")
+        elif problem := pod_problem(item):
             is_lasting = is_established and not _may_be_restart(problem, clusters.created)
-            yield _Absence(f"{name} {problem.state.value}", is_lasting, not problem.state.may_follow_from_network)
+            yield _Absence(
+                f"{member.name} {problem.state.value}", is_lasting, not problem.state.may_follow_from_network
+            )
+        else:  # it is still Ready, so that it has only just begun to stop
+            yield _Absence(f"{member.name} is {member.reason}", is_lasting=False)
 
 
 def _may_be_restart(problem: Problem, run_start: datetime) -> bool:

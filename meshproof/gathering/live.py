@@ -5,9 +5,11 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, suppress
+from copy import copy
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
+from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
@@ -18,6 +20,7 @@ from meshproof.gathering.leftovers import DROP_ATTEMPTS, drop_leftover_databases
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.gathering.on_demand import journal_probes
 from meshproof.gathering.probe_denial import ProbeDenial, describe_denial
+from meshproof.gathering.repetition import MAX_REPETITIONS
 from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.stop_condition import sample_first_pods
 from meshproof.gathering.unreachable import ClusterWatch, find_unreachable, responds
@@ -108,6 +111,7 @@ class LiveSource:
         self._monitor: ChangeMonitor | None = None
         self._measurements: dict[str, MeasurementCache] = {}
         self._dead_paths: NodePaths | None = None
+        self._readings = count(MAX_REPETITIONS + 1)
 
     @cached_property
     def provider(self) -> Provider:
@@ -298,6 +302,15 @@ class LiveSource:
             return observe(family, clusters, probe_set)
         finally:
             self._flush_changes()  # a check must not find the facts before the changes
+
+    def observe_again(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Gather the present state of one family; of the database, only its status."""
+        clusters, probe_set = self.clusters(run, fleet), self.intact_probe_set(run, fleet)
+        if family == "database":
+            return database_readiness.read_status(clusters, probe_set)
+        clusters = copy(clusters)
+        clusters.repetition = next(self._readings)  # the names of temporary objects contain it
+        return observe(family, clusters, probe_set)
 
     def _known_dead_paths(self, run: Run) -> NodePaths:
         """Call it after `reachability` is gathered."""

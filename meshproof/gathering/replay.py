@@ -124,6 +124,10 @@ class Recording:
             return families()[family].kind()
         raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts", GapReason.UNRECORDED)
 
+    def observe_again(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Raise RequirementInconclusive: a recording has no present state."""
+        raise RequirementInconclusive(f"a replay cannot observe the {family} facts again", GapReason.UNRECORDED)
+
 
 def record(run: Run, fleet: Fleet, folder: Path) -> None:
     """Save the facts of a run for ``--replay``, compressed, without cluster and database access details."""

@@ -52,3 +52,6 @@ class Source(Protocol):
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
         """Gather one fact family, bypassing the cache."""
+
+    def observe_again(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Like `observe`, but keep no earlier measurement, wait for nothing, and write nothing to the database."""

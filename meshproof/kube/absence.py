@@ -16,6 +16,7 @@ from meshproof.kube.pod_status import pod_problem
 from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import NODES, PODS
 from meshproof.logs import ignore_errors
+from meshproof.model.availability import State
 from meshproof.model.facts import Node
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import Plan
@@ -109,6 +110,22 @@ class ObservedCluster(Cluster):
         problem = pod_problem(found)
         if problem and not problem.state.is_transitional:  # the view may be a moment behind a pod that starts
             raise NotRunning(f"{self.region}/{pod} {problem}")
+
+
+def down_nodes(cluster: Cluster, pods: Iterable[KubeObject]) -> dict[str, State]:
+    """Return the state of each node of these pods that is down or was deleted; none if the nodes cannot be listed.
+
+    The node controller marks a node's pods unready only if the node goes straight from Ready to Unknown. After
+    Ready=False and then silence they stay Ready (seen with kube-controller-manager 1.34.3).
+    """
+    hosts = set(filter(None, map(_node_of, pods)))
+    silent = cluster.silent_nodes if isinstance(cluster, ObservedCluster) else ()
+    with ignore_errors(f"listing the nodes of {cluster.region}", ApiError):
+        unready = hosts - _ready_names(cluster.items(NODES)) if hosts else set()
+        return dict.fromkeys(hosts.intersection(silent), State.KUBELET_SILENT) | dict.fromkeys(
+            unready, State.NODE_NOT_READY
+        )
+    return {}
 
 
 def list_unfiltered(cluster: Cluster, path: str) -> list[KubeObject]:

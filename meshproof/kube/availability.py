@@ -9,7 +9,7 @@ from enum import Enum, auto
 from functools import cache, partial
 
 from meshproof.analysis.scope import mesh_namespaces
-from meshproof.kube.absence import list_unfiltered
+from meshproof.kube.absence import down_nodes, list_unfiltered
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of, list_stateful_sets, select_database_pods
 from meshproof.kube.errors import ApiError
@@ -89,7 +89,11 @@ def _of_workloads(
 
 
 def _unready_pods(cluster: Cluster, pods: Sequence[KubeObject]) -> Iterator[Down]:
-    unready = [pod for pod in pods if not is_ready(pod)]
+    """A pod on a node that is not Ready is among them, whatever its own status says."""
+    down = down_nodes(cluster, pods)
+    unready = [
+        pod for pod in pods if not is_ready(pod) or down.get(pod["spec"].get("nodeName")) is State.NODE_NOT_READY
+    ]
     if not unready:
         return
     nodes = {node["metadata"]["name"]: node_problem(node) for node in list_unfiltered(cluster, NODES)}

@@ -1,8 +1,9 @@
-"""The one decision of a run on what it may ask of the database (docs/reference/service.md)."""
+"""What a run may ask of the database, and the readings that decide it (docs/reference/service.md)."""
 
 from dataclasses import dataclass
 
-from meshproof.model.facts import Gap
+from meshproof.model.facts import Database, DatabasePod, Gap
+from meshproof.model.unreachable import UnreachableCluster
 from meshproof.model.verdict import GapReason
 
 Endpoint = tuple[str, str, int]
@@ -32,3 +33,31 @@ class DatabaseCondition:
 
 
 HEALTHY = DatabaseCondition()
+
+
+@dataclass(frozen=True)
+class PodListing:
+    """What Kubernetes shows of the database. The default is nothing.
+
+    Attributes:
+        regions: those whose pods were listed, so that a pod which is not in `pods` does not exist.
+        unreachable: the clusters that the run has given up on.
+    """
+
+    pods: tuple[DatabasePod, ...] = ()
+    regions: tuple[str, ...] = ()
+    unreachable: tuple[UnreachableCluster, ...] = ()
+
+
+@dataclass(frozen=True)
+class DatabaseReading:
+    """The database and its pods at one time.
+
+    Attributes:
+        database: None if it was not queried, or if there is a `failure`.
+        failure: why its present state is unknown, as a clause: "it could not be read again: ...".
+    """
+
+    database: Database | None = None
+    listing: PodListing = PodListing()
+    failure: str = ""

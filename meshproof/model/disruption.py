@@ -7,7 +7,7 @@ and a run refuses any change that differs from it.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from meshproof.model.fleet import Capability
+from meshproof.model.fleet import Capability, OutageMode
 from meshproof.model.plan import Cni, Plan
 
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
@@ -76,8 +76,12 @@ DATABASE_CAN_REJOIN = (
 )
 """The `requires` of regional outages, and of the deletion of a database pod."""
 
-SURVIVORS_ARE_CONNECTED = ("NET-ROUTE-006", "NET-ROUTE-007")
+CLUSTERS_ARE_PEERED = "NET-ROUTE-006"
+SURVIVORS_ARE_CONNECTED = (CLUSTERS_ARE_PEERED, "NET-ROUTE-007")
 """Before an outage, traffic does not show whether its routes come from the region that will be lost."""
+
+TRANSIT_MODES = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY, OutageMode.POWER, OutageMode.ROUTING})
+"""The outages that also withdraw the BGP routes which their region passes on between the others."""
 
 POLICY_ALLOWS_CONNECTIONS = ("NET-POL-005", "NET-POL-009", "NET-POL-012", "NET-FLOW-001")
 """An outage ends the open connections that hide a denial. These need not be met, which can take root on the nodes."""

@@ -7,7 +7,6 @@ from typing import Self
 from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
-from meshproof.analysis.service.state import DatabaseState
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import FILE, Question
 from meshproof.model.facts import Enforcement, Inventory, Mtu, ProbeProtocol, ProbeScope, ReachabilityMatrix
@@ -18,6 +17,7 @@ from meshproof.model.plan import DATABASE, Cni, Plan
 from meshproof.model.subjects import Place
 from meshproof.model.verdict import Finding, Outcome, Status
 from meshproof.reporting.aggregation import RequirementResult, RunResults
+from meshproof.reporting.database_state import PresentState
 from meshproof.reporting.model import Answer, AnswerEntry, OutageEntry, count_advisories
 from meshproof.reporting.places import (
     RegionPair,
@@ -90,7 +90,7 @@ def answer_questions(
     stand_ins: Collection[str] = (),
     outages: Sequence[OutageEntry] = (),
     measured: Measured | None = None,
-    database: DatabaseState | None = None,
+    database: PresentState | None = None,
     file: str = FILE,
     whole_run: str = f"meshproof run {FILE}",
 ) -> tuple[AnswerEntry, ...]:
@@ -110,15 +110,19 @@ def answer_questions(
     """
     measured = measured or Measured()
     evidence = {} if access is None else _describe_evidence(results, plan, access, measured)
-    if database and not (database.degraded or _is_incident(results)):
+    if database and not _is_incident(results, database, after_outages=bool(outages), has_failed=bool(blocking)):
         database = None
     run = _Run(results, plan, evidence, stand_ins, outages, measured, database, file, whole_run)
     return tuple(_answer(_Basis.of(question, results, blocking), run) for question in results.questions)
 
 
-def _is_incident(results: RunResults) -> bool:
+def _is_incident(results: RunResults, database: PresentState, *, after_outages: bool, has_failed: bool) -> bool:
+    """After outages, their results are the answer, unless the run fails and leaves the database degraded."""
+    if after_outages:
+        return has_failed and database.is_degraded
     failing = {row.requirement.id for row in results.rows if Status.FAILS in row.statuses}
-    return BETWEEN_CLUSTERS in failing or bool(_down_places(results.rows))
+    was_degraded = any(row.withheld for row in results.rows)
+    return database.is_degraded or was_degraded or BETWEEN_CLUSTERS in failing or bool(_down_places(results.rows))
 
 
 def _uncovered_nodes(results: RunResults) -> list[Place]:
@@ -141,7 +145,7 @@ class _Run:
     stand_ins: Collection[str]
     outages: Sequence[OutageEntry]
     measured: Measured
-    database: DatabaseState | None
+    database: PresentState | None
     file: str
     whole_run: str
 
@@ -261,7 +265,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     source = basis.stated or next(iter(basis.undecided), None)
     answer, sentence = basis.answer, _sentence(basis, run)
     notes = list(_notes(basis, run))
-    if run.database and basis.question.name == SURVIVAL and basis.essential and not run.outages:
+    if run.database and basis.question.name == SURVIVAL and basis.essential:
         answer, sentence = _answer_in_incident(basis, run.database, sentence)
         notes = ["waived" if basis.waived else "", _stand_in_note(basis.question, run.stand_ins)]
     return AnswerEntry(
@@ -276,14 +280,16 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
     )
 
 
-def _answer_in_incident(basis: _Basis, database: DatabaseState, sentence: str) -> tuple[Answer, str]:
+def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) -> tuple[Answer, str]:
     """Say whether the database works now. That its replicas are well placed does not show that."""
-    is_refuted_otherwise = basis.refuting and (database.tolerates_loss or not database.next_loss)
-    outlook = sentence[0].lower() + sentence[1:] if is_refuted_otherwise else database.next_loss
-    text = "; ".join(filter(None, (database.summary, outlook, database.canaries)))
-    if basis.refuting or (basis.violated and database.has_quorum is False):
+    state = database.state
+    clauses = [database.summary, database.next_loss, database.canaries, database.time]
+    if basis.refuting and not state.fault and not state.losses:  # the violation says best what a loss would do
+        clauses[1] = sentence[0].lower() + sentence[1:]
+    text = "; ".join(filter(None, clauses))
+    if basis.refuting or state.quorum.holds is False:
         return Answer.NO, text
-    return (Answer.PARTLY if database.has_quorum else basis.answer), text
+    return (Answer.PARTLY if state.quorum.holds or basis.answer is Answer.YES else basis.answer), text
 
 
 def _declared_ports(plan: Plan) -> str:

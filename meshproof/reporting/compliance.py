@@ -16,7 +16,6 @@ from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.analysis.firewall_rules import MAX_RULES, tunnel_traffic
-from meshproof.analysis.service.state import DatabaseState, database_state, state_of_pods
 from meshproof.analysis.trace import places_of
 from meshproof.kube.redaction import MASK, redact
 from meshproof.logs import ignore_errors
@@ -37,7 +36,6 @@ from meshproof.model.facts import (
     Policies,
     ReachabilityMatrix,
     Routing,
-    Workloads,
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
@@ -50,6 +48,7 @@ from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
 from meshproof.reporting.confirm import confirm_command, correction_script, list_pods_command, show_setting_command
+from meshproof.reporting.database_state import PresentState
 from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import FactReader, read_optional
 from meshproof.reporting.model import (
@@ -97,6 +96,7 @@ class Report:
         stopped: why the run was stopped to protect the database, or "".
         file: the environment file, as the command line names it.
         whole_run: the command that repeats the run without filters.
+        database: its state at the end; None if the run has not looked at it.
     """
 
     run: Run
@@ -112,6 +112,7 @@ class Report:
     stopped: str = ""
     file: str = FILE
     whole_run: str = f"meshproof run {FILE}"
+    database: PresentState | None = None
 
     def family(self, name: str, default: F) -> F:
         """Return a family of facts, or the default if it is missing or unreadable."""
@@ -250,17 +251,10 @@ def _answers(report: Report, fleet: Fleet, outages: Sequence[OutageEntry]) -> tu
         stand_ins=dict(fleet.stand_ins),
         outages=outages,
         measured=measured,
-        database=_database_state(report, fleet),
+        database=report.database,
         file=report.file,
         whole_run=report.whole_run,
     )
-
-
-def _database_state(report: Report, fleet: Fleet) -> DatabaseState | None:
-    database, workloads = report.family("database", Database("")), report.family("workloads", Workloads())
-    if database.engine:
-        return database_state(fleet.plan, database)
-    return state_of_pods(fleet.plan, workloads) if workloads.pods or workloads.stateful_sets else None
 
 
 def _original_run(manifest: Manifest | None) -> dict[str, str | None]:

@@ -137,7 +137,9 @@ def _shorten(answer: AnswerEntry, *, passed: bool) -> AnswerEntry:
 
 
 def _cut_to_one_row(answer: AnswerEntry) -> AnswerEntry:
-    """The last resort, if the causes and their remedy would not fit otherwise."""
+    """The last resort, if the causes and their remedy would not fit otherwise. The quorum's caveats are never cut."""
+    if answer.question == SURVIVAL:
+        return answer
     figure = textwrap.shorten(answer.figure, _SENTENCE_COLUMNS, placeholder=" ...", break_on_hyphens=False)
     return answer.model_copy(update={"figure": figure})
 

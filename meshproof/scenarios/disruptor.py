@@ -55,7 +55,7 @@ class Disruptor:
         declared = self.declared
         if declared and (declared.affects_database or declared.consent is Capability.CNI_DISRUPTION):
             with suppress(OutageError):  # `applied` reports the refusal
-                self.guard.require_permission()
+                self.guard.require_no_refusal()
                 self.restarts.wait_for_catch_up(self.guard.fleet.plan, (), report)
 
     @contextmanager

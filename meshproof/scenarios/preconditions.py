@@ -6,14 +6,17 @@ Each `require_` function returns what it has established, and raises if that is 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
-from meshproof.analysis.formation.members import count_planned_nodes, database_of
+from meshproof.analysis.formation.members import count_planned_nodes
 from meshproof.analysis.service.headroom import require_headroom
 from meshproof.analysis.service.health import describe_failure
+from meshproof.analysis.service.state import DatabaseState
 from meshproof.analysis.survival.impact import describe_impact, predict_impact, refusal_remedy
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import log
 from meshproof.model.catalogue import Catalogue
+from meshproof.model.database_condition import PodListing
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import DatabasePod, Impact, NodeLoad
 from meshproof.model.fleet import OutageMode
@@ -43,19 +46,20 @@ def survival_requirements(catalogue: Catalogue) -> frozenset[str]:
     return frozenset(each.id for each in causes) - PLACEMENT
 
 
-def unready_reason(plan: Plan, pods: Sequence[DatabasePod]) -> str:
-    """Return "" if every region has its planned database pods, and all are Ready and staying; otherwise the reason."""
-    for pod in pods:
-        if pod.terminating or not pod.ready:
-            return f"pod {pod.region}/{pod.name} is {'terminating' if pod.terminating else 'not Ready'}"
-        if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash
-            return f"the database container of pod {pod.region}/{pod.name} is not known to run"
-    for region in plan.regions:
-        actual = sum(pod.region == region.name for pod in pods)
-        planned = database_of(plan).replicas_in(region.name)
-        if actual < planned:
-            return f"{region.name} has {actual} of {planned} database pods"
-    return ""
+def health_problem(plan: Plan, database: DatabaseAdapter | None, list_pods: Callable[[], Sequence[DatabasePod]]) -> str:
+    """Return the `DatabaseState.problem` of the database, given a login, and then of its pods. "" means healthy.
+
+    Raises:
+        PreconditionError: a reading is malformed.
+    """
+    try:
+        with reading("the database's health"):
+            if problem := database.unhealthy_reason() if database else "":
+                return problem
+            listing = PodListing(tuple(list_pods()), tuple(region.name for region in plan.regions))
+            return DatabaseState(plan, None, listing).problem
+    except ProbeError as error:
+        return str(error)
 
 
 def failing_canary(plan: Plan, database: DatabaseAdapter) -> str:
@@ -77,9 +81,7 @@ def require_healthy(
 
     def problem() -> str:
         try:
-            with reading("the database's health"):
-                status = database.unhealthy_reason() if database else ""
-                return status or unready_reason(plan, list_pods()) or client_problem()
+            return health_problem(plan, database, list_pods) or client_problem()
         except ProbeError as error:
             return str(error)
 
@@ -91,6 +93,17 @@ def require_healthy(
         )
     state = ", their nodes are live, and all data is fully replicated and has a leader" if database else ""
     return Established("Health", f"all {count_planned_nodes(plan)} database pods are Ready{state}")
+
+
+def require_writable(
+    plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]], within: timedelta
+) -> None:
+    """Wait until it is healthy and the canaries succeed, before a workload's first write. Raises PreconditionError."""
+    try:
+        require_healthy(plan, database, list_pods, within, partial(failing_canary, plan, database))
+    except PreconditionError as error:
+        what = "nothing was written, and no fault was injected: the database is not healthy"
+        raise PreconditionError(what, observed=error.observed, remedy="find the cause with `meshproof run`") from error
 
 
 def read_load(database: DatabaseAdapter) -> Sequence[NodeLoad]:

@@ -7,12 +7,15 @@ from typing import Self
 from meshproof.model.catalogue import Catalogue, Requirement
 from meshproof.model.decision import decide_outcome
 from meshproof.model.disruption import (
+    CLUSTERS_ARE_PEERED,
     DATABASE_CAN_REJOIN,
     POLICY_ALLOWS_CONNECTIONS,
     SURVIVORS_ARE_CONNECTED,
+    TRANSIT_MODES,
     Disruption,
 )
-from meshproof.model.fleet import Fleet
+from meshproof.model.fleet import Fleet, OutageMode
+from meshproof.model.plan import Cni, Plan
 from meshproof.model.verdict import Status, Verdict
 from meshproof.scenarios.preconditions import survival_requirements
 from meshproof.storage.safety import Unmet
@@ -38,6 +41,12 @@ class Prerequisites:
         """Return those of a regional outage."""
         return cls._of_database(catalogue, frozenset(DATABASE_CAN_REJOIN), SURVIVORS_ARE_CONNECTED)
 
+    def for_mode(self, plan: Plan, mode: OutageMode) -> Self:
+        """Also require the BGP sessions between the clusters to be known, if such an outage takes away transit."""
+        if plan.cni is Cni.CALICO_BGP and mode in TRANSIT_MODES:
+            return replace(self, required=self.required | {CLUSTERS_ARE_PEERED})
+        return self
+
     @classmethod
     def of(cls, catalogue: Catalogue, disruption: Disruption | None) -> Self:
         """Return those of the disruption that a check declares, if it declares one."""
@@ -60,11 +69,13 @@ class Prerequisites:
             self, required=self.required.difference(exempt, idle), evaluated=self.evaluated.difference(exempt)
         )
 
+    def refusing(self, findings: Iterable[Unmet]) -> list[Unmet]:
+        """Return the findings that refuse the disruption, worst first."""
+        return sorted(filter(self._refuses, findings), key=lambda finding: (-finding.status.rank, finding.requirement))
+
     def refusals(self, findings: Iterable[Unmet]) -> Iterator[str]:
-        """Yield a reason and a way forward for each finding that refuses the disruption, worst first."""
-        for finding in sorted(findings, key=lambda each: (-each.status.rank, each.requirement)):
-            if self._refuses(finding):
-                yield _describe(finding, self.catalogue.get(finding.requirement))
+        """Yield a reason and a way forward for each of the `refusing` findings."""
+        return (_describe(finding, self.catalogue.get(finding.requirement)) for finding in self.refusing(findings))
 
     def _refuses(self, finding: Unmet) -> bool:
         if finding.status.is_gap:  # before a disruption, unknown is unsafe

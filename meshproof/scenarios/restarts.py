@@ -85,9 +85,13 @@ class RestartHistory:
         return cls(run.folder / ".restarts.json" if run else None, own_environment=fleet.provider != "attach")
 
     def require_uptime(
-        self, plan: Plan, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str]
+        self, plan: Plan, pods: Sequence[DatabasePod], mode: OutageMode, regions: Sequence[str], at: float | None = None
     ) -> Established:
-        """Establish that nobody else has lately restarted a pod that must survive. Raises PreconditionError."""
+        """Establish that nobody else has restarted a pod that must survive shortly before `at` (Unix time), or now.
+
+        Raises:
+            PreconditionError: a pod has run for less than `MIN_UPTIME`, or its start time is unknown.
+        """
         if mode in HITLESS_MODES:
             return Established("Uptime", "does not matter, because the outage stops no database pod")
         self._store(self._load().with_successors(pods))
@@ -95,7 +99,7 @@ class RestartHistory:
         minimum = MIN_UPTIME[database_of(plan).engine].total_seconds()
         for pod in sorted(pods, key=_start, reverse=True):
             if pod not in targets and _container(pod) not in self._own.containers:
-                _require_uptime(pod, minimum)
+                _require_uptime(pod, minimum, at or time.time())
         return Established("Uptime", f"no surviving pod was restarted in the last {minimum:g} s, unless by meshproof")
 
     def record(self, stopped: Sequence[DatabasePod]) -> None:
@@ -164,9 +168,9 @@ def _start(pod: DatabasePod) -> str:
     return str(pod.started)  # in UTC, so that the text sorts by time
 
 
-def _require_uptime(pod: DatabasePod, minimum: float) -> None:
+def _require_uptime(pod: DatabasePod, minimum: float, at: float) -> None:
     with reading(f"the start time of pod {pod.region}/{pod.name}"):
-        uptime = time.time() - datetime.fromisoformat(pod.started).timestamp()
+        uptime = at - datetime.fromisoformat(pod.started).timestamp()
     if uptime < minimum:
         raise PreconditionError(
             "no fault was injected: a rolling restart may be in progress",

@@ -36,6 +36,11 @@ def facts_file(folder: Path, name: str) -> Path:
     return compressed if name.startswith(_COMPRESSED) or compressed.exists() else folder / f"{name}.json"
 
 
+def was_attempted(folder: Path, family: str) -> bool:
+    """Return whether a family was gathered, or its observer has failed."""
+    return facts_file(folder, family).exists() or (folder / f"{family}.failed").exists()
+
+
 def lock_path(folder: Path, family: str) -> Path:
     """Return the file that is locked while a family is pending or being gathered."""
     return folder / f".{family}.lock"

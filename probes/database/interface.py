@@ -4,13 +4,13 @@ An adapter converts its engine's SQL and HTTP responses to facts. A region's ses
 they are subject to that region's network, unless `database.access.addresses` applies.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
 from meshproof.analysis.formation.refusals import with_sqlstate
-from meshproof.model.database_condition import HEALTHY, DatabaseCondition
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition, PodListing
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, NodeLoad, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
@@ -28,6 +28,9 @@ LOGIN_TIMEOUT = timedelta(seconds=20)
 
 A login takes about ten round trips through the tunnel, which took from 0.9 to 4.3 s on a runner with two busy cores.
 """
+
+QUERY_CANCELED = "57014"
+"""The SQLSTATE of a statement timeout."""
 
 HOST_SHARE = 0.25
 """A canary's login waits for one host for this share of its timeout, or for the engine's minimum if that is longer."""
@@ -102,11 +105,17 @@ class DatabaseAdapter(Protocol):
     def limits(self) -> EngineTimings:
         """The engine's expected timings."""
 
-    def observe(self, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
-        """Collect the fact family "database"; from a degraded database only by reading.
+    def observe(
+        self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
+    ) -> DatabaseFacts:
+        """Collect the fact family "database": its status and then, unless it is degraded, the results of writes.
 
+        It is degraded if the run's earlier `condition` says so, or that status and the result of `list_pods` do.
         Failed queries become gaps; unlisted pods raise ProbeError.
         """
+
+    def read_status(self) -> DatabaseFacts:
+        """Like `observe`, but write nothing, and wait for no symptom to pass."""
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> DatabaseSession:
         """Open a session for consistent reads and writes from a region; with `local`, to any node of that region.
@@ -146,10 +155,10 @@ class DatabaseAdapter(Protocol):
         """Drop a temporary database that another adapter of this run created. Idempotent. Raises DatabaseError."""
 
     def unhealthy_reason(self) -> str:
-        """Return "" if all nodes are live and connected, and all data is replicated and served; else the reason."""
+        """Read what is needed for `DatabaseState.problem`, and return that. It does not look at the pods."""
 
     def is_degraded(self) -> bool:
-        """Return whether its status shows a fault now, as opposed to being healthy or unreadable."""
+        """Return whether such a reading has a `DatabaseState.fault`, as opposed to being healthy or refused."""
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return the load of each live node, if the engine spreads its load. Raises DatabaseError if one is unknown."""
@@ -170,9 +179,10 @@ class DatabaseAdapter(Protocol):
 class DatabaseError(MeshproofError):
     """A request other than a workload operation failed. `code` is the SQLSTATE, which the text repeats, or ""."""
 
-    def __init__(self, message: str, code: str = "") -> None:
+    def __init__(self, message: str, code: str = "", *, timed_out: bool = False) -> None:
         super().__init__(with_sqlstate(message, code))
         self.code = code
+        self.timed_out = timed_out or code == QUERY_CANCELED
 
 
 class SessionError(DatabaseError):

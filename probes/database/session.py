@@ -110,7 +110,7 @@ def open_connection(
             pgconn = waiting.wait_conn(connecting, interval=INTERRUPT_INTERVAL_S, timeout=max(0.0, deadline - started))
     except psycopg.Error as error:
         if time.monotonic() >= deadline:
-            raise SessionError(f"{host}: no connection within {deadline - started:.1f} s") from error
+            raise SessionError(f"{host}: no connection within {deadline - started:.1f} s", timed_out=True) from error
         message = _error_message(error)
         code = next((code for code, pattern in _LOGIN_ERRORS.items() if re.search(pattern, message)), "")
         where = host if ip_address(address).is_loopback else f"{host} at {address}:{port}"
@@ -209,7 +209,9 @@ class SqlSession:
                 rows = cursor.fetchall() if names else []
             except psycopg.Error as error:
                 problem = self._classify_error(error)
-                raise DatabaseError(problem.message, problem.code) from None  # a traceback would show the details
+                timed_out = not problem.code and time.monotonic() >= self._connection.deadline
+                # A traceback would show the details.
+                raise DatabaseError(problem.message, problem.code, timed_out=timed_out) from None
             entry.result = _describe_rows(names, rows)
         return names, rows
 

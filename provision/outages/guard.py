@@ -27,6 +27,9 @@ TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 ROLLBACK_TIME = timedelta(minutes=5)
 """Credentials must outlast a fault's TTL by this much."""
 
+MAX_HEALTH_AGE = timedelta(seconds=2)
+"""If reading the prerequisites takes longer, the database's health is checked once more."""
+
 
 @dataclass(frozen=True)
 class OutageSteps:
@@ -63,6 +66,7 @@ class Guard:
         lease: must be held by this run.
         refusal: returns why the run must not inject any more, or "". This is where a stop condition takes effect.
         stop: called with the reason if an injection or a rollback fails. `refusal` must return one from then on.
+        read_again: observes the prerequisites of the fault anew, and returns why they refuse it, or "".
     """
 
     def __init__(
@@ -71,10 +75,12 @@ class Guard:
         lease: DisruptionLease,
         refusal: Callable[[], str] = lambda: "",
         stop: Callable[[str], None] = lambda _reason: None,
+        read_again: Callable[[], str] = lambda: "",
     ) -> None:
         self.fleet = fleet
         self._lease = lease
         self._refusal = refusal
+        self._read_again = read_again
         self.stop = stop
         self._journal = journal_of(fleet)
         self._steps: OutageSteps | None = None
@@ -94,7 +100,7 @@ class Guard:
         Raises:
             OutageError: the fault was refused, or could not be injected.
         """
-        self.require_permission()
+        self.require_no_refusal()
         self.heal()
         steps = plan()
         self._check(steps, ttl, precondition)
@@ -155,7 +161,13 @@ class Guard:
             self.heal()
 
     def require_permission(self) -> None:
-        """Raise OutageError if this run may not inject, or may no longer."""
+        """Raise OutageError if this run may not inject, by what it knows or by a new reading of the prerequisites."""
+        self.require_no_refusal()
+        if reason := self._read_again():
+            raise OutageError(f"no fault was injected: {reason}")
+
+    def require_no_refusal(self) -> None:
+        """Raise OutageError if what the run knows already forbids a fault. It spares the waits before `begin`."""
         allowed = Capability.DISRUPTION in self.fleet.capabilities
         if reason := self._refusal() if allowed else "it needs --allow-disruption":
             raise OutageError(f"no fault was injected: {reason}")
@@ -164,11 +176,15 @@ class Guard:
         """Check what takes long first, so that the database's health and its pods are as recent as possible."""
         self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
         steps.verify_rollback(rollback_deadline(ttl))
-        precondition()
+        precondition()  # may wait for the database
+        checked = time.monotonic()
+        self.require_permission()
+        if time.monotonic() - checked > MAX_HEALTH_AGE.total_seconds():
+            precondition()
         for topic, text in steps.verify_targets():
             log.info("precondition %s: %s", topic, text)
         self._lease.confirm(rollback_deadline(ttl), within=RENEW_INTERVAL)
-        self.require_permission()
+        self.require_no_refusal()
 
     def _prepare(self, steps: OutageSteps, ttl: timedelta, precondition: Callable[[], None]) -> None:
         deadline = math.inf

@@ -70,7 +70,8 @@ _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
 def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
     """Verify that every region has the planned number of live nodes."""
     current = current_nodes(plan, database)
-    gaps = [*gap_findings(database.gaps, "nodes"), *_liveness_gaps(plan, database), *gossip_gaps(plan, database)]
+    gaps = gap_findings(database.gaps, "nodes", "liveness")
+    gaps += (*_liveness_gaps(plan, database), *gossip_gaps(plan, database))
     node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
     live = [node for node in database.nodes if node.live]
     return conclude(
@@ -154,7 +155,8 @@ def test_all_regions_reach_one_database(plan: Plan, database: Database) -> Verdi
         what="regions",
         measured=format_values(ids, "cluster ID"),
         violations=_differing_cluster_ids(ids),
-        gaps=gap_findings(database.gaps, "gateways") or database_region_gaps(plan, observed, "its cluster id"),
+        gaps=gap_findings(database.gaps, "gateways", "cluster_id")
+        or database_region_gaps(plan, observed, "its cluster id"),
     )
 
 

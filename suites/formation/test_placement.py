@@ -127,6 +127,7 @@ def _check_regions_and_quorum(
         if not units:
             if critical:
                 observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
+                observed += "".join(f" ({gap.error})" for gap in database.gaps_naming("hidden_tables")[:1])
                 found.gaps.append(Finding(_subject(group, critical), "a known table", observed))
         elif len(layout.regions) < min_regions:
             found.violations.append(_too_few_regions_finding(plan, layout, units, min_regions, database))

@@ -278,7 +278,8 @@ def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
         if unit.moving:
             reason = "it is moving"
         elif unit.dropped is None:
-            reason = "its table is dropped, or hidden from the SQL user"
+            errors = (f" ({gap.error})" for gap in database.gaps_naming("hidden_tables"))
+            reason = "its table is dropped, or hidden from the SQL user" + next(errors, "")
         elif not is_shared(unit) and not unit.databases <= visible:
             reason = "SHOW DATABASES does not list its owner"
         else:

@@ -1,11 +1,11 @@
-"""The definition of a healthy database (docs/reference/service.md): members, links, ranges and canaries.
+"""The parts of a healthy database (docs/reference/service.md): members, links, ranges and canaries.
 
-The checks of a run report its parts as verdicts. The guard, and the end of an outage or a watch, wait until all are
-met. The measure of service follows the same symptoms over time.
+The checks of a run report them as verdicts, and `state.database_state` joins them for everything else. The measure of
+service follows the same symptoms over time.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import permutations, product
@@ -20,6 +20,7 @@ from meshproof.analysis.formation.members import (
 )
 from meshproof.analysis.formation.refusals import explain_rejection, with_sqlstate
 from meshproof.model.facts import CanaryResult, Database, HealthResponse, NodeRole, RangeSample, ReplicationCount
+from meshproof.model.facts.database import count_ranges
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.measurements import format_values
@@ -72,36 +73,6 @@ BROKEN_LINKS = Symptom(
 """What `check_links` finds, as a gauge that can be polled without SQL. It does not name the peers."""
 
 
-def membership_problem(plan: Plan, database: Database) -> str:
-    """Return "" if every region has its planned nodes, and they are live, ready and staying; otherwise the reason.
-
-    `database.health` has the replies of the readiness endpoints. They are counted if no liveness record is readable.
-    """
-    if missing := list(missing_nodes(plan, database)):
-        return f"{missing[0].subject}: {missing[0].observed}; expected {missing[0].expected}"
-    known = [node.live for node in database.nodes if node.live is not None]
-    ready = [reply for reply in database.health if reply.status == HTTPStatus.OK]
-    live = sum(known) if known else len(ready)
-    if live < count_planned_nodes(plan):
-        basis = "" if known else ", by readiness replies that the database's CA verifies; liveness is not readable"
-        return f"{live} of {count_planned_nodes(plan)} nodes are live{basis}"
-    for node in database.nodes:
-        if node.decommissioning:
-            return f"node {node.name} is decommissioning"
-    found = check_readiness(_conclusive_replies(database))
-    unready = [*found.violations, *found.gaps]
-    return f"{unready[0].subject} is not ready: {unready[0].observed}" if unready else ""
-
-
-def _conclusive_replies(database: Database) -> Sequence[HealthResponse]:
-    """If no node of a region replies, CockroachDB's HTTP port is at fault (DB-FORM-004), and not the nodes."""
-    if has_primary(database):
-        return database.health
-    replies = (reply for reply in database.health if reply.status is not None)
-    answering = {reply.region for reply in replies if reply.status not in REJECTED_REQUEST}
-    return [reply for reply in database.health if reply.region in answering]
-
-
 def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
     """Yield a violation for each region that is known to have fewer live nodes than planned."""
     if not database.nodes:
@@ -134,25 +105,6 @@ def check_readiness(replies: Iterable[HealthResponse]) -> Findings:
     return found
 
 
-def replication_problem(plan: Plan, database: Database) -> str:
-    """Return "" if the listed nodes are connected and all data is replicated; otherwise what is broken or unknown."""
-    data = check_standbys(database) if has_primary(database) else check_ranges(plan, database)
-    findings = (*data.violations, *check_links(plan, database).findings, *data.gaps)
-    return f"{findings[0].subject}: {findings[0].observed}" if findings else ""
-
-
-def shows_degradation(plan: Plan, database: Database) -> bool:
-    """Return whether the database itself reports a fault of its members, links or data. What is unknown is none."""
-    replies = (reply for reply in database.health if reply.status is not None)
-    violations = [*missing_nodes(plan, database), *check_readiness(replies).violations]
-    violations += check_links(plan, database).violations
-    if not has_primary(database):
-        violations += check_ranges(plan, database).violations
-    elif database.nodes:
-        violations += check_standbys(database).violations
-    return any(not each.advisory for each in violations)
-
-
 def check_standbys(database: Database, *, same_timeline: bool = True) -> Findings:
     """Check the leader and the replication of an engine with a primary, as `check_ranges` does for ranges."""
     live = [node for node in database.nodes if node.live]
@@ -177,13 +129,19 @@ def check_links(plan: Plan, database: Database) -> Verdict:
     pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
     for source, target in _expected_links(replace(database, nodes=current_nodes(plan, database))):
         pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
+    replaced = set(database.nodes).difference(current_nodes(plan, database))
     violations, missing = [], []
     for (source_region, target_region), links in pairs.items():
         subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
-        reported = [known.get(link) for link in links]
-        broken = [link for link in filter(None, reported) if link.healthy is False]
-        unreported = sum(link is None or link.healthy is None for link in reported)
-        if broken:
+        reported = [known[link] for link in links if link in known]
+        broken = [link for link in reported if link.healthy is False]
+        unreported = len(links) - sum(link.healthy is not None or link.unused for link in reported)
+        if broken and replaced and not has_primary(database):
+            # The failing heartbeats that tell these from unused connections may all be those to the dead node.
+            dead = format_list(sorted(node.name for node in replaced))
+            observed = f"{len(broken)} of {len(links)} are broken or unused, and the dead node {dead} hides which"
+            missing.append(Finding(subject, "the status of every connection", observed))
+        elif broken:
             observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
             detail = f": {broken[0].detail}" if broken[0].detail else ""
             cause = "traffic in this direction is blocked, or a node is down"
@@ -192,6 +150,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
             missing.append(
                 Finding(subject, "the status of every connection", f"{unreported} of {len(links)} not reported")
             )
+    unused = sum(link.unused for link in database.links)
     return conclude(
         expected=f"every node has a healthy connection to {'the primary' if has_primary(database) else 'every other'}",
         examined=sum(map(len, pairs.values())),
@@ -201,6 +160,7 @@ def check_links(plan: Plan, database: Database) -> Verdict:
         ),
         violations=violations or list(failing_heartbeats(database)),
         gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
+        warnings=[f"not counted as broken: {pluralize(unused, 'connection')} that no node has needed"] * bool(unused),
     )
 
 
@@ -252,9 +212,22 @@ def check_ranges(plan: Plan, database: Database) -> Findings:
             found.violations.append(Finding(subject, expected, f"{symptom.what}: {value}", cause=symptom.cause))
     if not missing:
         found.add(_check_leaders(counts))
+    if dead:
+        found.add(_check_uncounted_ranges(database, dead))
     has_only_breakers = len(found.violations) == sum(bool(count.tripped) for count in counts)
     if has_only_breakers:
         found.violations = list(map(_as_only_symptom, found.violations))
+    return found
+
+
+def _check_uncounted_ranges(database: Database, dead: Set[str]) -> Findings:
+    """Only a live replica counts a range, so one without any is in no gauge (CockroachDB issues 19644 and 91165)."""
+    found = Findings(gaps=gap_findings(database.gaps, "placement"))
+    in_use = (unit for unit in database.placement if not unit.dropped)
+    lost = grouped((unit.owner, unit) for unit in in_use if all(replica.node in dead for replica in unit.replicas))
+    for owner, units in lost.items():
+        observed = f"{pluralize(count_ranges(units), 'range')} without a live replica"
+        found.violations.append(Finding(owner, f"no {UNAVAILABLE.what}", observed, cause=UNAVAILABLE.cause))
     return found
 
 

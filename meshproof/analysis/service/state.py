@@ -1,187 +1,266 @@
-"""Say whether a database still works: its live members, its quorum, its canaries, and the effect of one more loss."""
+"""The one assessment of the database, for the answers, the guard, `outage plan`, `watch` and the decision to write.
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
-from http import HTTPStatus
+It joins the database's own status with its pods, their nodes and the lost regions (docs/reference/service.md).
+"""
 
-from meshproof.analysis.formation.members import (
-    count_planned_nodes,
-    database_of,
-    has_primary,
-    member_of,
-    planned_members,
-    region_of_node,
-)
-from meshproof.analysis.formation.placement import (
-    by_actual_region,
-    is_declared,
-    is_shared,
-    loses_quorum,
-    placement_gaps,
-)
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from operator import attrgetter
+
+from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
+from meshproof.analysis.formation.placement import is_shared
 from meshproof.analysis.service.health import (
+    BROKEN_LINKS,
     STALLS,
     check_canaries,
     check_links,
+    check_ranges,
+    check_readiness,
     check_standbys,
     count_leaderless,
-    shows_degradation,
+    missing_nodes,
 )
-from meshproof.model.facts import Database, NodeRole, Placement, Workloads
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.analysis.service.liveness import Liveness, Member, assess_members, conclusive_replies, pod_sign
+from meshproof.analysis.service.quorum import Loss, QuorumCount
+from meshproof.model.database_condition import DatabaseCondition, PodListing
+from meshproof.model.facts import Database, NodeRole, Placement
+from meshproof.model.facts.database import count_ranges
+from meshproof.model.formatting import pluralize
 from meshproof.model.plan import Plan
-from meshproof.model.subjects import locate
-from meshproof.model.verdict import GapReason
+from meshproof.model.unreachable import lost_regions
+from meshproof.model.verdict import Finding
+
+
+@dataclass(frozen=True)
+class Obstacle:
+    """A reason why the database is not known to be healthy.
+
+    Attributes:
+        is_fault: it degrades the database. What is merely unreadable, or only a risk, does not.
+    """
+
+    text: str
+    is_fault: bool
+
+
+@dataclass(frozen=True)
+class Quorum:
+    """Whether all data can be written.
+
+    Attributes:
+        holds: None if unknown.
+        failure: if it does not hold, what follows "The database".
+        units: the data without a quorum, as far as the placement shows it.
+    """
+
+    holds: bool | None
+    failure: str = ""
+    units: tuple[Placement, ...] = ()
 
 
 @dataclass(frozen=True)
 class DatabaseState:
-    """What the facts of a run show. Each text is a clause, or "".
+    """The state of the database by all sources. Each part is computed when it is first used.
 
     Attributes:
-        degraded: it is not healthy, or a measurement was withheld for its sake.
-        has_quorum: whether all its data can be written; None if unknown.
-        summary: the quorum and the live members. It starts a sentence.
-        next_loss: the effect of one more loss.
-        tolerates_loss: whether that effect is known to be none.
+        database: its own status; None if it was not queried.
+        listing: its pods, and the unreachable clusters.
     """
 
-    degraded: bool
-    has_quorum: bool | None
-    summary: str
-    canaries: str = ""
-    next_loss: str = ""
-    tolerates_loss: bool = False
+    plan: Plan
+    database: Database | None
+    listing: PodListing = field(default_factory=PodListing)
+
+    @cached_property
+    def members(self) -> tuple[Member, ...]:
+        """The members, without the dead nodes that were replaced."""
+        return tuple(member for member in self._all_members if member.is_planned)
+
+    @property
+    def problem(self) -> str:
+        """Why the database is not known to be healthy, or "". An outage and a watch start only without one."""
+        return next((obstacle.text for obstacle in self._obstacles()), "")
+
+    @cached_property
+    def fault(self) -> str:
+        """Why the database is degraded, or "". It gets no writes then."""
+        return next((obstacle.text for obstacle in self._obstacles() if obstacle.is_fault), "")
+
+    @cached_property
+    def quorum(self) -> Quorum:
+        """The present quorum. The placement and the gauges must both show it, and either can refute it."""
+        if self.database is None:
+            return Quorum(None)
+        if has_primary(self.database):
+            return self._quorum_of_primary(self.database)
+        by_gauges = self.quorum_by_gauges
+        if units := tuple(self._count.unavailable):
+            return Quorum(False, f"has no quorum for {pluralize(count_ranges(units), 'range')}", units)
+        if by_gauges.holds and not (self._has_placement and self._count.is_proven):
+            return Quorum(None)
+        return by_gauges
+
+    @cached_property
+    def quorum_by_gauges(self) -> Quorum:
+        """What CockroachDB's live nodes report. No gauge counts a range that has no live replica."""
+        reported = self.database.counts if self.database else ()
+        dead = {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
+        # An isolated node takes all its ranges for unavailable.
+        counts = [count for count in reported if count.node not in dead and count.live_nodes != 0]
+        if not counts:
+            return Quorum(False, "has no quorum") if len(reported) >= count_planned_nodes(self.plan) else Quorum(None)
+        if unavailable := sum(count.unavailable or 0 for count in counts):
+            return Quorum(False, f"has no quorum for {pluralize(unavailable, 'range')}")
+        may_be_live = [member for member in self.members if member.liveness is not Liveness.DEAD]
+        if len(counts) < len(may_be_live) or any(count.unavailable is None for count in counts):
+            return Quorum(None)
+        leaderless = count_leaderless(counts)
+        if leaderless:
+            return Quorum(False, f"has no leader for {pluralize(leaderless, 'range')}")
+        is_stalled = any(getattr(count, symptom.gauge) for count in counts for symptom in STALLS)
+        if leaderless is None or is_stalled or not any(count.ranges for count in counts):
+            return Quorum(None)
+        return Quorum(True)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the quorum is lost for more than some known tables."""
+        units = self.quorum.units
+        return self.quorum.holds is False and (not units or any(map(is_shared, units)))
+
+    @property
+    def needs_unready(self) -> Sequence[Placement]:
+        """The data that stops when the members that are not ready do."""
+        return self._count.needs_unready
+
+    @property
+    def losses(self) -> Sequence[Loss]:
+        """Each loss of one more member or region that stops data. The members that are not ready count as lost."""
+        return self._count.losses
+
+    @property
+    def is_next_loss_known(self) -> bool:
+        """Whether no other loss than `losses` stops data."""
+        return self._has_placement and self._count.is_next_loss_known
+
+    @property
+    def tolerates_loss(self) -> bool:
+        """Whether it is healthy, and all its data keeps a quorum without any one region."""
+        return bool(self.quorum.holds) and not self.problem and self.is_next_loss_known and not self.losses
+
+    @cached_property
+    def _all_members(self) -> tuple[Member, ...]:
+        return assess_members(self.plan, self.database, self.listing)
+
+    @cached_property
+    def _count(self) -> QuorumCount:
+        lost = lost_regions(self.listing.unreachable)
+        return QuorumCount(self.plan, self.database or Database(""), self._all_members, lost)
+
+    @property
+    def _has_placement(self) -> bool:
+        return bool(self.database and self.database.placement and not self.database.gaps_in("placement"))
+
+    def _quorum_of_primary(self, database: Database) -> Quorum:
+        """Patroni's list of members can be stale, so the primary itself must have answered."""
+        if 2 * len(lost_regions(self.listing.unreachable)) >= len(self.plan.regions):  # its DCS is in every region
+            return Quorum(False, "has no quorum")
+        if not database.nodes:
+            return Quorum(None)
+        if faults := check_standbys(database, same_timeline=False).violations:
+            return Quorum(False, f"cannot commit, since {faults[0].observed}")
+        if database.synchronous is None:  # it is read in a read-write session
+            return Quorum(None)
+        liveness = {member.node: member.liveness for member in self._all_members}
+        detached = {link.source for link in database.links if link.healthy is False}
+        needed = {NodeRole.PRIMARY: "the primary is not live"}
+        if database.synchronous:
+            needed[NodeRole.SYNCHRONOUS] = "no synchronous standby replicates"
+        worst = Liveness.READY
+        for role, failure in needed.items():
+            names = [node.name for node in database.nodes if node.role is role and node.name not in detached]
+            best = min(map(liveness.__getitem__, names), default=Liveness.DEAD)
+            if best is Liveness.DEAD:
+                return Quorum(False, f"cannot commit, since {failure}")
+            worst = max(worst, best)
+        return Quorum(None if worst is Liveness.UNKNOWN else True)
+
+    def _obstacles(self) -> Iterator[Obstacle]:
+        for cluster in self.listing.unreachable:
+            yield Obstacle(f"its members in {cluster.region} cannot be observed", is_fault=True)
+        if self.database:
+            yield from self._missing_nodes(self.database)
+        else:
+            yield from self._missing_pods()
+        for member in self.members:
+            if member.reason:
+                detail = f": {member.detail}" if member.detail else ""
+                yield Obstacle(f"{member.name} is {member.reason}{detail}", is_fault=True)
+        for pod in self.listing.pods:  # a surplus pod is no member
+            if sign := pod_sign(pod):
+                yield Obstacle(f"{pod.region}/{pod.name} is {sign.reason}", is_fault=False)
+        if self.database:
+            yield from self._reported_obstacles(self.database)
+
+    def _missing_pods(self) -> Iterator[Obstacle]:
+        for region in self.listing.regions:
+            actual = sum(pod.region == region for pod in self.listing.pods)
+            planned = database_of(self.plan).replicas_in(region)
+            if actual < planned:
+                yield Obstacle(f"{region} has {actual} of {planned} database pods", is_fault=True)
+
+    def _missing_nodes(self, database: Database) -> Iterator[Obstacle]:
+        for finding in missing_nodes(self.plan, database):
+            yield Obstacle(f"{finding.subject}: {finding.observed}; expected {finding.expected}", is_fault=True)
+        live, planned = sum(member.is_live for member in self.members), count_planned_nodes(self.plan)
+        if live < planned and Liveness.UNKNOWN in {member.liveness for member in self.members if not member.reason}:
+            error = next((f": {gap.error}" for gap in database.gaps_in("nodes", "liveness")), "")
+            basis = f"by readiness replies that the database's CA verifies; liveness is not readable{error}"
+            yield Obstacle(f"{live} of {planned} nodes are live, {basis}", is_fault=False)
+
+    def _possible_partition(self, database: Database) -> Iterator[Obstacle]:
+        """Yield the signs of a broken connection that are too weak for a verdict, as a dead node can cause them too."""
+        live = {member.node: member.name for member in self.members if member.is_live}
+        for link in database.links:
+            if link.healthy is False and live.keys() >= {link.source, link.target}:
+                yield Obstacle(f"{live[link.source]} may be cut off from {live[link.target]}", is_fault=True)
+        if not any(node.live is False for node in database.nodes):
+            for count in filter(attrgetter("broken_links"), database.counts):
+                yield Obstacle(f"node {count.node} reports {BROKEN_LINKS.what}", is_fault=True)
+
+    def _reported_obstacles(self, database: Database) -> Iterator[Obstacle]:
+        for node in database.nodes:
+            if node.decommissioning:
+                yield Obstacle(f"node {node.name} is decommissioning", is_fault=False)
+        data = check_standbys(database) if has_primary(database) else check_ranges(self.plan, database)
+        is_listed = bool(database.nodes)
+        links = check_links(self.plan, database)
+        canaries = check_canaries(self.plan, database.canaries)
+        for finding in (*data.violations, *links.violations, *canaries.violations):
+            is_evidence = is_listed or not has_primary(database) or finding in canaries.violations
+            yield Obstacle(_describe(finding), is_fault=is_evidence and not finding.advisory)
+        yield from self._possible_partition(database)
+        if self.quorum.holds is False:
+            yield Obstacle(f"the database {self.quorum.failure}", is_fault=True)
+        for gap in database.gaps:
+            if gap.timed_out:
+                yield Obstacle(f"{gap.subject}: {gap.error}", is_fault=True)
+        for gateway in database.gateways:
+            if gateway.timed_out:
+                yield Obstacle(f"clients in {gateway.region}: {gateway.detail}", is_fault=True)
+        replies = [reply for region in self.plan.regions for reply in conclusive_replies(database, region.name)]
+        unknown = [*check_readiness(replies).gaps, *(links.findings if is_listed else ()), *data.gaps]
+        for finding in (*unknown, *(canaries.gaps if database.canaries else ())):
+            yield Obstacle(_describe(finding), is_fault=False)
 
 
-def database_state(plan: Plan, database: Database) -> DatabaseState:
-    """Return the state that the database reports."""
-    has_quorum, quorum = _primary_quorum(database) if has_primary(database) else _range_quorum(plan, database)
-    regions = _serving_regions(plan, database)
-    if has_quorum and 0 < len(regions) < len(plan.regions):
-        quorum += f" in {format_list(regions)}"
-    tolerates_loss, next_loss = _next_loss(plan, database) if has_quorum else (False, "")
-    was_spared = any(gap.reason is GapReason.WITHHELD for gap in database.gaps)
-    canary_fails = bool(check_canaries(plan, database.canaries).violations)
-    return DatabaseState(
-        degraded=was_spared or canary_fails or shows_degradation(plan, database),
-        has_quorum=has_quorum,
-        summary=f"{quorum}: {_describe_members(plan, database)}",
-        canaries=_describe_canaries(plan, database),
-        next_loss=next_loss,
-        tolerates_loss=tolerates_loss,
-    )
+def _describe(finding: Finding) -> str:
+    return f"{finding.subject}: {finding.observed}"
 
 
-def state_of_pods(plan: Plan, workloads: Workloads) -> DatabaseState:
-    """Return what Kubernetes shows of a database that was not queried."""
-    ready = [pod.region for pod in workloads.pods if pod.ready]
-    planned = count_planned_nodes(plan)
-    where = f", in {format_list(dict.fromkeys(ready))}" if ready else ""
-    summary = f"The database was not queried: {len(ready)} of {planned} pods are known to be Ready{where}"
-    return DatabaseState(degraded=len(ready) < planned, has_quorum=None, summary=summary)
-
-
-_QUORUM = True, "The database has a quorum"
-_UNKNOWN = None, "The database's quorum is unknown"
-
-
-def _primary_quorum(database: Database) -> tuple[bool | None, str]:
-    """The member list can be stale, so the primary itself must have answered."""
-    if not database.nodes:
-        return _UNKNOWN
-    if faults := check_standbys(database, same_timeline=False).violations:
-        return False, f"The database cannot commit, since {faults[0].observed}"
-    if database.synchronous is None:  # it is read in a read-write session
-        return _UNKNOWN
-    standbys = {node.name for node in database.nodes if node.live and node.role is NodeRole.SYNCHRONOUS}
-    if database.synchronous and not standbys - _detached_standbys(database):
-        return False, "The database cannot commit, since no synchronous standby replicates"
-    return _QUORUM
-
-
-def _range_quorum(plan: Plan, database: Database) -> tuple[bool | None, str]:
-    """Only live nodes count: an isolated one takes all its ranges for unavailable."""
-    dead = {node.name for node in database.nodes if node.live is False}
-    counts = [each for each in database.counts if each.node not in dead and each.live_nodes != 0]
-    if not counts:
-        all_report = len(database.counts) >= count_planned_nodes(plan)
-        return (False, "The database has no quorum") if all_report else _UNKNOWN
-    if unavailable := sum(each.unavailable or 0 for each in counts):
-        return False, f"The database has no quorum for {pluralize(unavailable, 'range')}"
-    if not 0 < _count_live(database) <= len(counts) or any(each.unavailable is None for each in counts):
-        return _UNKNOWN
-    leaderless = count_leaderless(counts)
-    if leaderless:
-        return False, f"The database has no leader for {pluralize(leaderless, 'range')}"
-    is_stalled = any(getattr(each, symptom.gauge) for each in counts for symptom in STALLS)
-    if leaderless is None or is_stalled or not any(each.ranges for each in counts):
-        return _UNKNOWN
-    return _QUORUM
-
-
-def _count_live(database: Database) -> int:
-    by_gauge = max((each.live_nodes or 0 for each in database.counts), default=0)
-    return sum(bool(node.live) for node in database.nodes) or by_gauge
-
-
-def _detached_standbys(database: Database) -> set[str]:
-    return {link.source for link in database.links if link.healthy is False} if has_primary(database) else set()
-
-
-def _serving_regions(plan: Plan, database: Database) -> list[str]:
-    detached = _detached_standbys(database)
-    regions = {region_of_node(plan, node) for node in database.nodes if node.live and node.name not in detached}
-    return [region.name for region in plan.regions if region.name in regions]
-
-
-def _describe_members(plan: Plan, database: Database) -> str:
-    planned, live = count_planned_nodes(plan), _count_live(database)
-    if not live:
-        unready = {(each.region, each.pod) for each in database.health if each.status != HTTPStatus.OK}
-        ready = {(each.region, each.pod) for each in database.health} - unready
-        return f"{len(ready)} of {planned} members report that they are ready"
-    text = f"{live} of {planned} members are live"
-    found = {member_of(plan, node) for node in database.nodes if node.live}
-    missing = [each for each in planned_members(plan, database.pods) if each not in found]
-    if live < planned and len(missing) == planned - live:
-        return f"{text}, not {format_list(missing, limit=2)}"
-    if live >= planned and check_links(plan, database).violations:
-        return f"{text}, but not all are connected"
-    return text
-
-
-def _describe_canaries(plan: Plan, database: Database) -> str:
-    if not database_of(plan).canaries:
-        return "no canary is declared"
-    found = check_canaries(plan, database.canaries)
-    failing = {place.region for each in found.violations for place in locate(each.subject).places}
-    unknown = {place.region for each in found.gaps for place in locate(each.subject).places}
-    answering = {region.name for region in plan.regions} - failing - unknown
-    parts = [f"the canaries answer in {format_list(sorted(answering))}"] if answering else []
-    if failing:
-        parts.append(f"a canary fails in {format_list(sorted(failing))}")
-    return ", but ".join(parts) or "no canary could be run"
-
-
-def _next_loss(plan: Plan, database: Database) -> tuple[bool, str]:
-    """Return whether it tolerates the loss of one more region, and the clause that says so."""
-    located, serving = by_actual_region(plan, database), _serving_regions(plan, database)
-    lost = {region.name for region in plan.regions}.difference(serving)
-    units = [unit for unit in located.placement if not unit.dropped and not is_declared(plan, unit)]
-
-    def stopped_by(region: str, spared: Collection[str] | None) -> list[Placement]:
-        return [unit for unit in units if loses_quorum(plan, located, unit, {region, *lost}, spared)]
-
-    for what, spared in (("one more member in ", ()), ("", None)):
-        stopped = {region: stopped_by(region, spared) for region in serving}
-        if critical := [region for region in serving if stopped[region]]:
-            effect = _describe_effect([stopped[region] for region in critical])
-            return False, f"the loss of {what}{' or '.join(critical)} would stop {effect}"
-    if not serving or placement_gaps(plan, located) or check_links(plan, database).violations:
-        return False, "the effect of one more loss is unknown"
-    return True, "its replicas tolerate one more loss"
-
-
-def _describe_effect(stopped: Sequence[Sequence[Placement]]) -> str:
-    return "it" if all(any(map(is_shared, units)) for units in stopped) else "some or all of its tables"
+def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:
+    """Return the condition for a first write, given the run's earlier decision and the state that was just read."""
+    if earlier.degraded or not state.fault:
+        return earlier
+    return DatabaseCondition(state.fault, degraded=True)

@@ -52,8 +52,10 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     required = [unit for unit in in_use if not is_declared(plan, unit)]
     exempt = tuple(sorted(set(lost).difference(*map(_databases, required))))
     unknown = next((gap.observed for gap in placement_gaps(plan, database)), "")
-    if lost and mode in SINGLE_POD_MODES and not database.nodes:
-        unknown = unknown or "the nodes could not be read, so any voter may be in a target pod"
+    unread = database.gaps_naming("nodes", "stores")
+    if lost and mode in SINGLE_POD_MODES and (unread or not database.nodes):
+        error = f" ({unread[0].error})" if unread else ""
+        unknown = unknown or f"the nodes could not be read{error}, so any voter may be in a target pod"
     if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
         units = [unit for unit in units if any(each.region not in ("", *regions) for each in unit.replicas)]
     return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), count_ranges(units), unknown, exempt)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 from secrets import token_hex
 from tempfile import TemporaryDirectory
@@ -22,6 +22,8 @@ from meshproof.cli.coverage import disruptive_checks
 from meshproof.cli.output import StatusLine
 from meshproof.cli.pytest_runner import OUTAGE_OPTIONS, pytest_command
 from meshproof.fixtures.checks import Check
+from meshproof.fixtures.evaluation import CheckEvaluator, read_gathered
+from meshproof.fixtures.guard import first_refusal
 from meshproof.gathering.on_demand import journal_probes
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.redaction import redact
@@ -35,6 +37,7 @@ from meshproof.model.preconditions import Established, PreconditionError, readin
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.observers.formation.workloads import all_database_pods
+from meshproof.probes.observers.policy.objects import read_policies
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.environment.file import load_environment
@@ -58,7 +61,11 @@ from meshproof.scenarios.survival.experiments import (
     experiments_for,
     trial_regions,
 )
-from meshproof.storage.safety import Unmet, read_unmet
+from meshproof.storage.facts import was_attempted
+from meshproof.storage.run_folder import Run
+from meshproof.storage.safety import read_unmet
+from meshproof.storage.serialization import from_json
+from meshproof.storage.unreachable import read_unreachable
 
 _ROLLBACKS = {
     OutageMode.PODS: "the StatefulSets, and any operator, are scaled back",
@@ -75,6 +82,9 @@ _SIDE_EFFECTS = {
     OutageMode.CONTROL_PLANE: "no workload in the cluster reaches the API server",
     **dict.fromkeys(PARTITION_MODES, "EVERY workload in the region is cut off from the other regions"),
 }
+
+Refusals = Callable[[Prerequisites], Iterable[str]]
+"""Returns why the guard of a run would refuse a disruption that has these prerequisites."""
 
 
 @click.group()
@@ -101,7 +111,7 @@ def plan(
     """
     selection = OutageSelection(outages == "all", outage, region)
     selected = {each.id for each in load_catalogue().select(requirement)}
-    with StatusLine(str(file)) as status:
+    with StatusLine(str(file)) as status, TemporaryDirectory(prefix="meshproof-plan-") as reports:
         status.stage("verifying the prerequisites")
         environment = load_environment(file)
         fleet = connect_existing(environment)
@@ -110,9 +120,9 @@ def plan(
         others = [check for check in checks if "outages" not in check.inputs and not selection.is_narrow]
         experiments = _needed_experiments(fleet, selection, checks)
         requirements = _requirements_to_verify(fleet, others, selected, has_outages=bool(experiments))
-        findings = verify(file, fleet, selection, requirements) if requirements else []
+        refusals = verify(file, fleet, selection, requirements, Path(reports)) if requirements else lambda _: ()
         status.stage("reading the replica placement")
-        writer = PlanWriter(fleet, provider_for(environment), accept_quorum_loss, findings)
+        writer = PlanWriter(fleet, provider_for(environment), accept_quorum_loss, refusals)
         sections = [(check.requirement, list(writer.describe_check(check))) for check in others]
         sections += [(each.name, list(writer.describe_outage(each))) for each in experiments]
     counts = f"{pluralize(len(experiments), 'outage')}, {pluralize(len(others), 'other disruption')}"
@@ -123,7 +133,7 @@ def plan(
         "",
         *(f"WARNING: {remark}." for remark in (coverage_remarks(fleet.plan) if experiments else ())),
         "The primary region is that of your databases, or else the one that leads the temporary test database.",
-        "They run one at a time. Just before each, all of this is established again.",
+        "They run one at a time. Before each, and after any wait, its preconditions are read again.",
         *_describe_catch_up(fleet),
         f"If the run is killed, `meshproof heal {file}` rolls back, on any machine.",
     ]
@@ -160,27 +170,47 @@ def _requirements_to_verify(
     return requirements
 
 
-def verify(file: Path, fleet: Fleet, selection: OutageSelection, requirements: Iterable[str]) -> list[Unmet]:
-    """Run the non-disruptive checks of some requirements with the access of a disruptive run; return their findings.
+def verify(
+    file: Path, fleet: Fleet, selection: OutageSelection, requirements: Iterable[str], reports: Path
+) -> Refusals:
+    """Run the non-disruptive checks of some requirements with the access of a disruptive run, in the folder `reports`.
 
     Raises:
         ProvisionError: the run did not reach its end.
     """
-    with TemporaryDirectory(prefix="meshproof-plan-") as reports:
-        options: dict[str, str | tuple[str, ...] | None] = {
-            "env": str(file),
-            "reports": reports,
-            "requirement": tuple(sorted(requirements)),
-            "allow_disruption": fleet.plan.name,
-            "outage": selection.names,
-            "region": selection.region,
-        }
-        arguments = ["-q", "-n0", "-m", "not disruptive", "--maxfail=0", "--junitxml=", "--alluredir="]
-        code, output = _run_to_end(pytest_command(options, arguments))
-        folder = Path(reports) / "latest"
-        if code not in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED) or not _is_complete(folder):
-            raise ProvisionError("the prerequisites could not be verified", where=str(file), observed=output.strip())
-        return read_unmet(folder)
+    options: dict[str, str | tuple[str, ...] | None] = {
+        "env": str(file),
+        "reports": str(reports),
+        "requirement": tuple(sorted(requirements)),
+        "allow_disruption": fleet.plan.name,
+        "outage": selection.names,
+        "region": selection.region,
+    }
+    arguments = ["-q", "-n0", "-m", "not disruptive", "--maxfail=0", "--junitxml=", "--alluredir="]
+    code, output = _run_to_end(pytest_command(options, arguments))
+    folder = reports / "latest"
+    if code not in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED) or not _is_complete(folder):
+        raise ProvisionError("the prerequisites could not be verified", where=str(file), observed=output.strip())
+    return refusals_after(Run("plan", folder, datetime.now(UTC)), fleet)
+
+
+def refusals_after(run: Run, fleet: Fleet) -> Refusals:
+    """Apply the guard's own rules to a finished run. `fleet` is needed only if that has not read the policies."""
+
+    @cache
+    def read(family: str) -> object:
+        if family != "policies" or was_attempted(run.facts, family):
+            return read_gathered(run.facts, family)
+        with closing(Clusters(fleet, run.id)) as clusters:
+            return read_policies(clusters)
+
+    evaluator = CheckEvaluator(run, load_catalogue(), from_json(Fleet, run.fleet.read_bytes()), read)
+
+    def refusals(prerequisites: Prerequisites) -> list[str]:
+        found = [*map(str, read_unreachable(run)), *prerequisites.refusals(read_unmet(run.folder))]
+        return found or list(filter(None, [first_refusal(evaluator, prerequisites)]))
+
+    return refusals
 
 
 def _is_complete(folder: Path) -> bool:
@@ -203,7 +233,7 @@ def _run_to_end(command: Sequence[str]) -> tuple[int, str]:
 
 
 @dataclass(frozen=True)
-class DatabaseState:
+class Readings:
     """What the preconditions read from the database. `health` is the error if that or the load is not established."""
 
     placement: Database
@@ -215,15 +245,15 @@ class DatabaseState:
 class PlanWriter:
     """Describes disruptions. `refused` tells whether a run could refuse one of those described so far."""
 
-    def __init__(self, fleet: Fleet, provider: Provider, accepted: Collection[str], findings: Sequence[Unmet]) -> None:
+    def __init__(self, fleet: Fleet, provider: Provider, accepted: Collection[str], refusals: Refusals) -> None:
         self.refused = False
         self._fleet = fleet
         self._provider = provider
         self._accepted = accepted
-        self._findings = findings
+        self._refusals = refusals
 
     @cached_property
-    def _state(self) -> DatabaseState:
+    def _state(self) -> Readings:
         return read_state(self._fleet)
 
     def describe_outage(self, experiment: Experiment) -> Iterator[str]:
@@ -237,7 +267,7 @@ class PlanWriter:
         yield from describe(self._fleet, self._state.placement, experiment, impacts, self._accepted)
         if experiment.mode in _SIDE_EFFECTS:
             yield f"   Others:    {_SIDE_EFFECTS[experiment.mode]}"
-        yield from self._prerequisites(Prerequisites.of_outage(load_catalogue()))
+        yield from self._prerequisites(Prerequisites.of_outage(load_catalogue()).for_mode(plan, experiment.mode))
         yield from self._health(experiment.mode, impacts)
         for regions in impacts:
             yield from self._dry_run(OutageRequest(experiment.mode, regions, FaultDurations.of(plan, experiment).ttl))
@@ -270,7 +300,7 @@ class PlanWriter:
     def _prerequisites(self, prerequisites: Prerequisites) -> Iterator[str]:
         if prerequisites.required:
             yield f"   Requires:  {', '.join(sorted(prerequisites.required))}; the run verifies that again"
-        for refusal in prerequisites.in_fleet(self._fleet).refusals(self._findings):
+        for refusal in self._refusals(prerequisites.in_fleet(self._fleet)):
             self.refused = True
             yield f"   REFUSED:   {escape_controls(refusal)}"
 
@@ -336,7 +366,7 @@ def describe(
         yield f"   Rollback:  {_ROLLBACKS[mode]}{_without_runner(durations.ttl if timed else None)}"
 
 
-def read_state(fleet: Fleet) -> DatabaseState:
+def read_state(fleet: Fleet) -> Readings:
     """Read the database through probe pods, and delete them."""
     run = f"plan-{token_hex(3)}"
     try:
@@ -349,15 +379,15 @@ def read_state(fleet: Fleet) -> DatabaseState:
             return state_of(fleet.plan, database, partial(all_database_pods, clusters))
     except (ProbeError, PreconditionError) as error:
         placement = Database(database_of(fleet.plan).engine, gaps=(Gap.of("", "placement", error),))
-        return DatabaseState(placement, PreconditionError("the database's health is unknown", observed=str(error)))
+        return Readings(placement, PreconditionError("the database's health is unknown", observed=str(error)))
 
 
-def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]]) -> DatabaseState:
+def state_of(plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]]) -> Readings:
     """Read what a run reads before an outage. Raises ProbeError, or PreconditionError for a malformed placement."""
     with reading("the placement of the ranges"):
         placement = database.read_placement()
     try:
         health = require_healthy(plan, database, list_pods, LAST_CHECK, partial(failing_canary, plan, database))
-        return DatabaseState(placement, health, read_load(database), list_pods())
+        return Readings(placement, health, read_load(database), list_pods())
     except PreconditionError as error:
-        return DatabaseState(placement, error)
+        return Readings(placement, error)

@@ -32,7 +32,7 @@ from meshproof.probes import preflight
 from meshproof.probes.database.factory import open_database
 from meshproof.probes.database.interface import DatabaseAdapter, DatabaseError
 from meshproof.probes.database.tunnel import Tunnels
-from meshproof.probes.observers.formation.workloads import sample_pods
+from meshproof.probes.observers.formation.workloads import all_database_pods, sample_pods
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.namespace import NAMESPACES
@@ -45,9 +45,10 @@ from meshproof.reporting.loader import FinishedRun
 from meshproof.reporting.terminal import format_summary
 from meshproof.reporting.watch import watch_gate, write_records
 from meshproof.reporting.writer import write_reports
+from meshproof.scenarios.preconditions import require_writable
 from meshproof.scenarios.survival.cache import HISTORIES
 from meshproof.scenarios.watch.monitor import SupervisedMonitor
-from meshproof.scenarios.watch.watcher import Watcher, WatchResult
+from meshproof.scenarios.watch.watcher import BASELINE_TIMEOUT, Watcher, WatchResult
 from meshproof.scenarios.watch.workload import RotatingWorkload
 from meshproof.storage.run_folder import Run, begin_run
 from meshproof.storage.run_log import log_to_run, read_events
@@ -185,9 +186,10 @@ class _Session:
         tunnels = stack.enter_context(closing(Tunnels(clusters, probe_set)))
         database = workload = None
         if Capability.DATABASE in clusters.fleet.effective_capabilities:
-            _say("creating a temporary database")
             tunnels.start()
             database = stack.enter_context(closing(open_database(clusters, probe_set, tunnels)))
+            require_writable(self.fleet.plan, database, partial(all_database_pods, clusters), BASELINE_TIMEOUT)
+            _say("creating a temporary database")
             stack.callback(_drop, database)
             if remark := database.prepare(indexed=True):
                 _say(f"warning: {remark}")

@@ -5,7 +5,8 @@ All engines share these types. Fields that an engine does not support stay empty
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from datetime import datetime
 from enum import Enum
 from typing import Self
 
@@ -80,6 +81,7 @@ class Gateway:
         written: whether a write was acknowledged; None if not attempted.
         detail: the error message.
         code: its SQLSTATE; "" if no server answered.
+        timed_out: the login did not end in time.
     """
 
     region: str
@@ -92,6 +94,7 @@ class Gateway:
     written: bool | None = None
     detail: str = ""
     code: str = ""
+    timed_out: bool = False
 
     def with_error(self, message: str, code: str) -> Self:
         """Add an error, unless there is an earlier one."""
@@ -100,13 +103,20 @@ class Gateway:
 
 @dataclass(frozen=True)
 class NodeLink:
-    """A connection from one node to another. `round_trip` is in seconds; None means not reported."""
+    """A connection from one node to another.
+
+    Attributes:
+        healthy: None if it is not reported, or is `unused`.
+        round_trip: in seconds; None if not reported.
+        unused: the source has never dialled the target. CockroachDB connects two nodes only when they need each other.
+    """
 
     source: str
     target: str
     healthy: bool | None
     round_trip: float | None = None
     detail: str = ""
+    unused: bool = False
 
 
 @dataclass(frozen=True)
@@ -211,6 +221,7 @@ class ReplicationCount:
         replicas: all its replicas, of which each range has several in the cluster.
         free_disk: the free share of its fullest store; 1 is all. Not read over SQL.
         broken_links: its connections to other nodes whose heartbeats fail. Not read over SQL.
+        cpu: the share of its CPU in use; 1 is all. Not read over SQL.
     """
 
     node: str
@@ -225,6 +236,7 @@ class ReplicationCount:
     replicas: int | None = None
     free_disk: float | None = None
     broken_links: int | None = None
+    cpu: float | None = None
 
 
 @dataclass(frozen=True)
@@ -310,7 +322,10 @@ class Database(FactFamily):
         licence_notices: the server's announcements that it will throttle transactions.
         licence_expiry: seconds until the licence expires; 0 without one, negative if expired, None if not reported.
         gaps: `Gap.parts` names the incomplete fields.
+        read_at: when the reading began; None in older recordings.
     """
+
+    EXTRA_PARTS = ("liveness", "stores", "cluster_id", "hidden_tables")
 
     engine: str
     version: str = ""
@@ -333,3 +348,4 @@ class Database(FactFamily):
     licence_notices: tuple[str, ...] = ()
     licence_expiry: float | None = None
     canaries: tuple[CanaryResult, ...] = ()
+    read_at: datetime | None = field(default=None, compare=False)

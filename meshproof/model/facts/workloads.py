@@ -1,8 +1,9 @@
 """Facts about the database's Kubernetes objects: StatefulSets, pods, Services and disruption budgets."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Self
 
-from meshproof.model.availability import Down
+from meshproof.model.availability import Down, State
 from meshproof.model.facts.gap import FactFamily, Gap
 
 
@@ -49,6 +50,7 @@ class DatabasePod:
 
     Attributes:
         uid: changes when the pod is recreated.
+        ready: its Ready condition, unless it has a `node_state`: a pod on a node that is down can keep that for good.
         restarts: the database container's restart count.
         started: that container's start time (RFC 3339); "" if it is not running.
         cpu: the pod's request in millicores, if any.
@@ -56,6 +58,7 @@ class DatabasePod:
         command: as in `StatefulSet`, and so is `variables`.
         terminating: it has been deleted. It may still be Ready.
         ephemeral_store: a store of `cockroach start` is known to be lost when the pod is deleted.
+        node_state: `State.NODE_NOT_READY` or `State.KUBELET_SILENT` if its node is down.
     """
 
     region: str
@@ -74,6 +77,11 @@ class DatabasePod:
     variables: tuple[tuple[str, str], ...] = ()
     terminating: bool = False
     ephemeral_store: bool = False
+    node_state: State | None = None
+
+    def on_down_node(self, state: State) -> Self:
+        """Return the pod as it is on a node in this state, whatever its own status says."""
+        return replace(self, ready=False, node_state=state)
 
 
 @dataclass(frozen=True)

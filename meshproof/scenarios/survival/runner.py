@@ -48,7 +48,7 @@ from meshproof.probes.database.interface import (
     workload_timeout,
 )
 from meshproof.provision.outages import OutageRequest, Outages, RollbackRemark
-from meshproof.scenarios.preconditions import LAST_CHECK, read_load, require_healthy, require_survival
+from meshproof.scenarios.preconditions import LAST_CHECK, read_load, require_healthy, require_survival, require_writable
 from meshproof.scenarios.restarts import RestartHistory, target_pods
 from meshproof.scenarios.survival.experiments import OVERRUN, Experiment, FaultDurations, takes_majority, trial_regions
 from meshproof.scenarios.survival.history import HistoryRecorder
@@ -186,6 +186,7 @@ class OutageRunner:
         # Do not wait again for a database that did not recover from the last outage.
         _require_healthy(context, database.limits.settle if self._recovered else timedelta(0))
         if self._workload is None:
+            require_writable(context.plan, database, context.monitor.pods, LAST_CHECK)
             self._remark = database.prepare()
             names = [region.name for region in context.plan.regions]
             canaries, timeout = database_of(context.plan).canaries, workload_timeout(context.plan, database.engine)

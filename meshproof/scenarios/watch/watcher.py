@@ -22,6 +22,7 @@ from meshproof.model.fleet import Capability, Fleet, OutageMode
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.preconditions import PreconditionError
 from meshproof.polling import poll
+from meshproof.scenarios.preconditions import health_problem
 from meshproof.scenarios.survival.monitor import MonitorSamples
 from meshproof.scenarios.watch.monitor import SupervisedMonitor
 from meshproof.scenarios.watch.workload import RotatingWorkload
@@ -280,7 +281,7 @@ class Watcher:
         return self._unhealthy_reason() or next(iter(slowdowns), "")
 
     def _unhealthy_reason(self) -> str:
-        return self._workload.database.unhealthy_reason() if self._workload else ""
+        return health_problem(self._plan, self._workload.database, self._monitor.pods) if self._workload else ""
 
     def _recent_series(self) -> list[Series]:
         series = series_of(self._plan, _recent(self._window))

@@ -14,10 +14,12 @@ from meshproof.analysis.formation.connections import is_http_open, may_log_in, n
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, count_planned_nodes, region_of_node
 from meshproof.analysis.formation.placement import critical_regions
 from meshproof.analysis.formation.refusals import MISMATCHES, THROTTLED, explain_rejection
-from meshproof.analysis.service.health import membership_problem, replication_problem, shows_degradation
+from meshproof.analysis.service.liveness import Liveness
+from meshproof.analysis.service.state import DatabaseState, decide_writes
 from meshproof.analysis.survival.impact import primary_regions
-from meshproof.logs import ignore_errors, log
-from meshproof.model.database_condition import HEALTHY, DatabaseCondition
+from meshproof.logs import ignore_errors
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition, PodListing
+from meshproof.model.errors import is_timeout
 from meshproof.model.facts import (
     COCKROACHDB,
     CrossRegionRead,
@@ -47,6 +49,7 @@ from meshproof.probes.database.cockroachdb.ranges import (
     RangeReader,
     read_database_placement,
     read_lease_localities,
+    to_placements,
 )
 from meshproof.probes.database.cockroachdb.rebalancing import (
     await_stable_placement,
@@ -95,9 +98,6 @@ STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "max
 WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region_goal")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
 
-QUERY_CANCELED = "57014"
-"""The SQLSTATE of a statement timeout."""
-
 LIMITS = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(minutes=15))
 """Reported failover times are 3 to 20 s, depending on release and failure mode."""
 
@@ -127,10 +127,12 @@ class CockroachDB:
         self._console = ConsoleClient(fleet.database.ca_file, dialer, fleet.plan)
         self._locator = NodeLocator(fleet.plan, self._console, members)
         self._health_sessions = ExitStack()
-        self._health_query: QueryFunction | None = None
+        self._health_queries: tuple[QueryFunction, QueryFunction] | None = None
         self._ready_regions: set[str] = set()
         self._unhealthy = ""
         self._next_health_check = 0.0
+        self._dead_without_data: set[str] = set()
+        self._clock_offsets: dict[str, float] = {}
 
     # --- sessions ---------------------------------------------------------------------------------------------------
 
@@ -236,7 +238,7 @@ class CockroachDB:
         if self._unhealthy and time.monotonic() < self._next_health_check:
             return self._unhealthy
         try:
-            self._unhealthy = self._members.incomplete_reason() or self._check_health(self._health_session())
+            self._unhealthy = self._members.incomplete_reason() or self._assess(self._health_session()).problem
         except DatabaseError as error:
             self._unhealthy = str(error)
         if not self._unhealthy:
@@ -246,60 +248,72 @@ class CockroachDB:
 
     def is_degraded(self) -> bool:
         """Return whether the nodes' gauges or, given a session, their states and connections show a fault."""
-        counts, _, gaps = self._console.metrics(self._members, console.POLL_TIMEOUT)
-        facts = DatabaseFacts(COCKROACHDB)
-        with ignore_errors("reading the node states", DatabaseError):
-            cluster = self._health_session()
-            facts = self._read_members(cluster)
-            counts, gaps = self._counts(cluster)
-            facts = replace(facts, links=statements.read_status(cluster).links)
-        return shows_degradation(self._mesh_plan, replace(facts, counts=counts, gaps=tuple(gaps)))
+        try:
+            state = self._assess(self._health_session(), read_all=True)
+        except DatabaseError as error:
+            counts, _, gaps = self._console.metrics(self._members, console.POLL_TIMEOUT)
+            gaps.append(Gap.of("", "the database", error, STATUS_PARTS))
+            state = DatabaseState(self._mesh_plan, DatabaseFacts(COCKROACHDB, counts=counts, gaps=tuple(gaps)))
+        return bool(state.fault)
 
-    def _health_session(self) -> QueryFunction:
-        """Return the open session if its node still answers, or else a new one. Raises DatabaseError."""
-        if self._health_query:
+    def _health_session(self) -> tuple[QueryFunction, QueryFunction]:
+        """Return the open result of `_status` if its node still answers, or else a new one. Raises DatabaseError."""
+        if self._health_queries:
             try:
-                self._health_query(statements.VERSION)
+                self._health_queries[1](statements.VERSION)
             except DatabaseError:
                 self._close_health_session()
-        if not self._health_query:
-            _, self._health_query = self._health_sessions.enter_context(self._status())
-        return self._health_query
+        if not self._health_queries:
+            self._health_queries = self._health_sessions.enter_context(self._status())
+        return self._health_queries
 
     def _close_health_session(self) -> None:
-        self._health_query = None
+        self._health_queries = None
         self._health_sessions.close()
 
-    def _check_health(self, cluster: QueryFunction) -> str:
-        """The gauges are read only if all nodes are live, because a dead one would delay the answer."""
+    def _assess(self, queries: tuple[QueryFunction, QueryFunction], *, read_all: bool = False) -> DatabaseState:
+        """Read the health. Without `read_all`, stop at a member that is not ready: a dead one delays the gauges."""
+        query, cluster = queries
         facts = self._read_members(cluster)
-        if reason := membership_problem(self._mesh_plan, facts):
-            return reason
+        state = DatabaseState(self._mesh_plan, facts)
+        if not read_all and any(member.liveness is not Liveness.READY for member in state.members):
+            return state
         links = statements.read_status(cluster).links if facts.nodes else ()
-        counts, gaps = self._counts(cluster, verify=True)
-        return replication_problem(self._mesh_plan, replace(facts, links=links, counts=counts, gaps=tuple(gaps)))
+        counts, gaps = self._counts(cluster, verify=not read_all)
+        facts = replace(facts, links=links, counts=counts, gaps=(*facts.gaps, *gaps))
+        state = DatabaseState(self._mesh_plan, facts)
+        # No gauge counts a range whose replicas are all on replaced nodes. None can move there, so one look suffices.
+        dead = {node.name for node in facts.nodes if node.live is False}
+        if state.problem or dead <= self._dead_without_data:
+            return state
+        placement = _read_placement(query, cluster, gaps, wait=False)
+        state = DatabaseState(self._mesh_plan, replace(facts, placement=placement, gaps=(*facts.gaps, *gaps)))
+        if not state.problem:
+            self._dead_without_data = dead
+        return state
 
-    def _read_nodes(self, query: QueryFunction, *, strict: bool = False) -> tuple[DatabaseNode, ...]:
-        return self._locator.locate(statements.read_nodes(query, datetime.now(UTC), strict=strict))
+    def _read_nodes(self, query: QueryFunction, gaps: list[Gap], *, strict: bool = False) -> tuple[DatabaseNode, ...]:
+        return self._locator.locate(statements.read_nodes(query, datetime.now(UTC), strict=strict, gaps=gaps))
 
     def _read_members(self, query: QueryFunction) -> DatabaseFacts:
         """Read the pods' readiness and, given access to crdb_internal, the nodes. Raises ResultError."""
         nodes: tuple[DatabaseNode, ...] = ()
+        gaps: list[Gap] = []
         try:
-            nodes = self._read_nodes(query, strict=True)
+            nodes = self._read_nodes(query, gaps, strict=True)
         except statements.ResultError:
             raise
         except DatabaseError as error:
-            log.debug("the node states are not readable: %s", error)
+            gaps.append(Gap.of("", "the nodes", error, ("nodes",)))
         # An unverified reply can prevent an outage, but cannot show that a node is live.
-        replies = self._console.readiness(self._members, verify=all(node.live is None for node in nodes))
+        replies = self._console.readiness(self._members, verify=not nodes or any(x.live is None for x in nodes))
         health = tuple(HealthResponse(member.region, member.pod, console.READY, status) for member, status in replies)
-        return DatabaseFacts(COCKROACHDB, nodes=nodes, health=health)
+        return DatabaseFacts(COCKROACHDB, nodes=nodes, health=health, pods=self._members.pods, gaps=tuple(gaps))
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Read the usage from the metrics endpoints or, if one of them fails, over SQL."""
         with self._status() as (_, cluster):
-            nodes = self._read_nodes(cluster)
+            nodes = self._read_nodes(cluster, [])  # `read_live_nodes` raises the error of the liveness records
             regions = {node.name: region_of_node(self._mesh_plan, node) for node in nodes}
             usage = load.parse_usage(self._console.metrics_pages(self._members)) or load.read_usage(cluster)
             return [load.load_of(node, regions, usage) for node in load.read_live_nodes(cluster)]
@@ -373,77 +387,107 @@ class CockroachDB:
         self._members.refresh()
         try:
             with self._status() as (query, cluster):
-                with ignore_errors("reading the nodes", DatabaseError):  # the prediction then assumes the worst
-                    nodes = self._read_nodes(cluster)
-                placement = _stable_placement(query, cluster, gaps, self.database)
+                nodes = _collect("nodes", partial(self._read_nodes, cluster, gaps), (), gaps)
+                placement = _read_placement(query, cluster, gaps, self.database)
         except DatabaseError as error:
             placement, gaps = (), [Gap.of("", "placement", error, ("placement",))]
         return DatabaseFacts(COCKROACHDB, nodes=nodes, placement=placement, pods=self._members.pods, gaps=tuple(gaps))
 
-    def observe(self, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
+    def observe(
+        self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
+    ) -> DatabaseFacts:
         """Collect the database facts."""
-        self._members.refresh()
-        health = self._console.health(self._members, console.HEALTH, console.READY)
-        self._ready_regions = {
-            each.region for each in health if (each.path, each.status) == (console.READY, console.OK)
-        }
-        counts, metrics, gaps = self._console.metrics(self._members)
-        offsets = {node: x[console.CLOCK_OFFSET] / 1e9 for node, x in metrics.items() if console.CLOCK_OFFSET in x}
-        expiry = min((x[console.LICENCE] for x in metrics.values() if console.LICENCE in x), default=None)
-        gateways = tuple(map(self._gateway, self._open_regions))
-        facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health, pods=self._members.pods)
-        facts = replace(facts, licence_expiry=expiry)
+        facts, has_session = self._read(await_placement=True, await_gauges=not condition.explained)
+        if not has_session:
+            return facts
+        condition = decide_writes(condition, DatabaseState(self._mesh_plan, facts, list_pods()))
+        if condition.degraded:
+            return replace(facts, gaps=(*facts.gaps, condition.withheld("writes", *WRITE_PARTS)))
+        return self._probe_reads_and_writes(facts)
+
+    def read_status(self) -> DatabaseFacts:
+        """Collect the database facts that need no write."""
+        return self._read(await_placement=False, await_gauges=False)[0]
+
+    def _read(self, *, await_placement: bool, await_gauges: bool) -> tuple[DatabaseFacts, bool]:
+        """Return the facts that need no write, and whether any region has accepted a session."""
+        facts = self._read_endpoints()
         with ExitStack() as stack:
             try:
                 query, cluster = stack.enter_context(self._status())
             except DatabaseError as error:
-                parts = (*STATUS_PARTS, *WRITE_PARTS)
-                gaps.append(Gap("", "the database", explain_rejection(str(error), error.code) or str(error), parts))
-                return replace(facts, gaps=tuple(gaps))
-            if gaps:
-                counts, gaps = self._counts(cluster)
-
-            def collect(part: str, read: Callable[[], T], default: T) -> T:
-                try:
-                    return read()
-                except DatabaseError as error:
-                    gaps.append(Gap.of("", part, error, (part,)))
-                    return default
-
-            empty: tuple[Any, ...] = ()
-            status = collect("links", lambda: statements.read_status(cluster), statements.ClusterStatus((), None))
-            placement = collect("placement", lambda: _stable_placement(query, cluster, gaps), empty)
-            nodes = collect("nodes", lambda: self._read_nodes(cluster), empty)
-            facts = replace(
-                facts,
-                version=collect("version", lambda: read_release(query), ""),
-                counts=counts,
-                regions=collect("regions", lambda: statements.read_regions(query, nodes), empty),
-                nodes=tuple(replace(x, clock_offset=offsets.get(x.name, status.offsets.get(x.name))) for x in nodes),
-                links=status.links,
-                placement=placement,
-                goals=tuple(
-                    goal
-                    for goal in collect("goals", lambda: statements.read_goals(query), empty)
-                    if not temporary.is_temporary(goal.database)
-                ),
-                zones=collect("zones", lambda: statements.read_zones(query), empty),
-                maximum_offset=status.maximum_offset,
-            )
-            facts = replace(facts, gaps=(*gaps, *self._closed_gateways()))
-            if not condition.explained:  # otherwise the symptoms will not pass
+                gap = Gap.of("", "the database", error, (*STATUS_PARTS, *WRITE_PARTS))
+                gap = replace(gap, error=explain_rejection(str(error), error.code) or gap.error)
+                return replace(facts, gaps=(*facts.gaps, gap)), False
+            facts = self._read_tables(facts, query, cluster, await_placement=await_placement)
+            if await_gauges:
                 facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
-        facts = replace(facts, canaries=run_canaries(self._mesh_plan, self))
-        if condition.degraded:
-            return replace(facts, gaps=(*facts.gaps, condition.withheld("writes", *WRITE_PARTS)))
-        return self._probe_reads_and_writes(facts)
+        return replace(facts, canaries=run_canaries(self._mesh_plan, self)), True
+
+    def _read_endpoints(self) -> DatabaseFacts:
+        """Request every pod's health and metrics, and log in through every region's Service."""
+        read_at = datetime.now(UTC)
+        self._members.refresh()
+        health = self._console.health(self._members, console.HEALTH, console.READY)
+        self._ready_regions = {
+            reply.region for reply in health if (reply.path, reply.status) == (console.READY, console.OK)
+        }
+        counts, metrics, gaps = self._console.metrics(self._members)
+        self._clock_offsets = {
+            node: page[console.CLOCK_OFFSET] / 1e9 for node, page in metrics.items() if console.CLOCK_OFFSET in page
+        }
+        gateways = tuple(self._gateway(region, gaps) for region in self._open_regions)
+        return DatabaseFacts(
+            COCKROACHDB,
+            gateways=gateways,
+            counts=counts,
+            health=health,
+            pods=self._members.pods,
+            licence_expiry=min((x[console.LICENCE] for x in metrics.values() if console.LICENCE in x), default=None),
+            gaps=tuple(gaps),
+            read_at=read_at,
+        )
+
+    def _read_tables(
+        self, facts: DatabaseFacts, query: QueryFunction, cluster: QueryFunction, *, await_placement: bool
+    ) -> DatabaseFacts:
+        """Add the status tables. The links and the nodes follow the placement, which can take minutes to list."""
+        counts, gaps = facts.counts, list(facts.gaps)
+        collect = partial(_collect, gaps=gaps)
+        empty: tuple[Any, ...] = ()
+        placement = collect("placement", partial(_read_placement, query, cluster, gaps, wait=await_placement), empty)
+        if missing := facts.gaps_naming("counts"):
+            gaps[:] = (gap for gap in gaps if gap not in missing)
+            counts, missing = self._counts(cluster)
+            gaps += missing
+        try:
+            status = statements.read_status(cluster)
+        except DatabaseError as error:
+            status = statements.ClusterStatus((), None)
+            gaps.append(Gap.of("", "links", error, ("links", "maximum_offset")))
+        nodes = collect("nodes", partial(self._read_nodes, cluster, gaps), empty)
+        offsets = {**status.offsets, **self._clock_offsets}
+        goals = collect("goals", partial(statements.read_goals, query), empty)
+        facts = replace(
+            facts,
+            version=collect("version", partial(read_release, query), ""),
+            counts=counts,
+            regions=collect("regions", partial(statements.read_regions, query, nodes), empty),
+            nodes=tuple(replace(node, clock_offset=offsets.get(node.name)) for node in nodes),
+            links=status.links,
+            placement=placement,
+            goals=tuple(goal for goal in goals if not temporary.is_temporary(goal.database)),
+            zones=collect("zones", partial(statements.read_zones, query), empty),
+            maximum_offset=status.maximum_offset,
+        )
+        return replace(facts, gaps=(*gaps, *self._closed_gateways()))
 
     def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
         """Try each login, endpoint and read-only statement. Return the results and `read_grants`. Raises ProbeError."""
         self._members.refresh()
         attempts = [
             compatibility.Attempt(f"login from {gateway.region}", "all SQL", gateway.detail, required=True)
-            for gateway in map(self._gateway, self._open_regions)
+            for gateway in (self._gateway(region, []) for region in self._open_regions)
         ]
         attempts += compatibility.try_endpoints(self._console, list(self._members))
         database = self._plan.login_database
@@ -465,23 +509,21 @@ class CockroachDB:
             if region not in self._open_regions:
                 yield Gap(region, "the SQL endpoint", needs_port(self._plan.sql_port), parts, GapReason.UNSUPPORTED)
 
-    def _gateway(self, region: str) -> Gateway:
+    def _gateway(self, region: str, gaps: list[Gap]) -> Gateway:
         host = self._service_hosts[region]
         addresses = {name: f"{address}:{port}" for name, address, port in self._access.addresses}
         endpoint = addresses.get(region, f"{host}:{self._plan.sql_port}")
         try:
             with closing(self._session(region, host, self._plan.login_database, CONNECT_TIMEOUT)) as session:
                 query = self._status_query(session)
-                version = cluster = ""
+                version = ""
                 with ignore_errors("reading the version", DatabaseError):
                     version = read_release(query)
-                with ignore_errors("reading the cluster ID", DatabaseError):
-                    cluster = read_scalar(query, statements.CLUSTER_ID)
+                cluster = _collect("cluster_id", partial(read_scalar, query, statements.CLUSTER_ID), "", gaps)
                 return Gateway(region, endpoint, session.node or "unidentified", session.node_region, cluster, version)
         except DatabaseError as error:
-            return Gateway(
-                region, endpoint, "", "", "", "", read=False, written=False, detail=str(error), code=error.code
-            )
+            failed = Gateway(region, endpoint, "", "", "", "", read=False, written=False, timed_out=error.timed_out)
+            return failed.with_error(str(error), error.code)
 
     def _probe_reads_and_writes(self, facts: DatabaseFacts) -> DatabaseFacts:
         """Add the results of writing and reading rows through each region's SQL endpoint."""
@@ -568,12 +610,13 @@ class CockroachDB:
             session = SqlSession(open_connection(parameters, host, address, deadline))
         except (SessionError, OSError) as error:
             reason, code = self._dialer.last_error(region, host, port), getattr(error, "code", "")
-            raise SessionError(f"{host}: {reason}" if reason and not code else str(error), code) from error
+            message = f"{host}: {reason}" if reason and not code else str(error)
+            raise SessionError(message, code, timed_out=is_timeout(error)) from error
         try:
             _set_up(session, deadline)
         except DatabaseError as error:
             session.close()
-            raise SessionError(f"{host}: {error}", error.code) from error
+            raise SessionError(f"{host}: {error}", error.code, timed_out=error.timed_out) from error
         session.node_region = self._locator.region_of(session.node) or session.node_region
         return session
 
@@ -638,9 +681,9 @@ class CockroachDB:
             try:
                 return statements.read_range_counts(query), []
             except DatabaseError as error:
-                log.debug("counting ranges failed: %s", error)
-                if any(gap.reason is GapReason.UNSUPPORTED for gap in gaps):  # SQL is then the only source
-                    return counts, [Gap.of("", "the range counts", error, ("counts",))]
+                # A closed port is no reason to leave the requirement untested if SQL fails too.
+                failed = (gap for gap in gaps if gap.reason is not GapReason.UNSUPPORTED)
+                return counts, [Gap.of("", "the range counts", error, ("counts",)), *failed]
         return counts, gaps
 
 
@@ -650,10 +693,19 @@ def _run_within_query_timeout(session: SqlSession, timeout: timedelta, text: str
     try:
         return session.records(text, within=timeout + CANCEL_MARGIN)
     except DatabaseError as error:
-        if error.code != QUERY_CANCELED and time.monotonic() < deadline:
+        if not error.timed_out and time.monotonic() < deadline:
             raise
         remedy = f"on a large cluster, raise database.query_timeout from {timeout.total_seconds():g} s"
-        raise DatabaseError(f"{error}; {remedy}", error.code) from error
+        raise DatabaseError(f"{error}; {remedy}", error.code, timed_out=True) from error
+
+
+def _collect(part: str, read: Callable[[], T], default: T, gaps: list[Gap]) -> T:
+    """Return the result of `read` or, with a gap in that part of the facts, the default."""
+    try:
+        return read()
+    except DatabaseError as error:
+        gaps.append(Gap.of("", part.replace("_", " "), error, (part,)))
+        return default
 
 
 def _set_up(session: SqlSession, deadline: float) -> None:
@@ -689,10 +741,13 @@ def _drop_abandoned(session: SqlSession) -> None:
                 session.query(f"DROP DATABASE IF EXISTS {goal.database} CASCADE", within=DDL_TIMEOUT)
 
 
-def _stable_placement(
-    query: QueryFunction, cluster: QueryFunction, gaps: list[Gap], workload: str = ""
+def _read_placement(
+    query: QueryFunction, cluster: QueryFunction, gaps: list[Gap], workload: str = "", *, wait: bool = True
 ) -> tuple[Placement, ...]:
-    """Return `await_stable_placement` without temporary databases other than `workload`. May add to `gaps`."""
+    """Return the placement without temporary databases other than `workload`; with `wait`, a stable one.
+
+    May add to `gaps`. Raises DatabaseError.
+    """
 
     def wanted(unit: Placement) -> bool:
         return workload in unit.databases or not all(map(temporary.is_temporary, unit.databases))
@@ -705,5 +760,6 @@ def _stable_placement(
     ranges, complete = reader.read_all()
     if not complete:
         gaps.append(Gap("", "the system ranges", NO_LIVENESS, ("placement",)))
-    units = await_stable_placement(reader, ranges, wanted)
+    units = await_stable_placement(reader, ranges, wanted) if wait else tuple(filter(wanted, to_placements(ranges)))
+    gaps += reader.gaps
     return tuple(map(renamed, units)) if workload else units

@@ -22,13 +22,16 @@ from meshproof.probes.database.interface import Dialer
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? ?(?P<value>\S*)")
 
-HEALTH, READY, METRICS = "/health", "/health?ready=1", "/_status/vars"
+HEALTH, READY = "/health", "/health?ready=1"
+METRICS = "/_status/vars?visibility=all"
+"""From v26.3, `obs.metrics_scrape.default_visibility` can hide gauges from a request without that parameter."""
 
 _STORE_GAUGES = {name: metric.replace(".", "_") for name, metric in STORE_GAUGES.items()}
 _GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes", "broken_links": "rpc_connection_unhealthy"}
 CLOCK_OFFSET = "clock_offset_meannanos"
 LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
+CPU = "sys_cpu_combined_percent_normalized"
 EXPECTED_METRICS = (
     *(metric for name, metric in _GAUGES.items() if name not in ("quiescent", "replicas", "broken_links")),
     CLOCK_OFFSET,
@@ -128,7 +131,7 @@ class ConsoleClient:
             values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
             metrics[node] = values
             gauges = {name: as_count(values.get(metric)) for name, metric in _GAUGES.items()}
-            counts.append(ReplicationCount(node, **gauges, free_disk=_parse_free_disk(text)))
+            counts.append(ReplicationCount(node, **gauges, free_disk=_parse_free_disk(text), cpu=values.get(CPU)))
         return tuple(counts), metrics, gaps
 
     def identify(self, members: Iterable[PlannedMember]) -> dict[str, PlannedMember]:

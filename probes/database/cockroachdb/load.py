@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from meshproof.model.facts import NodeLoad
+from meshproof.probes.database.cockroachdb.console import CPU as CPU_METRIC
 from meshproof.probes.database.cockroachdb.console import parse_node_id, parse_series
 from meshproof.probes.database.cockroachdb.statements import QueryFunction, parsing, read_liveness
 from meshproof.probes.database.interface import DatabaseError
@@ -42,7 +43,7 @@ def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
     usage = {}
     for page in pages:
         total, available = parse_series(page, "capacity"), parse_series(page, "capacity_available")
-        cpu = next(iter(parse_series(page, "sys_cpu_combined_percent_normalized").values()), None)
+        cpu = next(iter(parse_series(page, CPU_METRIC).values()), None)
         usage[parse_node_id(page)] = Usage(cpu, [(available.get(x), total.get(x)) for x in total | available])
     return usage
 

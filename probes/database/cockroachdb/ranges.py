@@ -14,8 +14,7 @@ from itertools import chain, repeat
 from typing import Any, TypeAlias
 
 from meshproof.analysis.formation.refusals import MISMATCHES
-from meshproof.logs import ignore_errors
-from meshproof.model.facts import Placement, Replica
+from meshproof.model.facts import Gap, Placement, Replica
 from meshproof.model.facts.database import quote
 from meshproof.model.formatting import grouped
 from meshproof.probes.database.cockroachdb.statements import (
@@ -83,11 +82,15 @@ class RangeReader:
     Args:
         query: of the SQL user's own session.
         cluster: of the system virtual cluster, if that session is in another one, which lists only its own ranges.
+
+    Attributes:
+        gaps: the errors of the statements that a listing can do without.
     """
 
     def __init__(self, query: QueryFunction, cluster: QueryFunction | None = None) -> None:
         self._query = query
         self._cluster = cluster or query
+        self.gaps: list[Gap] = []
 
     @parsing("SHOW RANGES")
     def read_all(self) -> tuple[Ranges, bool]:
@@ -97,10 +100,7 @@ class RangeReader:
             # The session is in the system virtual cluster, where the live tables of the others have no names either.
             rows = [_name_tenant(row) if row["start_key"].startswith("/Tenant/") else row for row in rows]
         system_rows = [] if self._cluster is self._query else list(map(_name_tenant, _list_cluster(self._cluster)))
-        sees_all = False
-        # Other users get no names for tables on which they have no privilege.
-        with ignore_errors("reading is_superuser", DatabaseError):
-            sees_all = any(map(_is_nameless, rows + system_rows)) and read_scalar(self._query, IS_SUPERUSER) == "on"
+        sees_all = any(map(_is_nameless, rows + system_rows)) and self._is_superuser()
         if sees_all and not any(row["database_name"] for row in rows):  # every table would count as dropped
             raise DatabaseError("the list of ranges names no database")
         ranges = _parse_ranges(system_rows, self._nodes, sees_all=sees_all)
@@ -133,12 +133,21 @@ class RangeReader:
                     ranges |= dict.fromkeys(ids, RangeState(placement, state.table))
         return ranges
 
+    def _is_superuser(self) -> bool:
+        """Other users get no names for tables on which they have no privilege."""
+        try:
+            return read_scalar(self._query, IS_SUPERUSER) == "on"
+        except DatabaseError as error:
+            self.gaps.append(Gap.of("", "the privileges of the SQL user", error, ("hidden_tables",)))
+            return False
+
     @cached_property
     def _nodes(self) -> Mapping[int, str]:
         """Node IDs by store ID; empty without access to crdb_internal."""
         try:
             return {int(row["store_id"]): str(int(row["node_id"])) for row in self._cluster(STORES)}
-        except DatabaseError:
+        except DatabaseError as error:
+            self.gaps.append(Gap.of("", "the stores", error, ("stores",)))
             return {}
 
 

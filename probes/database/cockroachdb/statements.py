@@ -8,13 +8,14 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from meshproof.model.facts import (
     DatabaseNode,
+    Gap,
     NodeLink,
     ReplicationCount,
     SurvivalGoal,
@@ -45,8 +46,8 @@ LIVENESS = (
 )
 STORES = "SELECT node_id, store_id FROM crdb_internal.kv_store_status"
 STATUS = (
-    "SELECT node_id, activity, args, (metrics->>'clock-offset.meannanos')::FLOAT8 AS clock_offset "
-    "FROM crdb_internal.kv_node_status"
+    "SELECT node_id, activity, args, (metrics->>'clock-offset.meannanos')::FLOAT8 AS clock_offset, "
+    "(metrics->>'rpc.connection.unhealthy')::FLOAT8 AS broken_links FROM crdb_internal.kv_node_status"
 )
 STORE_GAUGES = {
     "underreplicated": "ranges.underreplicated",
@@ -181,17 +182,21 @@ def _column(row: Mapping[str, Any], name: str, kind: type[T]) -> T:
 
 
 @parsing("gossip_nodes")
-def read_nodes(query: QueryFunction, now: datetime, *, strict: bool = False) -> tuple[DatabaseNode, ...]:
+def read_nodes(
+    query: QueryFunction, now: datetime, *, strict: bool = False, gaps: list[Gap] | None = None
+) -> tuple[DatabaseNode, ...]:
     """Return all nodes that are not decommissioned.
 
-    Liveness comes from the KV liveness records, because gossip can be stale by minutes. It is unknown without them.
-    With `strict`, malformed records raise ResultError instead.
+    Liveness comes from the KV liveness records, because gossip can be stale by minutes. Without them it is unknown,
+    and `gaps` gets the error. With `strict`, malformed records raise ResultError instead.
     """
     try:
         liveness = read_liveness(query)
     except DatabaseError as error:
         if strict and isinstance(error, ResultError):
             raise
+        if gaps is not None:
+            gaps.append(Gap.of("", "the liveness records", error, ("liveness",)))
         liveness = {}
     members = []
     for row in query(NODES):
@@ -229,19 +234,25 @@ def read_status(query: QueryFunction) -> ClusterStatus:
         source = str(row["node_id"])
         peers = {str(peer): activity for peer, activity in _json(row["activity"]).items()}
         max_offsets += _parse_max_offsets(_json(row["args"]))
-        for other in rows:
-            target = str(other["node_id"])
-            if target == source:
-                continue
-            activity = peers.get(target)
-            latency = activity.get("latency") if activity else None
-            # An entry without latency means that recent heartbeats failed. No entry means that none was sent.
-            healthy = None if activity is None else bool(latency)
-            links.append(NodeLink(source, target, healthy, float(latency) / 1e9 if latency else None))
+        for target in (str(other["node_id"]) for other in rows if other is not row):
+            links.append(_parse_link(source, target, peers.get(target), as_count(row["broken_links"])))
     if not any(link.healthy for link in links):  # the query needed some connection, so the format has changed
-        links = [replace(link, healthy=None) for link in links]
+        links = [NodeLink(link.source, link.target, None) for link in links]
     offsets = {str(row["node_id"]): row["clock_offset"] / 1e9 for row in rows if row["clock_offset"] is not None}
     return ClusterStatus(tuple(links), min(max_offsets[1:], default=max_offsets[0]), offsets)
+
+
+def _parse_link(source: str, target: str, activity: Mapping[str, Any] | None, broken: int | None) -> NodeLink:
+    """Interpret an entry of `activity`, given the number of the source's connections whose heartbeats fail.
+
+    A node lists every other, with the latency 0 if it has no measurement: either its heartbeats fail, or it has never
+    dialled that node (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go).
+    """
+    if activity and (latency := activity.get("latency")):
+        return NodeLink(source, target, healthy=True, round_trip=float(latency) / 1e9)
+    if activity is None or broken is None:
+        return NodeLink(source, target, healthy=None)
+    return NodeLink(source, target, healthy=False) if broken else NodeLink(source, target, healthy=None, unused=True)
 
 
 @parsing("kv_store_status")

@@ -1,15 +1,16 @@
 """Prepare workloads and monitor health on PostgreSQL with Patroni."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import timedelta
 
 from meshproof.analysis.formation.connections import is_http_open, stand_in_remark
 from meshproof.analysis.formation.members import PlannedMember
-from meshproof.analysis.service.health import membership_problem, replication_problem, shows_degradation
+from meshproof.analysis.service.state import DatabaseState, decide_writes
 from meshproof.logs import ignore_errors
-from meshproof.model.database_condition import HEALTHY, DatabaseCondition
+from meshproof.model.database_condition import HEALTHY, DatabaseCondition, PodListing
 from meshproof.model.facts import POSTGRESQL, NodeLoad, NodeRole, RangeSample, ReadinessSample
 from meshproof.model.facts import Database as DatabaseFacts
 from meshproof.model.facts.operation import TABLE_OPERATIONS
@@ -18,7 +19,7 @@ from meshproof.probes.database.https import HttpsResponse
 from meshproof.probes.database.interface import DatabaseError, EngineTimings
 from meshproof.probes.database.postgresql import patroni
 from meshproof.probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
-from meshproof.probes.database.postgresql.observation import observe, read_health, read_placement
+from meshproof.probes.database.postgresql.observation import add_writes, read_health, read_placement, read_status
 from meshproof.probes.database.workload import LEDGER_INDEX, TABLES
 
 ELECTION_S, SETTLE_S = 15.0, 60.0
@@ -36,12 +37,29 @@ class PostgreSQL(PatroniClient):
         failover = timedelta(seconds=2 * self.settings().ttl + ELECTION_S)
         return EngineTimings(failover, failover + timedelta(seconds=SETTLE_S))
 
-    def observe(self, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
+    def observe(
+        self, condition: DatabaseCondition = HEALTHY, list_pods: Callable[[], PodListing] = PodListing
+    ) -> DatabaseFacts:
         """Collect the database facts."""
+        facts = self.read_status()
+        condition = decide_writes(condition, DatabaseState(self.fleet.plan, facts, list_pods()))
+        if condition.degraded:
+            return replace(facts, gaps=(*facts.gaps, condition.withheld("writes", "cross_region_reads", "large_rows")))
+        with self._long_timeouts():
+            return add_writes(self, facts)
+
+    def read_status(self) -> DatabaseFacts:
+        """Collect the database facts that need no write."""
         self.members.refresh()
-        self.timeout_factor = 4  # a busy runner delays the tunnels, which is no fault of the database
+        with self._long_timeouts():
+            return replace(read_status(self), canaries=run_canaries(self.fleet.plan, self))
+
+    @contextmanager
+    def _long_timeouts(self) -> Iterator[None]:
+        """A busy runner delays the tunnels, which is no fault of the database."""
+        self.timeout_factor = 4
         try:
-            return replace(observe(self, condition), canaries=run_canaries(self.fleet.plan, self))
+            yield
         finally:
             self.timeout_factor = 1
 
@@ -67,12 +85,12 @@ class PostgreSQL(PatroniClient):
             facts = read_health(self)
         except DatabaseError as error:
             return str(error)
-        return membership_problem(self.fleet.plan, facts) or replication_problem(self.fleet.plan, facts)
+        return DatabaseState(self.fleet.plan, facts).problem
 
     def is_degraded(self) -> bool:
         """Return whether Patroni reports a member that is missing, is not ready or does not replicate."""
         with ignore_errors("reading the members' states", DatabaseError):
-            return shows_degradation(self.fleet.plan, read_health(self))
+            return bool(DatabaseState(self.fleet.plan, read_health(self)).fault)
         return False
 
     def read_load(self) -> Sequence[NodeLoad]:

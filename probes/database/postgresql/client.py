@@ -11,6 +11,7 @@ from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
+from meshproof.model.errors import is_timeout
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
@@ -119,6 +120,7 @@ class PatroniClient:
             parameters["target_session_attrs"] = "read-write"
         errors: list[str] = []
         codes = []
+        timed_out = False
         for member in members:
             now = time.monotonic()
             if now >= deadline:
@@ -130,13 +132,15 @@ class PatroniClient:
             except (SessionError, OSError) as error:
                 errors.append(self._describe_error(source, member.name, error))
                 codes.append(getattr(error, "code", ""))
+                timed_out |= is_timeout(error)
                 if write:
                     order.record(member, success=False)
                 continue
             if write:
                 order.record(member, success=True)
             return SqlSession(connection, self._names.get(member.name, ""), member.region)
-        raise SessionError("; ".join(errors) or f"no member is planned in {region}", deciding_code(codes))
+        message = "; ".join(errors) or f"no member is planned in {region}"
+        raise SessionError(message, deciding_code(codes), timed_out=timed_out)
 
     def connect_host(self, region: str, host: str, *, within: timedelta) -> SqlSession:
         """Connect from a region to one of its own host names. Raises SessionError."""
@@ -147,7 +151,8 @@ class PatroniClient:
                 open_connection({**self._login, "dbname": login_database(self.plan)}, host, address, deadline)
             )
         except (SessionError, OSError) as error:
-            raise SessionError(self._describe_error(region, host, error), getattr(error, "code", "")) from error
+            message = self._describe_error(region, host, error)
+            raise SessionError(message, getattr(error, "code", ""), timed_out=is_timeout(error)) from error
 
     def _forward(self, source: str, target: str, host: str) -> tuple[str, int]:
         if not may_log_in(self.fleet, source, target):
@@ -162,20 +167,22 @@ class PatroniClient:
     @contextmanager
     def primary_session(self, database: str) -> Iterator[SqlSession]:
         """Yield a session with the primary from the first region that reaches it. Raises DatabaseError."""
-        errors = []
-        codes = []
+        errors: dict[str, SessionError] = {}
         for region in self.regions:
             try:
                 members = self._host_orders[region].members()
                 session = self.session(region, members, database, within=3 * REQUEST_TIMEOUT * self._factor, write=True)
             except SessionError as error:
-                errors.append(f"from {region}: {error}")
-                codes.append(error.code)
+                errors[region] = error
                 continue
             with closing(session):
                 yield session
             return
-        raise DatabaseError("; ".join(errors), deciding_code(codes))
+        raise DatabaseError(
+            "; ".join(f"from {region}: {error}" for region, error in errors.items()),
+            deciding_code(error.code for error in errors.values()),
+            timed_out=any(error.timed_out for error in errors.values()),
+        )
 
     @contextmanager
     def temporary_tables(self, columns: Mapping[str, str]) -> Iterator[None]:

@@ -2,21 +2,19 @@
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack, closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 from statistics import fmean
-from threading import Event
 
 from meshproof.analysis.dns.zones import zone_of
 from meshproof.analysis.formation.connections import is_http_open, login_database
 from meshproof.analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
-from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.facts import (
     POSTGRESQL,
     CrossRegionRead,
@@ -66,16 +64,14 @@ class _ServerInfo:
     offset: float | None
 
 
-def observe(database: PatroniClient, condition: DatabaseCondition = HEALTHY) -> DatabaseFacts:
-    """Collect the database facts. Failed queries become gaps."""
+def read_status(database: PatroniClient) -> DatabaseFacts:
+    """Collect the database facts that need no write. Failed queries become gaps."""
     gaps: list[Gap] = []
+    read_at = datetime.now(UTC)
     # Every step takes several round trips through a tunnel, so independent ones run concurrently.
-    status_read = Event()
     with_api = [member for member in database.members if is_http_open(database.fleet.plan, member.region)]
-    with ThreadPoolExecutor(thread_name_prefix="database") as pool, ExitStack() as finish:
-        finish.callback(status_read.set)
+    with ThreadPoolExecutor(thread_name_prefix="database") as pool:
         health = pool.submit(probe_health, database.request, with_api, (patroni.LIVENESS, patroni.READINESS))
-        writes = None if condition.degraded else pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         answers = pool.map(partial(_probe_gateway, database), database.regions)
         statuses = _read_statuses(database)
@@ -84,26 +80,33 @@ def observe(database: PatroniClient, condition: DatabaseCondition = HEALTHY) -> 
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
         gateways = tuple(_with_node(gateway, nodes, servers) for gateway in answers)
         synchronous, responses = durability.result(), health.result()
-    if writes:
-        written = writes.result()
-        gateways = tuple(map(written.apply, gateways))
-    else:
-        written = _Writes((), (), {}, (condition.withheld("writes", "cross_region_reads", "large_rows"),))
+    links = _links(nodes, statuses, names, gaps)
     return DatabaseFacts(
         POSTGRESQL,
         version=next((node.version for node in nodes if node.version), ""),
         regions=tuple(dict.fromkeys(node.region for node in nodes if node.region)),
         nodes=nodes,
         gateways=gateways,
-        links=_links(nodes, statuses, names, gaps),
+        links=links,
         placement=_placement(nodes),
         goals=_goals(nodes, synchronous),
-        cross_region_reads=written.small,
-        large_rows=written.large,
         health=responses,
         synchronous=synchronous,
         pods=database.members.pods,
-        gaps=(*gaps, *written.gaps),
+        gaps=tuple(gaps),
+        read_at=read_at,
+    )
+
+
+def add_writes(database: PatroniClient, facts: DatabaseFacts) -> DatabaseFacts:
+    """Add the results of writing and reading rows from every region."""
+    written = _probe_writes(database)
+    return replace(
+        facts,
+        gateways=tuple(map(written.apply, facts.gateways)),
+        cross_region_reads=written.small,
+        large_rows=written.large,
+        gaps=(*facts.gaps, *written.gaps),
     )
 
 
@@ -125,9 +128,8 @@ def read_health(database: PatroniClient) -> DatabaseFacts:
     replies = database.request_all(database.members, patroni.MEMBER) if database.has_api else []
     links = _links(nodes, _parse_statuses(replies) if replies else _read_statuses(database), names, gaps)
     health = tuple(_readiness(member, reply, settings) for member, reply in replies)
-    return DatabaseFacts(
-        POSTGRESQL, nodes=nodes, links=links, health=health, synchronous=settings.strict, gaps=tuple(gaps)
-    )
+    facts = DatabaseFacts(POSTGRESQL, nodes=nodes, links=links, health=health, synchronous=settings.strict)
+    return replace(facts, pods=database.members.pods, gaps=tuple(gaps))
 
 
 def _readiness(member: PlannedMember, reply: HttpsResponse, settings: patroni.PatroniConfig) -> HealthResponse:
@@ -341,14 +343,11 @@ class _Writes:
         )
 
 
-def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, ...]], status_read: Event) -> _Writes:
-    """Large rows wait for `status_read`: they delay the tunnels and the standbys, which would fail other checks."""
-    wait([health])  # CREATE DATABASE writes megabytes of WAL, and a standby that lags by one fails /readiness
+def _probe_writes(database: PatroniClient) -> _Writes:
     writes = None
     try:
         with _writers(database) as (writers, errors):
             small = tuple(rows.probe_small_rows(database.regions, writers, errors))
-            status_read.wait()
             connect = partial(database.connect, within=TIMEOUT)
             writes = _Writes(small, tuple(rows.probe_large_rows(database.regions, writers, connect, small)), errors)
     except DatabaseError as error:
@@ -370,7 +369,8 @@ def _probe_gateway(database: PatroniClient, region: str) -> Gateway:
             [(address, version)] = session.query(SERVER_INFO, within=TIMEOUT)
             [(cluster,)] = session.query(CLUSTER_ID, within=TIMEOUT)
     except DatabaseError as error:
-        return Gateway(region, endpoint, "", "", "", "", read=False, detail=str(error), code=error.code)
+        failed = Gateway(region, endpoint, "", "", "", "", read=False, timed_out=error.timed_out)
+        return failed.with_error(str(error), error.code)
     return Gateway(region, endpoint, address, "", cluster, version, read=True)
 
 

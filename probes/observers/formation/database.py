@@ -1,17 +1,22 @@
 """Collect the fact family "database" through the engine's adapter."""
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from concurrent.futures import CancelledError
 from contextlib import closing
 from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ExecFailed, ProbeError
+from meshproof.model.database_condition import Endpoint
 from meshproof.model.facts import COCKROACHDB, CrossRegionRead, Database, Gap, ReplicationCount
 from meshproof.model.network_use import NetworkUse
 from meshproof.probes.database.factory import member_cache, open_database, regions_without_client
+from meshproof.probes.database.interface import DatabaseAdapter
 from meshproof.probes.database.tunnel import Tunnels
+from meshproof.probes.observers.formation.workloads import list_pods
 from meshproof.probes.observers.observer import Phase, observer
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
@@ -27,25 +32,42 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
     needs=["probe-pods", "database-ca"],
 )
 def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
-    """Collect the database's status.
+    """Collect the database's status and, unless it is degraded, the results of writes. Raises as `query_database`."""
+    condition = clusters.database_condition()
 
-    Results from a failing tunnel are discarded, because its errors would be attributed to the database.
+    def observe(database: DatabaseAdapter) -> Database:
+        return database.observe(condition, partial(list_pods, clusters))
+
+    facts = query_database(clusters, probe_set, observe, lambda _tunnels: condition.silent)
+    return replace(facts, large_rows=tuple(check_own_throughput(clusters, probe_set, row) for row in facts.large_rows))
+
+
+def query_database(
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    read: Callable[[DatabaseAdapter], Database],
+    find_silent: Callable[[Tunnels], frozenset[Endpoint]],
+) -> Database:
+    """Return what `read` finds through the probe pods or, without a login, what the HTTP port shows.
+
+    Results from a failing tunnel are discarded, because its errors would be attributed to the database. The endpoints
+    that `find_silent` returns are not waited for.
 
     Raises:
         ProbeError: a tunnel failed in every attempt.
         CancelledError: the run was stopped before an attempt.
     """
-    condition = clusters.database_condition()
-    unprobed = regions_without_client(clusters, probe_set)
 
     def attempt() -> Database:
         if clusters.cancelled:  # the run might end before it has dropped another temporary database
             raise CancelledError
+        unprobed = regions_without_client(clusters, probe_set)  # the loss of a region may have ended the last attempt
         with closing(Tunnels(clusters, probe_set)) as tunnels:
-            tunnels.silent, tunnels.unused = condition.silent, unprobed
+            tunnels.unused = unprobed
             tunnels.start()
+            tunnels.silent = find_silent(tunnels)
             facts = (
-                open_database(clusters, probe_set, tunnels, unprobed).observe(condition)
+                read(open_database(clusters, probe_set, tunnels, unprobed))
                 if clusters.fleet.database
                 else observe_without_login(clusters, tunnels, unprobed)
             )
@@ -53,11 +75,9 @@ def observe_database(clusters: Clusters, probe_set: ProbeSet) -> Database:
                 raise ExecFailed(failure)
         for region in unprobed:
             facts = without_clients(facts, region, probe_set.absence(region))
-        return replace(
-            facts, large_rows=tuple(check_own_throughput(clusters, probe_set, row) for row in facts.large_rows)
-        )
+        return facts
 
-    reachable = next(region for region in clusters.regions if region not in unprobed)
+    reachable = next(region for region in clusters.regions if region not in regions_without_client(clusters, probe_set))
     return clusters.cluster(reachable).policy.call(attempt)
 
 
@@ -104,7 +124,8 @@ def observe_without_login(clusters: Clusters, tunnels: Tunnels, unlisted: Collec
     plan, members = database_of(clusters.fleet.plan), member_cache(clusters, unlisted)
     members.refresh()
     parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways")
-    facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))
+    gap = Gap("", "SQL queries", "needs database.access", parts)
+    facts = Database(plan.engine, pods=members.pods, gaps=(gap,), read_at=datetime.now(UTC))
     client = console.ConsoleClient(None, tunnels, clusters.fleet.plan)
     if plan.engine != COCKROACHDB:
         return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.policy.selectors.label_selector import matches, parse_label_selector
+from meshproof.kube.absence import down_nodes
 from meshproof.kube.availability import Part
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import (
@@ -28,6 +29,7 @@ from meshproof.kube.nodes import may_run_on
 from meshproof.kube.objects import is_ready
 from meshproof.kube.stores import has_ephemeral_store
 from meshproof.logs import ignore_errors
+from meshproof.model.database_condition import PodListing
 from meshproof.model.facts import (
     DatabasePod,
     DisruptionBudget,
@@ -122,13 +124,28 @@ def _http_path(probe: KubeObject | None) -> str:
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
     """Read the database's pods, without `variables`. Raises ApiError."""
-    return tuple(read_pod(cluster.region, pod, database) for pod in list_database_pods(cluster, database))
+    return tuple(pod for pod, _ in read_pods_with_objects(cluster, database))
+
+
+def read_pods_with_objects(cluster: Cluster, database: DatabasePlan) -> list[tuple[DatabasePod, KubeObject]]:
+    """Return each database pod as a fact, which allows for the state of its node, and as an object. Raises ApiError."""
+    objects = list_database_pods(cluster, database)
+    down = down_nodes(cluster, objects)
+    pods = (read_pod(cluster.region, item, database) for item in objects)
+    facts = (pod.on_down_node(down[pod.node]) if pod.node in down else pod for pod in pods)
+    return list(zip(facts, objects, strict=True))
 
 
 def _read_pods_with_variables(cluster: Cluster, database: DatabasePlan) -> Iterator[DatabasePod]:
-    for pod in list_database_pods(cluster, database):
-        variables = read_join_variables(cluster, pod["spec"], database)
-        yield replace(read_pod(cluster.region, pod, database), variables=variables)
+    for pod, item in read_pods_with_objects(cluster, database):
+        yield replace(pod, variables=read_join_variables(cluster, item["spec"], database))
+
+
+def list_pods(clusters: Clusters) -> PodListing:
+    """Return the database's pods in the regions whose API servers answer, and the unreachable clusters."""
+    database = database_of(clusters.fleet.plan)
+    by_region = clusters.observe_regions(lambda cluster: read_pods(cluster, database), [], "database pods")
+    return PodListing(tuple(pod for pods in by_region.values() for pod in pods), tuple(by_region), clusters.unreachable)
 
 
 def sample_pods(clusters: Clusters, regions: Iterable[str]) -> list[PodSample]:

@@ -11,6 +11,7 @@ from meshproof.lab.faults.incidents import incidents, unready_by_network
 from meshproof.lab.faults.model import together
 from meshproof.lab.tools.cause_review import review_incident
 from meshproof.lab.topology import TOPOLOGIES
+from meshproof.reporting.database_state import TOLERATED
 from tests.cases.real_faults.test_real_faults import replay
 
 RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/fleet.json"))
@@ -41,6 +42,7 @@ def test_the_causes_are_what_was_planted(recording, tmp_path, fast_python):
     report = replay(recording, "", tmp_path, exit_code)
 
     assert review_incident(fault, report) == (True, []), "\n".join(report["screen"])
+    assert not any(TOLERATED in each["figure"] for each in report["answers"]), "the guard refuses an outage in each"
     page = (tmp_path / "latest/compliance.html").read_text(encoding="utf-8")
     if marks := [mark for start, mark in TOPOLOGY.items() if recording.name.startswith(start)]:
         assert re.findall(r'class="name">([✕?] .*)</text>', page) == marks

@@ -50,6 +50,7 @@ class FakeCluster:
         for n in range(3):
             addresses = [{"type": "InternalIP", "address": f"10.{index + 1}.1.{n + 4}"}]
             status = {"allocatable": {"cpu": "16", "memory": "64Gi"}, "addresses": addresses}
+            status["conditions"] = [{"type": "Ready", "status": "True"}]
             self._add("Node", "", f"node-{n}", {"spec": {}, "status": status})
         for title, body in self.case["objects"].items():
             kind, path = title.split()

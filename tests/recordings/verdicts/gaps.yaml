@@ -1,5 +1,5 @@
-DB-FORM-001 test_all_nodes_are_live: {examined: 3, database: '* nodes'}
-DB-FORM-002 test_all_regions_reach_one_database: {examined: 3, database: '* gateways'}
+DB-FORM-001 test_all_nodes_are_live: {examined: 3, database: '* liveness nodes'}
+DB-FORM-002 test_all_regions_reach_one_database: {examined: 3, database: '* cluster_id gateways'}
 DB-FORM-003 test_localities_match_regions: {examined: 3, database: '* nodes regions'}
 DB-FORM-004 test_all_pods_are_ready_and_healthy: {examined: 3, database: '* health', workloads: '* pods stateful_sets'}
 DB-FORM-004 test_no_database_container_crashes: {examined: 3, crashes: all}

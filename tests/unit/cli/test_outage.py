@@ -35,9 +35,9 @@ def plan(monkeypatch, capsys):
     monkeypatch.setattr(outage, "load_environment", str)
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
     monkeypatch.setattr(outage, "provider_for", lambda _environment: AttachProvider())
-    state = outage.DatabaseState(placement, Established("Health", "all is well"), model.read_load())
+    state = outage.Readings(placement, Established("Health", "all is well"), model.read_load())
     monkeypatch.setattr(outage, "read_state", lambda _fleet: state)
-    monkeypatch.setattr(outage, "verify", lambda *_: [])
+    monkeypatch.setattr(outage, "verify", lambda *_: lambda _prerequisites: [])
     monkeypatch.setattr(outage, "plan_scale_down", lambda *_: OutageSteps((), tuple))
     monkeypatch.setattr(GuardedOutages, "dry_run", lambda *_: ())
     return lambda *options: (main(["outage", "plan", "prod.yaml", *options]), "".join(capsys.readouterr()))
@@ -134,6 +134,10 @@ def test_prints_the_evidence(plan, monkeypatch, tmp_path, change, code, text):
 )
 def test_refuses_for_the_findings_that_the_run_would_have(plan, monkeypatch, requirement, status, options, code):
     found = [Unmet(requirement, status, "east", "east: no answer")]
-    monkeypatch.setattr(outage, "verify", lambda _file, _fleet, _selection, ids: found * (requirement in ids))
+
+    def verify(_file, _fleet, _selection, ids, _reports):
+        return lambda prerequisites: prerequisites.refusals(found * (requirement in ids))
+
+    monkeypatch.setattr(outage, "verify", verify)
     result, text = plan(f"--outage=pods-{WEST}", *options)
     assert (result, f"REFUSED:   {requirement}" in text) == (code, bool(code))

@@ -12,6 +12,7 @@ from meshproof.model.changes import ClusterChange, Dependency, Observation
 from meshproof.model.database_condition import HEALTHY, DatabaseCondition
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.database import factory
+from meshproof.probes.observers.formation import workloads
 from meshproof.probes.observers.observer import families
 from meshproof.storage.run_folder import Run
 from tests.topologies import aws_calico
@@ -82,15 +83,21 @@ def test_abort_check_is_delayed(monkeypatch):
     assert wait_for_replication(FakeDatabase("no standby", ""), should_abort) == ""
 
 
-def pod(state=None, age_s=600, node="member"):
+def pod(state=None, age_s=600, node="member", **metadata):
     since = (NOW - timedelta(seconds=age_s)).isoformat()
     status = {
+        "phase": "Running",
         "conditions": [{"type": "Ready", "status": str(state is None), "lastTransitionTime": since}],
-        "containerStatuses": [{"name": "db", "state": state}],
+        "containerStatuses": [{"name": "db", "state": state or {"running": {"startedAt": since}}}],
     }
-    return {"metadata": {"name": "db-0"}, "spec": {"nodeName": node}, "status": status}
+    spec = {"nodeName": node, "containers": [{"name": "db", "image": "db"}]}
+    return {"metadata": {"namespace": "db", "name": "db-0", "uid": "1", **metadata}, "spec": spec, "status": status}
 
 
+NODES = [
+    {"metadata": {"name": "member"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}},
+    {"metadata": {"name": "dead"}, "status": {}},
+]
 RUNNING, NO_IMAGE = {"running": {}}, {"waiting": {"reason": "ImagePullBackOff"}}
 
 
@@ -108,17 +115,17 @@ def decide(tmp_path, monkeypatch):
 
         def list_pods(cluster, plan):
             last = next(remaining, [pod()]) if cluster.region == WEST else [pod()]
-            return [pod()] * (plan.replicas_in(cluster.region) - 1) + last
+            return [pod(name=f"db-{number}") for number in range(1, plan.replicas_in(cluster.region))] + last
 
         monkeypatch.setattr(factory, "open_database", lambda *_: database)
-        monkeypatch.setattr(database_readiness, "list_database_pods", list_pods)
+        monkeypatch.setattr(workloads, "list_database_pods", list_pods)
         mesh = SimpleNamespace(
             fleet=Fleet(PLAN, "attach", (), frozenset(capabilities)),
             cancelled=False,
             created=NOW,
             regions=regions,
             reachable_regions=set(regions) - {lost},
-            cluster=lambda region: Mock(region=region, items=lambda _: [{"metadata": {"name": "dead"}, "status": {}}]),
+            cluster=lambda region: Mock(region=region, items=lambda _: NODES),
             observe_regions=lambda *_: {region: [SimpleNamespace(node="member")] for region in regions},
         )
         clients = [SimpleNamespace(region=region, node_key=(region, "client")) for region in regions]
@@ -155,7 +162,8 @@ def test_only_a_dead_path_to_a_member_ends_the_wait(decide, statuses, path, expe
     [
         ([], "database pods", True),
         ([pod(NO_IMAGE, age_s=5)], "db-0 cannot pull its image", True),
-        ([pod(RUNNING, age_s=5, node="dead")], "the node of us-west-1/db-0 is not Ready", True),
+        ([pod(RUNNING, age_s=5, node="dead")], "us-west-1/db-0 is on a node that is not Ready", True),
+        ([pod(node="dead")], "us-west-1/db-0 is on a node that is not Ready", True),  # its own status says Ready
         ([pod(RUNNING)], "db-0 is running, but not Ready", False),  # as before `cockroach init`
     ],
 )
@@ -169,6 +177,12 @@ def test_an_old_state_is_neither_waited_for_nor_queried(decide, pods, problem, e
 def test_a_restart_is_waited_out(decide, monkeypatch, state):
     monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(hours=1))
     assert decide([""], [[pod(state, age_s=5)]] * 5) == (HEALTHY, 1)
+
+
+def test_a_pod_that_terminates_is_waited_out_while_it_is_still_ready(decide, monkeypatch):
+    monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(hours=1))
+    listings = iter([[pod(deletionTimestamp=NOW.isoformat())]] * 5)
+    assert (decide([""], listings), list(listings)) == ((HEALTHY, 1), [])
 
 
 def test_an_unreachable_cluster_is_not_waited_for(decide):

@@ -92,9 +92,14 @@ def states(api):
     return [each.problem.state for each in find_down(api, PLAN, Part.DNS)]
 
 
-def test_ready_and_evicted_pods_cost_no_request():
+@pytest.mark.parametrize("node", ["False", "Unknown"])
+def test_a_pod_that_stays_ready_on_a_dead_node_is_down(node):
+    assert states(Api(pod(RUNNING, is_ready="True"), node=node)) == [State.NODE_DOWN]
+
+
+def test_ready_and_evicted_pods_need_only_the_view():
     api = Api(pod(RUNNING, is_ready="True"), pod(phase="Failed", reason="Evicted"))
-    assert (states(api), api.requests) == ([], ["/api/v1/pods"])
+    assert (states(api), api.requests) == ([], ["/api/v1/pods", "/api/v1/nodes"])
 
 
 def test_events_are_optional():

@@ -5,13 +5,14 @@ from itertools import permutations
 
 import pytest
 
-from meshproof.analysis.service.state import database_state
+from meshproof.analysis.service.state import DatabaseState
 from meshproof.model.facts import Database, NodeRole
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import LinkRef, NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, Outcome, conclude
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import answer_questions
+from meshproof.reporting.database_state import PresentState
 from meshproof.reporting.model import Answer
 from meshproof.reporting.places import describe_partition
 from meshproof.storage.facts import facts_file, read_facts
@@ -87,10 +88,10 @@ def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
 )
 def test_survival_says_whether_the_stand_in_works(lost, synchronous, word, pattern):
     facts = read_facts(facts_file(RECORDINGS / "aws-calico/facts", "database"), Database)
-    assert not database_state(PLAN, facts).degraded
+    assert not DatabaseState(PLAN, facts).problem
     facts = replace(facts, nodes=tuple(node for node in facts.nodes if node.role is not lost), synchronous=synchronous)
     run = results(row("DB-FORM-001", Outcome.VIOLATED))
-    found = answer_questions(run, PLAN, database=database_state(PLAN, facts))[4]
+    found = answer_questions(run, PLAN, database=PresentState(DatabaseState(PLAN, facts)))[4]
     assert found.answer is word
     pytest.LineMatcher([found.figure]).fnmatch_lines([pattern])
 

@@ -25,7 +25,7 @@ def test_failed_attempt_is_not_repeated(api, tmp_path, monkeypatch):
     handles = (api.handle(tmp_path, plan.regions[0].name),)
     fleet = Fleet(plan, "test", handles, frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
 
-    def stop_and_fail(_condition):
+    def stop_and_fail(*_):
         clusters.cancel()
         raise ExecFailed("the relay ended")
 

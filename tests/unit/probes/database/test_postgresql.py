@@ -106,9 +106,13 @@ def test_failover_time_follows_leader_ttl(responses):
         ("cluster", [*map(cluster_entry, REGIONS)], "no primary"),
         ("state", "starting", "us-west-1/cockroachdb-0 not live"),
         ("timeline", 2, "several timelines"),
-        ("status", member_status(seen=NOW - timedelta(seconds=7)), "us-west-1/cockroachdb-0 is not ready"),
-        ("status", member_status(replication_state="in archive recovery"), "us-west-1/cockroachdb-0 is not ready"),
-        ("status", None, "us-west-1/cockroachdb-0 is not ready: no response: Connection refused"),
+        ("status", member_status(seen=NOW - timedelta(seconds=7)), "us-west-1/cockroachdb-0 is draining or not ready"),
+        (
+            "status",
+            member_status(replication_state="in archive recovery"),
+            "us-west-1/cockroachdb-0 is draining or not ready",
+        ),
+        ("status", None, "us-west-1/cockroachdb-0 is not answering: no response: Connection refused"),
     ],
 )
 def test_reports_unhealthy_reason(responses, field, body, reason):
@@ -126,7 +130,9 @@ def test_reports_unhealthy_reason(responses, field, body, reason):
 
 def test_a_standby_that_the_primary_does_not_serve_is_unhealthy(responses):
     responses[host(REGIONS[0]), "/patroni"]["replication"].pop()
-    assert database(responses).unhealthy_reason().endswith("1 of 1 connection not healthy: no replication connection")
+    assert (
+        database(responses).unhealthy_reason().endswith("cockroachdb-0 is not replicating: no replication connection")
+    )
 
 
 def test_falls_back_to_next_member(responses):

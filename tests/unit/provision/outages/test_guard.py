@@ -1,9 +1,11 @@
 """The guard's refusals, the Lease, and healing from another machine, in virtual time."""
 
 import json
+import time
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import count
 from unittest.mock import Mock
 
@@ -214,6 +216,22 @@ def test_no_fault_follows_one_whose_pods_did_not_return(servers, tmp_path):
         servers.outages("first", guard=guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue()))).begin(
             REQUEST
         )
+
+
+@pytest.mark.usefixtures("first_run", "fake_clock")
+@pytest.mark.parametrize(("seconds", "after_reading"), [(0, []), (5, ["health"])])
+def test_the_prerequisites_are_read_after_each_wait_for_health(servers, tmp_path, seconds, after_reading):
+    def read_again():
+        events.append("prerequisites")
+        time.sleep(seconds)
+        return "DNS is down" if "timer" in events else ""
+
+    events, run = [], Run("first", tmp_path, datetime.now(UTC))
+    steps = OutageSteps((), partial(events.append, "fault"), prepare=(partial(events.append, "timer"),))
+    guard = guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue()), by_new_facts=read_again)
+    with pytest.raises(OutageError, match="no fault was injected: DNS is down"):
+        guard.begin("outage", lambda: steps, ttl=REQUEST.ttl, precondition=partial(events.append, "health"))
+    assert events == ["health", "prerequisites", *after_reading, "timer", "health", "prerequisites"]
 
 
 CHANGES = {

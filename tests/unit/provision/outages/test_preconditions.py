@@ -55,6 +55,7 @@ DESCRIPTIVE_COLUMNS = {
     *("learner_replicas", "non_voting_replicas"),  # they do not vote
     *("gauge quiescent", "gauge replicas"),  # without them, every range needs a leader
     *("args", "clock_offset"),  # they are read with the links
+    "broken_links",  # it only says why a latency is 0
 }
 
 
@@ -222,7 +223,7 @@ def test_any_column(model, voters, tolerated):
         (range(9), {"ranges": 0}, "no node reports a range"),
         ([8], {"tripped": 1}, "tripped breakers: 1"),
         ([8], {"slow_raft": 1}, "stuck in Raft"),
-        ([8], {"unreachable": {1}}, "1 of 9 connections not healthy"),
+        ([8], {"unreachable": {1}, "broken_links": 1}, "1 of 9 connections not healthy"),
         ([7, 8], {"live": False}, "database in us-west-1: 1 live node"),
     ],
 )

@@ -228,9 +228,10 @@ def test_canaries(tmp_path, plan, defects, outcome, text):
 @pytest.mark.parametrize("experiment", [PODS_EAST, ISOLATION])
 def test_no_outage_is_injected_for_a_canary_that_cannot_run(tmp_path, experiment):
     with modelled(tmp_path, plan=with_canary("SELECT typo")) as context:
-        with pytest.raises(PreconditionError, match=r"canary orders: failed \(SQLSTATE 42P01"):
+        with pytest.raises(PreconditionError, match=r"nothing was written.*canary orders fails \(SQLSTATE 42P01"):
             run_series(context, experiment)
         assert context.outages.log == context.outages.trials == []
+        assert not context.database.tables
 
 
 @pytest.mark.parametrize(("defects", "durability"), [((), MET), (("lost write",), VIOLATED)])

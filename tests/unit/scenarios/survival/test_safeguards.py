@@ -89,7 +89,7 @@ def test_the_stand_in_does_not_wait(context):
 )
 def test_the_disruptions_of_other_workers_wait_too(context, tmp_path, declared, refusal, waits):
     RestartHistory(tmp_path / "history").record(context.monitor.pods()[:1])
-    guard, report = Mock(fleet=Mock(plan=PLAN), require_permission=Mock(side_effect=refusal)), Mock()
+    guard, report = Mock(fleet=Mock(plan=PLAN), require_no_refusal=Mock(side_effect=refusal)), Mock()
     Disruptor(guard, Mock(), declared, Mock(), restarts=RestartHistory(tmp_path / "history")).wait_for_catch_up(report)
     assert report.called is waits
 
@@ -125,7 +125,7 @@ def test_the_last_check_outlasts_the_adapters_cached_reason(context, monkeypatch
     model, readings = context.database, ["", "under-replicated"]
     monkeypatch.setattr(Model, "unhealthy_reason", CockroachDB.unhealthy_reason)
     monkeypatch.setattr(model, "_health_session", Mock())
-    monkeypatch.setattr(model, "_check_health", lambda _: model.clock.sleep(seconds) or readings.pop())
+    monkeypatch.setattr(model, "_assess", lambda _: model.clock.sleep(seconds) or Mock(problem=readings.pop()))
     require_healthy(PLAN, model, context.monitor.pods, LAST_CHECK)
     assert readings == []
 

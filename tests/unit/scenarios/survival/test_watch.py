@@ -261,6 +261,7 @@ def cli(world, monkeypatch):
         "preflight": SimpleNamespace(check=bool, identify_clusters=lambda _: ()),
         "_deploy": lambda *_: ProbeSet("run", "meshproof", "", ()),
         "open_database": lambda *_: world.model,
+        "all_database_pods": lambda _: world.monitor.pods(),
         "SupervisedMonitor": lambda *_: world.monitor,
     }.items():
         monkeypatch.setattr(command, name, double)
@@ -320,8 +321,16 @@ def test_a_failed_command_fails_the_watch(cli, capsys):
     assert "the command exited with 7" in capsys.readouterr().out
 
 
-def test_the_command_does_not_start_without_a_baseline(world, cli, capsys):
+def test_nothing_is_written_to_a_degraded_database(world, cli, capsys):
     world.model.lose(OutageMode.POWER, [EAST])
+    world.model.prepare = lambda **_: pytest.fail("nothing may be written")
+    assert cli("--", "touch", str(world.folder / "started")) == 4
+    assert "nothing was written" in capsys.readouterr().err
+    assert not (world.folder / "started").exists()
+
+
+def test_the_command_does_not_start_without_a_baseline(world, cli, capsys):
+    world.model.cut_clients.add(EAST)
     assert cli("--", "touch", str(world.folder / "started")) == 4
     assert "no steady state" in capsys.readouterr().err
     assert not (world.folder / "started").exists()

@@ -1,6 +1,7 @@
-"""A fake CockroachDB cluster that returns SQL rows and HTTP responses in the formats of releases 22.2 to 26.1.
+"""A fake CockroachDB cluster that returns SQL rows and HTTP responses in the formats of releases 22.2 to 26.3.
 
-It has no behaviour under outages: tests/unit/scenarios/survival/model.py has that.
+`stop`, `cut` and `refresh_gauges` give it the state after a fault. It has no behaviour over time, as clients see it:
+tests/unit/scenarios/survival/model.py has that.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -29,12 +30,24 @@ from tests.unit.probes.database.cockroachdb.wire_double import (
 )
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
-RELEASES = ("v22.2.19", "v23.1.30", "v23.2.5", "v24.1.4", "v25.2.3", "v25.4.1", "v26.1.0")
+RELEASES = ("v22.2.19", "v23.1.30", "v23.2.5", "v24.1.4", "v25.2.3", "v25.4.1", "v26.3.0")
 NOW = datetime(2026, 11, 22, 12, 0, 0)
+NOT_ESSENTIAL = (
+    "replicas_leaders",
+    "kv_replica_circuit_breaker_num_tripped_replicas",
+    "requests_slow_raft",
+    "replicas_quiescent",
+    "node_id",
+)
+"""What `obs.metrics_scrape.default_visibility = essential` hides from v26.3, by the manual's list of metrics."""
 
 
 @dataclass
 class Node:
+    """A node. It lists the peers in `unreachable` with the latency 0: it has never dialled them, or it counts them in
+    `broken_links`. One that is not `running` has no open port.
+    """
+
     number: int
     region: str
     tag: str
@@ -56,6 +69,7 @@ class Node:
     cpu: float = 0.2
     free_disk: float = 0.6
     unreachable: set[int] = field(default_factory=set)
+    running: bool = True
 
     def __post_init__(self) -> None:
         ordinal = (self.number - 1) % 3
@@ -106,6 +120,7 @@ class ClusterDouble:
         self.tag = tag
         self.rows = rows
         self.errors: dict[str, tuple[str, str]] = {}
+        self.refusals: dict[str, tuple[str, str]] = {}  # like `errors`, by any part of a statement
         self.after: dict[str, Callable[[], None]] = {}
         self.release = tuple(map(int, re.match(r"v(\d+)\.(\d+)", tag).groups()))
         self.nodes = [Node(number, REGIONS[(number - 1) // 3], tag) for number in range(1, 10)]
@@ -143,14 +158,54 @@ class ClusterDouble:
         self.split_tables: list[str] = []
         self.console_down = False
         self.metrics_down = False
+        self.essential_metrics = False
+        self.cuts: set[tuple[int, int]] = set()
         self.zone_targets: list[str] = []
         self.cluster_id = dict.fromkeys(REGIONS, "3f0b5d5e-7a53-4d0e-9a53-b9a4d7f8c1aa")
         self.executed: list[str] = []
+
+    # --- faults -----------------------------------------------------------------------------------------------------
+
+    def stop(self, *numbers: int) -> None:
+        """Kill nodes. The others' heartbeats to them fail; their own last records remain."""
+        for node in self.nodes:
+            if node.number in numbers:
+                node.live = node.running = False
+        for node in self.nodes:
+            self.cut([node.number] * node.running, numbers)
+
+    def cut(self, sources: Iterable[int], targets: Sequence[int]) -> None:
+        """Make the heartbeats from some nodes to others fail."""
+        for source in sources:
+            node = self.nodes[source - 1]
+            self.cuts.update((source, target) for target in targets if target != source)
+            node.unreachable |= set(targets) - {source}
+            node.broken_links = sum(start == source for start, _ in self.cuts)
+
+    def refresh_gauges(self) -> None:
+        """Count each range on its first live replica, and so nowhere without one (CockroachDB issue 19644)."""
+        live = {node.number: node for node in self.nodes if node.live}
+        for node in live.values():
+            node.ranges = node.leaders = node.unavailable = node.underreplicated = 0
+        for each in self.ranges:
+            replicas = [live[number] for number in (*each.voters, *each.others) if number in live]
+            voters = [number for number in each.voters if number in live]
+            for counter in replicas[:1]:
+                counter.ranges += 1
+                counter.unavailable += 2 * len(voters) <= len(each.voters)
+                counter.underreplicated += len(voters) < len(each.voters)
+            for candidate in voters:
+                votes = [x for x in voters if self.cuts.isdisjoint({(candidate, x), (x, candidate)})]
+                if 2 * len(votes) > len(each.voters):
+                    live[candidate].leaders += 1
+                    break
 
     # --- SQL --------------------------------------------------------------------------------------------------------
 
     def admit(self, region: str) -> None:
         """Accept or reject a login. Reading the user table needs quorum."""
+        if not any(node.running for node in self.nodes if node.region == region):
+            raise ConnectionRefusedError("connection refused")
         if region in self.rejecting_regions:
             raise SqlError("57P01", "server is shutting down")
         if self.login_error:
@@ -176,6 +231,9 @@ class ClusterDouble:
                 change()
         for word, (code, message) in self.errors.items():
             if text.upper().startswith(word):
+                raise SqlError(code, message)
+        for word, (code, message) in self.refusals.items():
+            if word in text:
                 raise SqlError(code, message)
         for pattern, method in _STATEMENTS:
             if re.match(pattern, text, re.I):
@@ -226,8 +284,7 @@ class ClusterDouble:
         return Table([("version", TEXT)], [(version,)])
 
     def _locality(self, region, client, text):
-        node = next(node for node in self.nodes if node.region == region)
-        return Table([("locality", TEXT)], [(node.locality,)])
+        return Table([("locality", TEXT)], [(self._gateway(region).locality,)])
 
     def _node_id(self, region, client, text):
         return Table([("node_id", TEXT)], [(str(self._gateway(region).number),)])
@@ -303,8 +360,9 @@ class ClusterDouble:
                 if other is not node
             }
             args = ["cockroach", "start", "--certs-dir=/cockroach/cockroach-certs", *self.max_offset.split()]
-            rows.append((node.number, _json(activity), _json(args), node.offset_ns))
-        return Table([("node_id", INT8), ("activity", JSONB), ("args", JSONB), ("clock_offset", FLOAT8)], rows)
+            rows.append((node.number, _json(activity), _json(args), node.offset_ns, node.broken_links))
+        columns = [("node_id", INT8), ("activity", JSONB), ("args", JSONB), ("clock_offset", FLOAT8)]
+        return Table([*columns, ("broken_links", FLOAT8)], rows)
 
     def _old_ranges(self, region, client, text):
         self._internal(client)
@@ -411,7 +469,7 @@ class ClusterDouble:
             raise SqlError("0A000", "operation is unsupported within a virtual cluster")
 
     def _gateway(self, region: str) -> Node:
-        return next(node for node in self.nodes if node.region == region)
+        return max((node for node in self.nodes if node.region == region), key=lambda node: node.running)
 
     def _store(self, number: int) -> int:
         return self.nodes[number - 1].store
@@ -432,10 +490,14 @@ class ClusterDouble:
     # --- HTTPS ------------------------------------------------------------------------------------------------------
 
     def page(self, region: str, ordinal: int, path: str) -> tuple[int, str]:
-        """Return the HTTP status and body from a node's console port."""
+        """Return the HTTP status and body from a node's console port. Raises OSError if that is closed."""
+        shows_all = path.endswith("?visibility=all")
+        path = path.removesuffix("?visibility=all")
         if self.console_down or (self.metrics_down and path == "/_status/vars"):
             return 503, "no healthy upstream"
         node = [each for each in self.nodes if each.region == region][ordinal]
+        if not node.running:
+            raise ConnectionRefusedError("connection refused")
         if path == "/health":
             return 200, "{}"
         if path == "/health?ready=1":
@@ -450,7 +512,7 @@ class ClusterDouble:
                 else f'{{store="{node.store}"}}'
             )
             stores = "".join(f"{name.replace('.', '_')}{labels} {x}\n" for name, x in node.store_metrics.items())
-            return 200, (
+            page = (
                 "# HELP ranges_unavailable Number of ranges with fewer live replicas than needed for quorum\n"
                 "# TYPE ranges_unavailable gauge\n"
                 f"{stores}"
@@ -463,6 +525,8 @@ class ClusterDouble:
                 f"sys_cpu_combined_percent_normalized {node.cpu}\n"
                 "sys_uptime 3600\n"
             )
+            hidden = NOT_ESSENTIAL if self.essential_metrics and self.release >= (26, 3) and not shows_all else ()
+            return 200, "".join(line for line in page.splitlines(True) if re.match(r"\w*", line)[0] not in hidden)
         return 401, "unauthorized"
 
 

@@ -51,7 +51,10 @@ class ConsoleHandler(BaseHTTPRequestHandler):
         super().__init__(*args)
 
     def do_GET(self):
-        status, body = self._page(self.path)
+        try:
+            status, body = self._page(self.path)
+        except ConnectionRefusedError:
+            return
         self.send_response(status)
         data = body.encode()
         if "gzip" in self.headers.get("Accept-Encoding", ""):

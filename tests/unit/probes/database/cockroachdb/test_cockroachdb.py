@@ -85,7 +85,7 @@ def advertised_by_address(cluster):
 
 
 def unreachable_peer(cluster):
-    cluster.nodes[0].unreachable.add(7)
+    cluster.cut([1], [7])
 
 
 def under_replicated(cluster):
@@ -128,6 +128,8 @@ def stale_reads(cluster):
     cluster.stale.add("us-west-1")
 
 
+WRITERS = ("DB-FORM-011", "NET-MTU-010")
+
 FAULTS = {
     "DB-FORM-001": dead_node,
     "DB-FORM-002": another_cluster,
@@ -150,6 +152,12 @@ def test_detects_faults_in_every_release(cluster, database, plan):
     results = outcomes(plan, database.observe())
     violated = {name for name, outcome in results.items() if outcome is Outcome.VIOLATED}
     assert violated == set(FAULTS)
+
+
+def test_detects_a_stale_read_in_every_release(cluster, database, plan):
+    """Beside the other faults, nothing is written."""
+    stale_reads(cluster)
+    assert outcomes(plan, database.observe())["DB-FORM-011"] is Outcome.VIOLATED
 
 
 @newest_release
@@ -225,7 +233,7 @@ def test_disables_follower_reads(cluster, database, plan):
 def test_metrics_fall_back_to_sql(cluster, database, plan):
     cluster.console_down = True
     results = outcomes(plan, database.observe())
-    assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-004"}
+    assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-004", *WRITERS}
     cluster.console_down, cluster.metrics_down = False, True
     assert database.unhealthy_reason() == ""
     cluster.nodes[0].underreplicated = 2
@@ -292,20 +300,20 @@ def test_restricted_internals_are_gaps(cluster, database, plan):
     cluster.internals_forbidden = True
     facts = database.observe()
     results = outcomes(plan, facts)
-    assert {gap.parts for gap in facts.gaps} >= {("nodes",), ("links",)}
+    assert {gap.parts for gap in facts.gaps} >= {("nodes",), ("links", "maximum_offset")}
     assert results["DB-FORM-001"] is Outcome.INCONCLUSIVE
     assert results["DB-FORM-010"] is Outcome.INCONCLUSIVE
     assert Outcome.VIOLATED not in results.values()
     assert database.unhealthy_reason() == ""
     not_ready(cluster)
-    assert database.unhealthy_reason().startswith("8 of 9 nodes are live, by readiness replies")
+    assert database.unhealthy_reason().endswith("us-east-2/cockroachdb-2 is draining or not ready: 503")
 
 
 @newest_release
-def test_range_query_timeout_affects_only_placement(cluster, database, plan):
+def test_range_query_timeout_affects_only_placement_and_writes(cluster, database, plan):
     cluster.errors["SHOW CLUSTER RANGES"] = ("57014", "query execution canceled due to statement timeout")
     facts = database.observe()
-    assert [gap.parts for gap in facts.gaps] == [("placement",)]
+    assert [gap.parts for gap in facts.gaps] == [("placement",), cockroachdb.WRITE_PARTS]
     assert "SET statement_timeout = '60s'" in cluster.executed, "database.query_timeout"
     assert not any("ranges_no_leases" in text for text in cluster.executed), "a timeout is no reason for another form"
     assert (
@@ -523,10 +531,10 @@ class TestRangeListings:
 
     def test_live_node_that_is_not_ready_is_unhealthy(self, cluster, database):
         cluster.nodes[-1].ready = 503
-        assert database.unhealthy_reason().endswith("is not ready: 503")
+        assert database.unhealthy_reason().endswith("is draining or not ready: 503")
         for node in cluster.nodes:
             node.ready = 503
-        assert database.unhealthy_reason().endswith("is not ready: 503")
+        assert database.unhealthy_reason().endswith("is draining or not ready: 503")
 
     def test_placement_without_the_liveness_range_is_unknown(self, cluster, database, plan):
         cluster.virtual, cluster.system_login = True, False

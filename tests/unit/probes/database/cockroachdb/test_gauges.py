@@ -19,7 +19,7 @@ def test_gauges_are_read_and_an_absent_one_is_unknown(cluster, database, console
     cluster.console_down = console_down
     vars(cluster.nodes[0]).update(leaders=400, tripped=600, slow_raft=None)
     assert database.observe().counts[0] == ReplicationCount(
-        "1", 0, 0, 1000, 400, 600, None, live_nodes, free_disk=free, broken_links=links
+        "1", 0, 0, 1000, 400, 600, None, live_nodes, free_disk=free, broken_links=links, cpu=free and 0.2
     )
 
 

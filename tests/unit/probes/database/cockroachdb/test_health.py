@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from meshproof.analysis.service.health import check_ranges
-from meshproof.analysis.service.state import database_state
+from meshproof.analysis.service.state import DatabaseState
 from meshproof.model.database_condition import DatabaseCondition
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
@@ -17,6 +17,7 @@ from meshproof.probes.database.interface import DatabaseError
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import SqlSession
 from meshproof.probes.observers.formation.database import without_clients
+from meshproof.reporting.database_state import PresentState
 from meshproof.scenarios.preconditions import failing_canary
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, ClusterDouble, Node
 from tests.unit.probes.database.cockroachdb.conftest import LocalDialer, adapter
@@ -24,6 +25,7 @@ from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES, outc
 from tests.unit.probes.database.cockroachdb.wire_double import SqlError
 
 QUERY = "SELECT 42"
+WITHHELD = {"DB-FORM-011": "inconclusive", "NET-MTU-010": "inconclusive"}
 TIMED_OUT = ("57014", "query execution canceled due to statement timeout")
 
 
@@ -46,7 +48,9 @@ def unmet(plan, facts):
         ({"ranges": 91, "replicas": 455, "quiescent": 91, "leaders": 0}, {"DB-FORM-013": "violated"}),
         ({"leaders": None}, {"DB-FORM-013": "inconclusive"}),
         ({"broken_links": 6}, {"DB-FORM-010": "violated"}),
-        ({"unreachable": {7}}, {"DB-FORM-010": "violated"}),
+        ({"unreachable": {7}}, {}),  # no node has dialled it
+        ({"unreachable": {7}, "broken_links": None}, {"DB-FORM-010": "inconclusive"}),
+        ({"unreachable": {7}, "broken_links": 1}, {"DB-FORM-010": "violated"}),
         ({"ranges": 91, "replicas": 455, "quiescent": 455, "leaders": 0}, {"DB-FORM-013": "violated"}),
         ({"replicas": 5000, "quiescent": 1000, "leaders": 800}, {}),
         ({"leaders": 995, "cpu": 0.95}, {}),
@@ -56,10 +60,10 @@ def test_state_from_before_the_run(cluster, database, plan, change, expected):
     for node in cluster.nodes:
         vars(node).update(change)
     with closing(database):
-        assert unmet(plan, database.observe()) == expected
+        is_degraded = "violated" in expected.values() and change != {"tripped": 1}  # that is only a risk
+        assert unmet(plan, database.observe()) == expected | (WITHHELD if is_degraded else {})
         assert bool(database.unhealthy_reason()) == bool(expected)
-        is_only_a_risk = change == {"tripped": 1}
-        assert database.is_degraded() == ("violated" in expected.values() and not is_only_a_risk)
+        assert database.is_degraded() == is_degraded
 
 
 @pytest.mark.parametrize("gauge", ["slow_raft", "broken_links"])
@@ -127,7 +131,7 @@ def test_a_full_store_is_an_advisory(cluster, database, plan):
     ("error", "failures", "expected"),
     [
         (TIMED_OUT, 2, {}),
-        (TIMED_OUT, 99, {"DB-FORM-011": "violated"}),
+        (TIMED_OUT, 99, WITHHELD | {"DB-FORM-011": "violated"}),
         (("42P01", "no such table"), 99, {"DB-FORM-011": "inconclusive"}),
         (("42501", "no privilege"), 99, {"DB-FORM-011": "inconclusive"}),
     ],
@@ -145,7 +149,7 @@ def test_a_run_tries_the_canaries(cluster, servers, certificates, plan, error, f
     facts = database.observe()
     assert unmet(plan, facts) == expected
     assert bool(failing_canary(plan, database)) == bool(expected)
-    assert unmet(plan, replace(facts, canaries=())) == {"DB-FORM-011": "inconclusive"}
+    assert unmet(plan, replace(facts, canaries=())) == expected | {"DB-FORM-011": "inconclusive"}
 
 
 @pytest.mark.parametrize(("second", "advisory"), [({}, True), ({"slow_raft": 1}, False), ({"leaders": 0}, False)])
@@ -166,11 +170,21 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
             (7,),
             0,
             "8 of 9 members are live, not us-west-1/cockroachdb-0",
-            "member in us-east-1 or us-east-2 would stop",
+            "the loss of us-east-1 or us-east-2 would stop it",
         ),
-        ((1, 2, 3), 0, "a quorum in us-east-2 and us-west-1: 6 of 9", "in us-east-2 or us-west-1 would stop it"),
-        ((1, 4), 3, "no quorum for 3 ranges: 7 of 9", ""),
-        (range(1, 10), 0, "has no quorum: 0 of 9", ""),
+        (
+            (1, 2, 3),
+            0,
+            "a quorum in us-east-2 and us-west-1: 6 of 9",
+            "us-east-2/cockroachdb-1 or us-west-1/cockroachdb-0 would stop it",
+        ),
+        ((1, 4), 3, "no quorum for 1 range, of timeseries: 7 of 9", ""),
+        (
+            range(1, 10),
+            0,
+            "no quorum for 6 ranges, of the system, meshproof.bank, meshproof.ledger and 2 more: 0 of 9",
+            "",
+        ),
     ],
 )
 def test_a_degraded_database_is_only_read(cluster, database, plan, dead, unavailable, summary, next_loss):
@@ -178,10 +192,10 @@ def test_a_degraded_database_is_only_read(cluster, database, plan, dead, unavail
         vars(cluster.nodes[number - 1]).update(live=False, ready=503, unavailable=1000)
     cluster.nodes[-1].unavailable = unavailable
     facts = database.observe(DEGRADED)
-    state = database_state(plan, facts)
-    assert summary in state.summary
-    assert next_loss in state.next_loss
-    assert bool(next_loss) == bool(state.next_loss) == state.has_quorum
+    present = PresentState(DatabaseState(plan, facts))
+    assert summary in present.summary
+    assert next_loss in present.next_loss
+    assert bool(next_loss) == present.state.quorum.holds
     assert {text.split()[0] for text in cluster.executed} <= {"SELECT", "SHOW", "SET", "WITH"}
     assert unmet(plan, facts)["DB-FORM-011"] == "inconclusive"
 
@@ -190,9 +204,9 @@ def test_a_region_without_clients_is_unknown_and_not_broken(cluster, plan, serve
     plan = replace(plan, database=replace(plan.database, canaries=(Canary("shop", QUERY, "orders"),)))
     others = {endpoint: port for endpoint, port in servers.items() if "us-east-1" not in endpoint[0]}
     facts = without_clients(adapter(plan, others, certificates).observe(DEGRADED), "us-east-1", OSError("no pod"))
-    state = database_state(plan, facts)
+    present = PresentState(DatabaseState(plan, facts))
     assert set(unmet(plan, facts).values()) == {"inconclusive"}
-    assert (state.has_quorum, state.canaries) == (True, "the canaries answer in us-east-2 and us-west-1")
+    assert (present.state.quorum.holds, present.canaries) == (True, "the canaries answer in us-east-2 and us-west-1")
 
 
 def test_before_init_the_sql_ports_are_silent(cluster, plan, servers, monkeypatch):

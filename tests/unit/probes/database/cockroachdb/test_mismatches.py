@@ -67,7 +67,8 @@ def test_health_does_not_depend_on_the_console_certificate(cluster, certificates
         assert (database.unhealthy_reason(), len(database.read_load())) == ("", 9)
         assert {statements.COUNTS, load.CPU} <= set(cluster.executed), "only a verified server permits an outage"
         cluster.nodes[4].ready = 503
-        assert unmet(plan, database) == {"DB-FORM-004": Outcome.VIOLATED}
+        withheld = dict.fromkeys(("DB-FORM-011", "NET-MTU-010"), Outcome.INCONCLUSIVE)
+        assert unmet(plan, database) == {"DB-FORM-004": Outcome.VIOLATED} | withheld
         cluster.nodes[4].ready, cluster.part, cluster.change = 200, "gossip_nodes", "42501"
         assert database.unhealthy_reason().startswith("0 of 9 nodes are live, by readiness replies")
 

@@ -1,0 +1,187 @@
+"""Give each member of the database one state, from all sources. Where they disagree, the less hopeful one counts."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from http import HTTPStatus
+from operator import attrgetter
+from typing import NamedTuple
+
+from meshproof.analysis.formation.members import (
+    PlannedMember,
+    current_nodes,
+    database_of,
+    describe_database_node,
+    has_primary,
+    member_of,
+    planned_members,
+    region_of_node,
+)
+from meshproof.analysis.service.health import REJECTED_REQUEST
+from meshproof.model.availability import State
+from meshproof.model.database_condition import PodListing
+from meshproof.model.facts import Database, DatabasePod, HealthResponse
+from meshproof.model.plan import Plan
+from meshproof.model.unreachable import lost_regions
+
+
+class Liveness(IntEnum):
+    """What a member contributes to a quorum, from the most hopeful to the least."""
+
+    READY = 1
+    UNREADY = 2
+    """It is live, but may be gone at any moment. It counts for the present quorum, and not for the next loss."""
+    UNKNOWN = 3
+    """It may be live or dead."""
+    DEAD = 4
+
+
+@dataclass(frozen=True)
+class Member:
+    """A node of the database, or a planned pod that is not known to be one.
+
+    Attributes:
+        name: REGION/POD, or the node's ID and address.
+        region: "" if unknown.
+        node: its name in placements, links and gauges; "" if the database does not list it.
+        reason: why it is not ready, to follow "is" or "are"; "" if it is ready, or if no source reports on it.
+        detail: the error or the status behind the reason, if any.
+        is_planned: False for a dead node that another one has replaced. It may still have replicas.
+    """
+
+    name: str
+    region: str
+    node: str = ""
+    liveness: Liveness = Liveness.READY
+    reason: str = ""
+    detail: str = ""
+    is_planned: bool = True
+
+    @property
+    def is_live(self) -> bool:
+        """Whether it is known to be live."""
+        return self.liveness <= Liveness.UNREADY
+
+
+class Sign(NamedTuple):
+    """What one source shows of a member. See `Member` for the fields."""
+
+    liveness: Liveness
+    reason: str = ""
+    detail: str = ""
+
+
+def assess_members(plan: Plan, database: Database | None, listing: PodListing) -> tuple[Member, ...]:
+    """Return the nodes that the database lists, and the planned pods that it lacks. Without `database`, the pods."""
+    sources = _Sources(plan, database, listing)
+    if database is None:
+        listed = [(pod.region, pod.name) for pod in listing.pods]
+        return tuple(sources.member(str(pod), pod.region, pod, live=None) for pod in planned_members(plan, listed))
+    current = current_nodes(plan, database)
+    claims = Counter(member_of(plan, node) for node in current)
+    members = []
+    for node in database.nodes:
+        name, region, pod = describe_database_node(plan, node), region_of_node(plan, node), member_of(plan, node)
+        is_in_pod = node.pod or claims[pod] == 1  # a pod that has lost its store advertises the name of its old node
+        member = sources.member(name, region, pod if is_in_pod else None, node=node.name, live=node.live)
+        members.append(replace(member, is_planned=node in current))
+    live = False if database.nodes else None  # Patroni forgets a dead member
+    members += (sources.member(str(pod), pod.region, pod, live=live) for pod in _unlisted_pods(plan, database))
+    return tuple(members)
+
+
+def _unlisted_pods(plan: Plan, database: Database) -> Iterator[PlannedMember]:
+    """Yield the planned pods that no node accounts for. A node of unknown region may be any of them."""
+    nodes = current_nodes(plan, database)
+    by_region = Counter(region_of_node(plan, node) for node in nodes)
+    if by_region[""]:
+        return
+    located = {member_of(plan, node) for node in nodes}
+    for pod in planned_members(plan, database.pods):
+        if pod not in located and by_region[pod.region] < database_of(plan).replicas_in(pod.region):
+            by_region[pod.region] += 1
+            yield pod
+
+
+@dataclass(frozen=True)
+class _Sources:
+    """All that reports on members. Each method yields the signs that one source has of a member."""
+
+    plan: Plan
+    database: Database | None
+    listing: PodListing
+
+    def member(self, name: str, region: str, pod: PlannedMember | None, *, live: bool | None, node: str = "") -> Member:
+        signs = [*self._of_region(region), *self._of_liveness(pod, live), *self._of_node(node)]
+        if pod:
+            signs += (*self._of_pod(pod), *self._of_replies(pod))
+        liveness = max((sign.liveness for sign in signs), default=Liveness.READY)
+        worst = max((sign for sign in signs if sign.reason), key=attrgetter("liveness"), default=Sign(liveness))
+        return Member(name, region, node, liveness, worst.reason, worst.detail)
+
+    def _of_region(self, region: str) -> Iterator[Sign]:
+        if region in lost_regions(self.listing.unreachable):
+            yield Sign(Liveness.DEAD, "in a lost region")
+        elif any(cluster.region == region and not cluster.answering for cluster in self.listing.unreachable):
+            yield Sign(Liveness.UNKNOWN, "in a region that may be lost")
+
+    def _of_liveness(self, pod: PlannedMember | None, live: bool | None) -> Iterator[Sign]:
+        """Without a liveness record, the member's own reply shows that it is live, or else the status of its pod."""
+        if live is False:
+            yield Sign(Liveness.DEAD, "not live")
+        elif live is None and not (pod and self._is_vouched_for(pod)):
+            yield Sign(Liveness.UNKNOWN)
+
+    def _is_vouched_for(self, pod: PlannedMember) -> bool:
+        if self.database is None:
+            return pod.region in self.listing.regions
+        replies = [reply for reply in self.database.health if (reply.region, reply.pod) == (pod.region, pod.pod)]
+        return {reply.status for reply in replies} == {HTTPStatus.OK}
+
+    def _of_node(self, node: str) -> Iterator[Sign]:
+        if self.database is None:
+            return
+        if any(count.node == node and count.live_nodes == 0 for count in self.database.counts):
+            yield Sign(Liveness.UNKNOWN, "not live by its own metrics")
+        for link in self.database.links if has_primary(self.database) else ():
+            if link.source == node and link.healthy is False:
+                yield Sign(Liveness.UNREADY, "not replicating", link.detail)
+
+    def _of_pod(self, member: PlannedMember) -> Iterator[Sign]:
+        if member.region not in self.listing.regions:
+            return
+        pod = next((pod for pod in self.listing.pods if (pod.region, pod.name) == (member.region, member.pod)), None)
+        if pod is None:
+            yield Sign(Liveness.UNKNOWN, "without a pod")
+        elif sign := pod_sign(pod):
+            yield sign
+
+    def _of_replies(self, pod: PlannedMember) -> Iterator[Sign]:
+        for reply in conclusive_replies(self.database, pod.region) if self.database else ():
+            if reply.pod != pod.pod or reply.status == HTTPStatus.OK:
+                continue
+            if reply.status is None:
+                yield Sign(Liveness.UNKNOWN, "not answering", reply.describe())
+            elif reply.status not in REJECTED_REQUEST:
+                yield Sign(Liveness.UNREADY, "draining or not ready", reply.describe())
+
+
+def pod_sign(pod: DatabasePod) -> Sign | None:
+    """Return the most that a member in this pod can be, with the reason; None if the pod is Ready and stays."""
+    if pod.node_state is State.NODE_NOT_READY:
+        return Sign(Liveness.UNKNOWN, "on a node that is not Ready")
+    if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash
+        return Sign(Liveness.UNKNOWN, "not known to run")
+    if pod.node_state:
+        return Sign(Liveness.UNREADY, "on a node whose kubelet does not respond, and may not return after a stop")
+    if pod.terminating:
+        return Sign(Liveness.UNREADY, "terminating")
+    return None if pod.ready else Sign(Liveness.UNREADY, "not Ready")
+
+
+def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:
+    """Return a region's health replies. If no node there answers, CockroachDB's HTTP port is at fault (DB-FORM-004)."""
+    replies = [reply for reply in database.health if reply.region == region]
+    answers = any(reply.status is not None and reply.status not in REJECTED_REQUEST for reply in replies)
+    return replies if answers or has_primary(database) else ()

@@ -1,0 +1,172 @@
+"""Keep what a run says about the database current (docs/reference/service.md, "The last reading")."""
+
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import CancelledError
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import TypeVar
+
+from meshproof.analysis.service.state import DatabaseState
+from meshproof.logs import ignore_errors, log
+from meshproof.model.availability import State
+from meshproof.model.changes import ClusterChange, Dependency
+from meshproof.model.database_condition import DatabaseReading, PodListing
+from meshproof.model.errors import MeshproofError
+from meshproof.model.facts import Crashes, Database, DatabasePod, Inventory, PodPurpose, Workloads
+from meshproof.model.formatting import format_list, on_one_line
+from meshproof.model.plan import Plan
+from meshproof.model.unreachable import UnreachableCluster, lost_regions
+from meshproof.storage.facts import facts_file, read_facts, write_facts
+from meshproof.storage.run_folder import Run
+from meshproof.storage.unreachable import read_unreachable
+
+F = TypeVar("F")
+
+TIMEOUT = timedelta(minutes=2)
+"""The end of a run waits this long for the last reading. A cluster that has just gone silent takes most of it."""
+
+_NAME = "last-reading"
+
+
+def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
+    """Return the last reading or, without one, that of the checks; None if the run has not looked at the database.
+
+    If the database was read before a loss or a crash that the run knows of, the result has a `failure` instead.
+    """
+    reading = _read_file(run, _NAME, DatabaseReading) or _reading_of_checks(run, plan)
+    if reading is None:
+        return None
+    return with_losses(reading, read_unreachable(run))
+
+
+def with_losses(reading: DatabaseReading, unreachable: tuple[UnreachableCluster, ...]) -> DatabaseReading:
+    """Add the unreachable clusters of a later time. A reading in which a lost region still answers is outdated."""
+    listing = replace(reading.listing, unreachable=unreachable)
+    if reading.database is None:
+        return replace(reading, listing=listing)
+    answering = {reply.region for reply in reading.database.health if reply.status}
+    answering.update(gateway.region for gateway in reading.database.gateways if gateway.node)
+    if lost := answering & lost_regions(unreachable):
+        verb = "was" if len(lost) == 1 else "were"
+        return DatabaseReading(None, listing, f"it was last read before {format_list(sorted(lost))} {verb} lost")
+    return replace(reading, listing=listing)
+
+
+def _reading_of_checks(run: Run, plan: Plan) -> DatabaseReading | None:
+    database, workloads = _read_file(run, "database", Database), _read_file(run, "workloads", Workloads)
+    if database is None and not (workloads and (workloads.pods or workloads.stateful_sets)):
+        return None
+    listing = PodListing()
+    if workloads:
+        unlisted = {gap.region for gap in workloads.gaps_in("pods")}
+        regions = tuple(region.name for region in plan.regions if unlisted.isdisjoint((region.name, "")))
+        listing = PodListing(_with_down_nodes(workloads.pods, _read_file(run, "inventory", Inventory)), regions)
+    crashed = _later_crash(_read_file(run, "crashes", Crashes) or Crashes(), database.read_at) if database else ""
+    if crashed:
+        return DatabaseReading(None, listing, f"it was last read before {crashed} crashed")
+    return DatabaseReading(database, listing)
+
+
+def _with_down_nodes(pods: Sequence[DatabasePod], inventory: Inventory | None) -> tuple[DatabasePod, ...]:
+    """The inventory may have been gathered after the pods."""
+    states = {}
+    if inventory:
+        states = {(absent.node.region, absent.node.name): State.KUBELET_SILENT for absent in inventory.absent_nodes}
+        unready = (node for node in inventory.registered_nodes if not node.ready)
+        states |= {(node.region, node.name): State.NODE_NOT_READY for node in unready}
+    return tuple(pod.on_down_node(state) if (state := states.get((pod.region, pod.node))) else pod for pod in pods)
+
+
+def _later_crash(crashes: Crashes, read_at: datetime | None) -> str:
+    """Return REGION/POD of a member that may have crashed after that time, or ""."""
+    for pod in crashes.pods:
+        ends = (datetime.fromisoformat(crash.finished) for crash in pod.crashes if crash.during_run)
+        if pod.purpose is PodPurpose.DATABASE and any(read_at is None or end >= read_at for end in ends):
+            return f"{pod.region}/{pod.name}"
+    return ""
+
+
+def _read_file(run: Run, name: str, kind: type[F]) -> F | None:
+    try:
+        return read_facts(facts_file(run.facts, name), kind)
+    except (OSError, ValueError):  # the checks that need the family report that
+        return None
+
+
+@dataclass(frozen=True)
+class LastReader:
+    """Reads the database once more, if the reading of the checks may no longer be true.
+
+    Attributes:
+        list_pods: returns what Kubernetes shows now.
+        read_status: queries the database, and raises MeshproofError; None if the run does not query it.
+    """
+
+    plan: Plan
+    list_pods: Callable[[], PodListing]
+    read_status: Callable[[], Database] | None
+
+    def read(
+        self, first: DatabaseReading, changes: Sequence[ClusterChange], *, has_failed: bool
+    ) -> DatabaseReading | None:
+        """Return a new reading, or None if the first one stands.
+
+        Kubernetes does not show every loss, so a run that `has_failed` always gets a new one.
+        """
+        listing = self.list_pods()
+        if not has_failed and self._stands(first, listing, changes):
+            return None
+        reading = self._read_once(listing)
+        for _ in self.plan.regions:  # a region may be lost during a reading
+            if reading.listing.unreachable == listing.unreachable:
+                break
+            listing = reading.listing
+            reading = self._read_once(listing)
+        return with_losses(reading, reading.listing.unreachable)
+
+    def _stands(self, first: DatabaseReading, listing: PodListing, changes: Sequence[ClusterChange]) -> bool:
+        if first.failure or DatabaseState(self.plan, first.database, listing).fault:
+            return False
+        if not _containers(first.listing) <= _containers(listing):
+            return False
+        read_at = first.database.read_at if first.database else None
+        related = (change for change in changes if change.dependency <= Dependency.DATABASE)
+        return not any(read_at is None or change.end >= read_at for change in related)
+
+    def _read_once(self, listing: PodListing) -> DatabaseReading:
+        if self.read_status is None:
+            return DatabaseReading(None, listing)
+        try:
+            database = self.read_status()
+        except MeshproofError as error:
+            return DatabaseReading(None, self.list_pods(), f"it could not be read again ({on_one_line(str(error))})")
+        return DatabaseReading(database, self.list_pods())
+
+
+def _containers(listing: PodListing) -> set[tuple[str, int]]:
+    return {(pod.uid, pod.restarts) for pod in listing.pods}
+
+
+def store_last_reading(run: Run, read: Callable[[], DatabaseReading | None], within: timedelta = TIMEOUT) -> None:
+    """Store the result of `read` with the facts. If it does not end in time, store that the state is unknown.
+
+    Raises:
+        OSError: the run folder is not writable.
+    """
+    results: list[DatabaseReading | None] = []
+
+    def call() -> None:
+        with ignore_errors("reading the database again", MeshproofError, OSError, CancelledError):
+            results.append(read())
+
+    # Unlike a thread pool, this does not delay the exit of the run.
+    thread = threading.Thread(target=call, name="last-reading", daemon=True)
+    thread.start()
+    try:
+        thread.join(within.total_seconds())
+    finally:  # also after Ctrl-C
+        reading = results[0] if results else DatabaseReading(failure="its last reading did not finish")
+        if reading:
+            log.info("last reading of the database: %s", reading.failure or "done")
+            write_facts(facts_file(run.facts, _NAME), reading)

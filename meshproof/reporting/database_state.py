@@ -1,0 +1,222 @@
+"""Put the state of the database into words: its quorum, its live members, and the effect of one more loss. No I/O."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC
+
+from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
+from meshproof.analysis.formation.placement import is_declared, is_shared
+from meshproof.analysis.service.health import check_canaries, failing_heartbeats
+from meshproof.analysis.service.liveness import Liveness, Member
+from meshproof.analysis.service.quorum import Loss
+from meshproof.analysis.service.state import DatabaseState
+from meshproof.model.facts import Placement
+from meshproof.model.formatting import format_list, grouped
+from meshproof.model.plan import Plan
+from meshproof.model.subjects import locate
+from meshproof.model.unreachable import lost_regions
+
+TOLERATED = "its replicas tolerate one more loss"
+
+
+@dataclass(frozen=True)
+class PresentState:
+    """The database at the end of a run. Each text but `summary` is a clause, or "".
+
+    Attributes:
+        state: the assessment of the last reading.
+        failure: why there is no present reading: "it could not be read again: ...".
+        refusal: returns why the guard would refuse to cause a loss, apart from `state.problem`, or "".
+    """
+
+    state: DatabaseState
+    failure: str = ""
+    refusal: Callable[[], str] = str
+
+    @property
+    def is_degraded(self) -> bool:
+        """Whether it has a fault, or may have one since it was last read."""
+        return bool(self.failure or self.state.fault)
+
+    @property
+    def summary(self) -> str:
+        """The quorum and the live members. It starts a sentence."""
+        if self.state.database:
+            return f"{_describe_quorum(self.state)}: {_describe_members(self.state)}"
+        if self.failure:
+            return f"The database's state is unknown, since {self.failure}: {self._ready_pods}"
+        return f"The database was not queried: {self._ready_pods}"
+
+    @property
+    def next_loss(self) -> str:
+        """The effect of one more loss, and what else stands in its way."""
+        state = self.state
+        if state.is_stopped or not (state.database or self.failure):
+            return ""
+        if state.tolerates_loss:
+            refusal = self.refusal()
+            return f"one more loss is not safe: {refusal}" if refusal else TOLERATED
+        clauses = []
+        if units := state.needs_unready:
+            clauses.append(f"without the members that are not ready, {_name_effect(state.plan, units)} would stop")
+        if not any(map(is_shared, units)):
+            clauses.append(_describe_losses(state) if state.is_next_loss_known else "one more loss may stop it")
+            clauses.append(self._obstacle)
+        return "; ".join(filter(None, clauses))
+
+    @property
+    def canaries(self) -> str:
+        """The regions in which the canaries answer or fail."""
+        plan, database = self.state.plan, self.state.database
+        if database is None or not database_of(plan).canaries:
+            return ""
+        found = check_canaries(plan, database.canaries)
+        failing = {place.region for finding in found.violations for place in locate(finding.subject).places}
+        unknown = {place.region for finding in found.gaps for place in locate(finding.subject).places}
+        answering = {region.name for region in plan.regions} - failing - unknown
+        parts = [f"the canaries answer in {format_list(sorted(answering))}"] if answering else []
+        if failing:
+            parts.append(f"a canary fails in {format_list(sorted(failing))}")
+        return ", but ".join(parts) or "no canary could be run"
+
+    @property
+    def time(self) -> str:
+        """When the database was read, such as "read at 09:41:07 UTC"."""
+        read_at = self.state.database.read_at if self.state.database else None
+        return f"read at {read_at.astimezone(UTC):%H:%M:%S} UTC" if read_at else ""
+
+    @property
+    def _ready_pods(self) -> str:
+        ready = [member.region for member in self.state.members if member.liveness is Liveness.READY]
+        where = f", in {format_list(dict.fromkeys(ready))}" if ready else ""
+        return f"{len(ready)} of {count_planned_nodes(self.state.plan)} pods are known to be Ready{where}"
+
+    @property
+    def _obstacle(self) -> str:
+        """Why the losses that stop no data are not safe either; "" if no such loss is left to mention."""
+        state = self.state
+        refusal = "" if _with_liveness(state, Liveness.DEAD) else self.refusal()  # a dead member is reason enough
+        critical = {loss.member for loss in state.losses if any(map(is_shared, loss.units))}
+        if not state.is_next_loss_known or critical.issuperset(_with_liveness(state, Liveness.READY)):
+            return refusal
+        start = "no other loss is safe" if state.losses else "one more loss is not safe"
+        if refusal:
+            return f"{start}: {refusal}"
+        if _describe_partition(state) or any(member.reason for member in state.members):  # the summary names these
+            return f"{start} until all members are ready and connected"
+        if state.problem:
+            return f"{start}: {state.problem}"
+        return "" if state.quorum.holds else f"{start} without a known quorum"
+
+
+def _with_liveness(state: DatabaseState, liveness: Liveness) -> list[Member]:
+    return [member for member in state.members if member.liveness is liveness]
+
+
+def _describe_quorum(state: DatabaseState) -> str:
+    quorum = state.quorum
+    if quorum.holds is None:
+        reported = ", though no member reports an unavailable range" if state.quorum_by_gauges.holds else ""
+        return f"The database's quorum is unknown{reported}"
+    serving = _serving_regions(state)
+    where = f" in {format_list(serving)}" if 0 < len(serving) < len(state.plan.regions) else ""
+    if quorum.holds:
+        return f"The database has a quorum{where}"
+    text = f"database {quorum.failure}"
+    if quorum.units:
+        text += f", of {_name_data(state.plan, quorum.units)}"
+    # The members of lost regions may still have a quorum among themselves.
+    return f"Seen from {format_list(serving)}, the {text}" if where and _has_lost_region(state) else f"The {text}"
+
+
+def _has_lost_region(state: DatabaseState) -> bool:
+    return bool(lost_regions(state.listing.unreachable))
+
+
+def _serving_regions(state: DatabaseState) -> list[str]:
+    regions = {member.region for member in state.members if member.is_live}
+    return [region.name for region in state.plan.regions if region.name in regions]
+
+
+def _describe_members(state: DatabaseState) -> str:
+    live = sum(member.is_live for member in state.members)
+    planned = max(count_planned_nodes(state.plan), live)
+    known = "known to be " if _with_liveness(state, Liveness.UNKNOWN) else ""
+    text = f"{live} of {planned} members {'is' if live == 1 else 'are'} {known}live"
+    dead = _with_liveness(state, Liveness.DEAD)
+    if dead and live:
+        text += f", not {_name_members(state, dead)}"
+    doubtful = (member for member in state.members if member.reason and member not in dead)
+    remarks = []
+    for reason, members in grouped((member.reason, member) for member in doubtful).items():
+        remarks.append(f"{_name_members(state, members)} {'is' if len(members) == 1 else 'are'} {reason}")
+    return "; ".join(filter(None, (text, *remarks, _describe_partition(state))))
+
+
+def _name_members(state: DatabaseState, members: Sequence[Member]) -> str:
+    """Return their names, with "those in REGION" for all of several members of a region."""
+    regions = _whole_regions(state, members)
+    names = sorted(member.name for member in members if member.region not in regions)
+    return format_list([*names, f"those in {format_list(regions)}"] if regions else names)
+
+
+def _whole_regions(state: DatabaseState, members: Sequence[Member]) -> list[str]:
+    by_region = grouped((member.region, member) for member in state.members if member.region)
+    return [region for region, own in by_region.items() if len(own) > 1 and set(own).issubset(members)]
+
+
+def _describe_partition(state: DatabaseState) -> str:
+    """Name the regions between whose live members a connection is broken. A standby's is part of its own state."""
+    database = state.database
+    if database is None or has_primary(database):
+        return ""
+    regions = {member.node: member.region or member.name for member in state.members if member.is_live}
+    broken = (link for link in database.links if link.healthy is False)
+    pairs = {
+        frozenset((regions[x.source], regions[x.target])) for x in broken if regions.keys() >= {x.source, x.target}
+    }
+    places = sorted(f"{'between' if len(pair) > 1 else 'within'} {format_list(sorted(pair))}" for pair in pairs)
+    if places:
+        return f"connections fail {format_list(places)}"
+    return "not all are connected" if any(failing_heartbeats(database)) else ""
+
+
+def _describe_losses(state: DatabaseState) -> str:
+    """Name the smallest losses that stop the whole database, and then the others that stop some tables."""
+    fatal = [loss for loss in state.losses if any(map(is_shared, loss.units))]
+    partial = [loss for loss in state.losses if loss not in fatal]
+    also = " as well" if _with_liveness(state, Liveness.UNREADY) else ""
+    clauses = []
+    for losses in filter(None, (fatal, partial)):
+        verb = "would" if all(loss.is_certain for loss in losses) else "may"
+        effects = {_name_effect(state.plan, loss.units) for loss in losses}
+        units = [unit for loss in losses for unit in loss.units]
+        effect = effects.pop() if len(effects) == 1 else f"some of {_name_data(state.plan, units)}"
+        clauses.append(f"the loss of {' or '.join(_name_targets(state, losses))}{also} {verb} stop {effect}")
+    return ", and ".join(clauses)
+
+
+def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]:
+    """Yield, for each region, the smallest of these losses in it."""
+    ready = grouped((member.region, member) for member in _with_liveness(state, Liveness.READY))
+    for region, own in sorted(grouped((loss.region, loss) for loss in losses).items()):
+        members = [loss.member for loss in own if loss.member]
+        size = sum(member.region == region for member in state.members)
+        if region and (not members or size == 1):
+            yield region
+        elif region and len(members) == len(ready[region]) > 1:
+            yield f"any member in {region}"
+        else:
+            yield from (member.name for member in members)
+
+
+def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
+    return "it" if any(map(is_shared, units)) else _name_data(plan, units)
+
+
+def _name_data(plan: Plan, units: Sequence[Placement]) -> str:
+    """Return a list such as "the system, shop.orders and cache.sessions (exempt)"."""
+    names = ["the system"] if any(map(is_shared, units)) else []
+    tables = {owner: is_declared(plan, unit) for unit in units if not is_shared(unit) for owner in unit.owners}
+    names += (f"{table} (exempt)" if is_exempt else table for table, is_exempt in sorted(tables.items()))
+    return format_list(names)
