@@ -190,12 +190,15 @@ requirements:
       observation: >-
         Reads the heartbeat latencies in `crdb_internal.kv_node_status`, or the WAL senders that Patroni reports for the
         primary. Replaced nodes are ignored.
-      met: Every node reports a latency to every other node, or every standby is streaming from the primary.
+      met: >-
+        Every node reports a latency to every other node that it has dialled, or every standby is streaming from the
+        primary.
       violated: >-
-        A node lists a peer without a latency, `rpc_connection_unhealthy` stays above 0 for 20 s although all nodes are
-        live, or a standby is not streaming.
+        A node lists a peer without a latency while its `rpc_connection_unhealthy` is above 0, that gauge stays above 0
+        for 20 s although all nodes are live, or a standby is not streaming.
       inconclusive: >-
-        The status could not be read, a connection is not reported, or Patroni does not have exactly one primary.
+        The status could not be read, a connection is not reported, a replaced node may account for the gauge, or
+        Patroni does not have exactly one primary.
     remedy: >-
       Check routes, network policy and certificates between the two pods, in the direction of the finding. With
       `tier: node-access` and `probes.workload_access`, a run probes that path itself.
@@ -242,14 +245,17 @@ requirements:
     method:
       observation: >-
         Reads the range gauges from every pod's `/_status/vars`, or else from `crdb_internal.kv_store_status`, and again
-        for up to 20 s while they show a symptom. Not applicable to the PostgreSQL stand-in.
+        for up to 20 s while they show a symptom. They count no range without a live replica, so the placement is
+        searched for those. Not applicable to the PostgreSQL stand-in.
       met: >-
         No range is under-replicated, unavailable or without a leader, no circuit breaker has tripped, and no request is
         stuck in Raft.
       violated: >-
         One of these symptoms persists; under-replication only while no range has a learner replica. A store that is
         less than 15 % free is an advisory, and so are tripped breakers without a second symptom.
-      inconclusive: A live node's metrics are missing, or ranges are under-replicated during rebalancing.
+      inconclusive: >-
+        A live node's metrics are missing, a node is dead and the placement is unknown, or ranges are under-replicated
+        during rebalancing.
     remedy: >-
       Restore the dead nodes, check free disk space, and wait for up-replication to finish. If all nodes are live, see
       the Problem Ranges report of the DB Console.

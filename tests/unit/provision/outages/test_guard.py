@@ -1,7 +1,6 @@
 """The guard's refusals, the Lease, and healing from another machine, in virtual time."""
 
 import json
-import time
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -218,12 +217,12 @@ def test_no_fault_follows_one_whose_pods_did_not_return(servers, tmp_path):
         )
 
 
-@pytest.mark.usefixtures("first_run", "fake_clock")
+@pytest.mark.usefixtures("first_run")
 @pytest.mark.parametrize(("seconds", "after_reading"), [(0, []), (5, ["health"])])
-def test_the_prerequisites_are_read_after_each_wait_for_health(servers, tmp_path, seconds, after_reading):
+def test_the_prerequisites_are_read_after_each_wait_for_health(servers, clock, tmp_path, seconds, after_reading):
     def read_again():
         events.append("prerequisites")
-        time.sleep(seconds)
+        clock.sleep(seconds)
         return "DNS is down" if "timer" in events else ""
 
     events, run = [], Run("first", tmp_path, datetime.now(UTC))
