@@ -24,7 +24,7 @@ from meshproof.storage.unreachable import read_unreachable
 F = TypeVar("F")
 
 TIMEOUT = timedelta(minutes=2)
-"""The end of a run waits this long for the last reading. A cluster that has just gone silent takes most of it."""
+"""The wait for the last reading, beyond `database.query_timeout`. A cluster that has just gone silent can take that."""
 
 _NAME = "last-reading"
 
@@ -148,8 +148,10 @@ def _containers(listing: PodListing) -> set[tuple[str, int]]:
     return {(pod.uid, pod.restarts) for pod in listing.pods}
 
 
-def store_last_reading(run: Run, read: Callable[[], DatabaseReading | None], within: timedelta = TIMEOUT) -> None:
-    """Store the result of `read` with the facts. If it does not end in time, store that the state is unknown.
+def store_last_reading(
+    run: Run, read: Callable[[], DatabaseReading | None], *, within: timedelta, cancel: Callable[[], None]
+) -> None:
+    """Store the result of `read` with the facts. If it does not end in time, `cancel` it; the state is then unknown.
 
     Raises:
         OSError: the run folder is not writable.
@@ -167,6 +169,8 @@ def store_last_reading(run: Run, read: Callable[[], DatabaseReading | None], wit
         thread.join(within.total_seconds())
     finally:  # also after Ctrl-C
         reading = results[0] if results else DatabaseReading(failure="its last reading did not finish")
+        if thread.is_alive():
+            cancel()
         if reading:
             log.info("last reading of the database: %s", reading.failure or "done")
             write_facts(facts_file(run.facts, _NAME), reading)

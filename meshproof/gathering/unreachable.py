@@ -14,7 +14,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.gathering.lifecycle import PROGRESS_DEADLINE
 from meshproof.gathering.on_demand import probe_pods
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiUnreachable, ProbeError
+from meshproof.kube.errors import ApiUnreachable, ClusterUnreachable, ProbeError
 from meshproof.kube.view import NODES
 from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
@@ -182,6 +182,12 @@ class ClusterWatch:
                 self._clusters.cluster(region).abort_streams()
 
     def _ask(self, region: str) -> UnreachableCluster:
-        if probe_set := self._probe_set():
-            return ask_other_regions(self._clusters, probe_set, region)
-        return ask_from_new_pods(self._clusters.fleet, [region])[0]
+        """A region that has gone silent at the same time can neither ask nor serve as a control."""
+        others = (handle for handle in self._clusters.fleet.clusters if handle.region != region)
+        silent = [handle.region for handle, has_responded in map_concurrently(responds, others) if not has_responded]
+        probe_set = self._probe_set()
+        if probe_set is None:
+            return ask_from_new_pods(self._clusters.fleet, [region, *silent])[0]
+        for other in silent:
+            probe_set = probe_set.without(other, ClusterUnreachable(other, lost=False))
+        return ask_other_regions(self._clusters, probe_set, region)

@@ -6,8 +6,8 @@ from meshproof.model.verdict import GapReason
 class MeshproofError(Exception):
     """An expected failure, with a message for the user. Other exceptions are bugs: see `meshproof.model.bugs`."""
 
-    timed_out = False
-    """Whether it is the timeout of a request to the database."""
+    shows_fault = False
+    """Whether the database has timed out or failed, as opposed to rejecting the user or the request."""
 
 
 class ObservationError(MeshproofError):
@@ -29,8 +29,3 @@ class RequirementInconclusive(ObservationError):  # noqa: N818
 def gap_reason(error: object) -> GapReason | None:
     """Return the reason of an `ObservationError`. Other exceptions, and errors that are only text, have none."""
     return error.gap_reason if isinstance(error, ObservationError) else None
-
-
-def is_timeout(error: object) -> bool:
-    """Return whether an error is the timeout of a request to the database."""
-    return isinstance(error, MeshproofError) and error.timed_out

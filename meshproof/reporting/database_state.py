@@ -3,10 +3,11 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC
+from operator import attrgetter
 
 from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
-from meshproof.analysis.formation.placement import is_declared, is_shared
-from meshproof.analysis.service.health import check_canaries, failing_heartbeats
+from meshproof.analysis.formation.placement import is_declared
+from meshproof.analysis.service.health import check_canaries, with_failing_heartbeats
 from meshproof.analysis.service.liveness import Liveness, Member
 from meshproof.analysis.service.quorum import Loss
 from meshproof.analysis.service.state import DatabaseState
@@ -16,6 +17,8 @@ from meshproof.model.plan import Plan
 from meshproof.model.subjects import locate
 from meshproof.model.unreachable import lost_regions
 
+MAX_TABLES = 5
+_OWNER_NAMES = {"timeseries": "the DB Console's graphs"}
 TOLERATED = "its replicas tolerate one more loss"
 
 
@@ -44,7 +47,8 @@ class PresentState:
         if self.state.database:
             return f"{_describe_quorum(self.state)}: {_describe_members(self.state)}"
         if self.failure:
-            return f"The database's state is unknown, since {self.failure}: {self._ready_pods}"
+            pods = f": {self._ready_pods}" if self.state.listing.regions else ""
+            return f"The database's state is unknown, since {self.failure}{pods}"
         return f"The database was not queried: {self._ready_pods}"
 
     @property
@@ -59,8 +63,8 @@ class PresentState:
         clauses = []
         if units := state.needs_unready:
             clauses.append(f"without the members that are not ready, {_name_effect(state.plan, units)} would stop")
-        if not any(map(is_shared, units)):
-            clauses.append(_describe_losses(state) if state.is_next_loss_known else "one more loss may stop it")
+        if not _has_system_range(units):
+            clauses.append(_describe_losses(state) if state.is_next_loss_known else "no loss is known to be safe")
             clauses.append(self._obstacle)
         return "; ".join(filter(None, clauses))
 
@@ -96,10 +100,10 @@ class PresentState:
         """Why the losses that stop no data are not safe either; "" if no such loss is left to mention."""
         state = self.state
         refusal = "" if _with_liveness(state, Liveness.DEAD) else self.refusal()  # a dead member is reason enough
-        critical = {loss.member for loss in state.losses if any(map(is_shared, loss.units))}
+        critical = {loss.member for loss in state.losses if _has_system_range(loss.units)}
         if not state.is_next_loss_known or critical.issuperset(_with_liveness(state, Liveness.READY)):
             return refusal
-        start = "no other loss is safe" if state.losses else "one more loss is not safe"
+        start = "no loss is safe" if state.losses else "one more loss is not safe"
         if refusal:
             return f"{start}: {refusal}"
         if _describe_partition(state) or any(member.reason for member in state.members):  # the summary names these
@@ -123,8 +127,10 @@ def _describe_quorum(state: DatabaseState) -> str:
     if quorum.holds:
         return f"The database has a quorum{where}"
     text = f"database {quorum.failure}"
-    if quorum.units:
-        text += f", of {_name_data(state.plan, quorum.units)}"
+    if _has_system_range(quorum.units):
+        text = "database has no quorum for its system ranges, which every table needs"
+    elif quorum.units:
+        text += f", {'also ' * state.is_stopped}of {_name_tables(state.plan, quorum.units)}"
     # The members of lost regions may still have a quorum among themselves.
     return f"Seen from {format_list(serving)}, the {text}" if where and _has_lost_region(state) else f"The {text}"
 
@@ -143,12 +149,9 @@ def _describe_members(state: DatabaseState) -> str:
     planned = max(count_planned_nodes(state.plan), live)
     known = "known to be " if _with_liveness(state, Liveness.UNKNOWN) else ""
     text = f"{live} of {planned} members {'is' if live == 1 else 'are'} {known}live"
-    dead = _with_liveness(state, Liveness.DEAD)
-    if dead and live:
-        text += f", not {_name_members(state, dead)}"
-    doubtful = (member for member in state.members if member.reason and member not in dead)
+    worst_first = sorted(filter(attrgetter("reason"), state.members), key=attrgetter("liveness"), reverse=True)
     remarks = []
-    for reason, members in grouped((member.reason, member) for member in doubtful).items():
+    for reason, members in grouped((member.reason, member) for member in worst_first).items():
         remarks.append(f"{_name_members(state, members)} {'is' if len(members) == 1 else 'are'} {reason}")
     return "; ".join(filter(None, (text, *remarks, _describe_partition(state))))
 
@@ -178,12 +181,13 @@ def _describe_partition(state: DatabaseState) -> str:
     places = sorted(f"{'between' if len(pair) > 1 else 'within'} {format_list(sorted(pair))}" for pair in pairs)
     if places:
         return f"connections fail {format_list(places)}"
-    return "not all are connected" if any(failing_heartbeats(database)) else ""
+    are_dead_counted = database.nodes or all(member.is_live for member in state.members)
+    return "not all are connected" if are_dead_counted and with_failing_heartbeats(database) else ""
 
 
 def _describe_losses(state: DatabaseState) -> str:
     """Name the smallest losses that stop the whole database, and then the others that stop some tables."""
-    fatal = [loss for loss in state.losses if any(map(is_shared, loss.units))]
+    fatal = [loss for loss in state.losses if _has_system_range(loss.units)]
     partial = [loss for loss in state.losses if loss not in fatal]
     also = " as well" if _with_liveness(state, Liveness.UNREADY) else ""
     clauses = []
@@ -191,7 +195,7 @@ def _describe_losses(state: DatabaseState) -> str:
         verb = "would" if all(loss.is_certain for loss in losses) else "may"
         effects = {_name_effect(state.plan, loss.units) for loss in losses}
         units = [unit for loss in losses for unit in loss.units]
-        effect = effects.pop() if len(effects) == 1 else f"some of {_name_data(state.plan, units)}"
+        effect = effects.pop() if len(effects) == 1 else f"some of {_name_tables(state.plan, units)}"
         clauses.append(f"the loss of {' or '.join(_name_targets(state, losses))}{also} {verb} stop {effect}")
     return ", and ".join(clauses)
 
@@ -210,13 +214,16 @@ def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]
             yield from (member.name for member in members)
 
 
+def _has_system_range(units: Iterable[Placement]) -> bool:
+    return any(unit.system for unit in units)
+
+
 def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
-    return "it" if any(map(is_shared, units)) else _name_data(plan, units)
+    return "it" if _has_system_range(units) else _name_tables(plan, units)
 
 
-def _name_data(plan: Plan, units: Sequence[Placement]) -> str:
-    """Return a list such as "the system, shop.orders and cache.sessions (exempt)"."""
-    names = ["the system"] if any(map(is_shared, units)) else []
-    tables = {owner: is_declared(plan, unit) for unit in units if not is_shared(unit) for owner in unit.owners}
-    names += (f"{table} (exempt)" if is_exempt else table for table, is_exempt in sorted(tables.items()))
-    return format_list(names)
+def _name_tables(plan: Plan, units: Sequence[Placement]) -> str:
+    """Return a list such as "cache.sessions (exempt) and shop.orders". A hidden table has only its key: /Table/110."""
+    tables = {owner: is_declared(plan, unit) for unit in units for owner in unit.owners}
+    names = [f"{table} (exempt)" if is_exempt else table for table, is_exempt in sorted(tables.items())]
+    return format_list((_OWNER_NAMES.get(name, name) for name in names), limit=MAX_TABLES)

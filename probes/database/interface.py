@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
-from meshproof.analysis.formation.refusals import with_sqlstate
+from meshproof.analysis.formation.refusals import explain_rejection, with_sqlstate
 from meshproof.model.database_condition import HEALTHY, DatabaseCondition, PodListing
 from meshproof.model.errors import MeshproofError
 from meshproof.model.facts import COCKROACHDB, POSTGRESQL, NodeLoad, RangeSample, ReadinessSample
@@ -183,6 +183,12 @@ class DatabaseError(MeshproofError):
         super().__init__(with_sqlstate(message, code))
         self.code = code
         self.timed_out = timed_out or code == QUERY_CANCELED
+        self.shows_fault = self.timed_out or bool(code and not explain_rejection(message, code))
+
+
+def is_timeout(error: Exception) -> bool:
+    """Return whether an error is the timeout of a login or a statement."""
+    return isinstance(error, DatabaseError) and error.timed_out
 
 
 class SessionError(DatabaseError):

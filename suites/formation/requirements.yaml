@@ -194,10 +194,10 @@ requirements:
         Every node reports a latency to every other node that it has dialled, or every standby is streaming from the
         primary.
       violated: >-
-        A node lists a peer without a latency while its `rpc_connection_unhealthy` is above 0, that gauge stays above 0
-        for 20 s although all nodes are live, or a standby is not streaming.
+        A node lists a peer without a latency and counts failing heartbeats in `rpc_connection_unhealthy`, that gauge
+        stays higher for 20 s than dead nodes explain, or a standby is not streaming.
       inconclusive: >-
-        The status could not be read, a connection is not reported, a replaced node may account for the gauge, or
+        The status could not be read, a connection is not reported, a dead node may account for the gauge, or
         Patroni does not have exactly one primary.
     remedy: >-
       Check routes, network policy and certificates between the two pods, in the direction of the finding. With

@@ -31,6 +31,9 @@ from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 REJECTED_REQUEST = range(300, 500)
 """HTTP statuses that concern the request, and not the node's health."""
 
+CONNECTION_CLASSES = 4
+"""A CockroachDB node has up to this many connections to each peer: default, system, rangefeed and Raft."""
+
 LEADER_SKEW = 0.01
 """Nodes refresh at different times, so the sum misses up to this share of leaders while they move."""
 
@@ -129,19 +132,13 @@ def check_links(plan: Plan, database: Database) -> Verdict:
     pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
     for source, target in _expected_links(replace(database, nodes=current_nodes(plan, database))):
         pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
-    replaced = set(database.nodes).difference(current_nodes(plan, database))
     violations, missing = [], []
     for (source_region, target_region), links in pairs.items():
         subject = PathRef("nodes of " + RegionRef(source_region), "nodes of " + RegionRef(target_region))
         reported = [known[link] for link in links if link in known]
         broken = [link for link in reported if link.healthy is False]
         unreported = len(links) - sum(link.healthy is not None or link.unused for link in reported)
-        if broken and replaced and not has_primary(database):
-            # The failing heartbeats that tell these from unused connections may all be those to the dead node.
-            dead = format_list(sorted(node.name for node in replaced))
-            observed = f"{len(broken)} of {len(links)} are broken or unused, and the dead node {dead} hides which"
-            missing.append(Finding(subject, "the status of every connection", observed))
-        elif broken:
+        if broken:
             observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
             detail = f": {broken[0].detail}" if broken[0].detail else ""
             cause = "traffic in this direction is blocked, or a node is down"
@@ -166,12 +163,18 @@ def check_links(plan: Plan, database: Database) -> Verdict:
 
 def failing_heartbeats(database: Database) -> Iterator[Finding]:
     """Yield the nodes whose gauge counts broken connections. The latencies in `database.links` can be stale."""
-    if not database.nodes or not all(node.live for node in database.nodes):
+    if not database.nodes or any(node.live is None for node in database.nodes):
         return  # the gauge also counts the connections to a node that was replaced
-    for count in database.counts:
-        if count.broken_links:
-            observed = f"{BROKEN_LINKS.what}: {count.broken_links} ({BROKEN_LINKS.metric})"
-            yield Finding(node_subject(database, count.node), "healthy connections", observed, cause=BROKEN_LINKS.cause)
+    for count in with_failing_heartbeats(database):
+        observed = f"{BROKEN_LINKS.what}: {count.broken_links} ({BROKEN_LINKS.metric})"
+        yield Finding(node_subject(database, count.node), "healthy connections", observed, cause=BROKEN_LINKS.cause)
+
+
+def with_failing_heartbeats(database: Database) -> list[ReplicationCount]:
+    """Return the gauges that count more broken connections than the nodes that are known to be dead can explain."""
+    dead = {node.name for node in database.nodes if node.live is False}
+    counts = (count for count in database.counts if count.node not in dead)
+    return [count for count in counts if (count.broken_links or 0) > CONNECTION_CLASSES * len(dead)]
 
 
 def _expected_links(database: Database) -> list[tuple[str, str]]:

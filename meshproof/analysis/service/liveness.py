@@ -80,11 +80,14 @@ def assess_members(plan: Plan, database: Database | None, listing: PodListing) -
         return tuple(sources.member(str(pod), pod.region, pod, live=None) for pod in planned_members(plan, listed))
     current = current_nodes(plan, database)
     claims = Counter(member_of(plan, node) for node in current)
+    unclaimed = [pod for pod in planned_members(plan, database.pods) if pod not in claims]
     members = []
     for node in database.nodes:
         name, region, pod = describe_database_node(plan, node), region_of_node(plan, node), member_of(plan, node)
         is_in_pod = node.pod or claims[pod] == 1  # a pod that has lost its store advertises the name of its old node
         member = sources.member(name, region, pod if is_in_pod else None, node=node.name, live=node.live)
+        for candidate in unclaimed if pod is None else ():
+            member = sources.possibly_in(member, candidate)
         members.append(replace(member, is_planned=node in current))
     live = False if database.nodes else None  # Patroni forgets a dead member
     members += (sources.member(str(pod), pod.region, pod, live=live) for pod in _unlisted_pods(plan, database))
@@ -120,16 +123,24 @@ class _Sources:
         worst = max((sign for sign in signs if sign.reason), key=attrgetter("liveness"), default=Sign(liveness))
         return Member(name, region, node, liveness, worst.reason, worst.detail)
 
+    def possibly_in(self, member: Member, pod: PlannedMember) -> Member:
+        """Give a member whose pod is unknown the state of a pod that may be its own, if that is less hopeful."""
+        signs = (*self._of_pod(pod), *self._of_replies(pod)) if member.region in ("", pod.region) else ()
+        for sign in signs:
+            if sign.liveness > member.liveness:
+                member = replace(member, liveness=sign.liveness, reason=f"possibly {sign.reason}", detail=sign.detail)
+        return member
+
     def _of_region(self, region: str) -> Iterator[Sign]:
         if region in lost_regions(self.listing.unreachable):
-            yield Sign(Liveness.DEAD, "in a lost region")
+            yield Sign(Liveness.DEAD, "down")
         elif any(cluster.region == region and not cluster.answering for cluster in self.listing.unreachable):
-            yield Sign(Liveness.UNKNOWN, "in a region that may be lost")
+            yield Sign(Liveness.UNKNOWN, "unreachable, and may be lost")
 
     def _of_liveness(self, pod: PlannedMember | None, live: bool | None) -> Iterator[Sign]:
         """Without a liveness record, the member's own reply shows that it is live, or else the status of its pod."""
         if live is False:
-            yield Sign(Liveness.DEAD, "not live")
+            yield Sign(Liveness.DEAD, "down")
         elif live is None and not (pod and self._is_vouched_for(pod)):
             yield Sign(Liveness.UNKNOWN)
 
@@ -181,7 +192,11 @@ def pod_sign(pod: DatabasePod) -> Sign | None:
 
 
 def conclusive_replies(database: Database, region: str) -> Sequence[HealthResponse]:
-    """Return a region's health replies. If no node there answers, CockroachDB's HTTP port is at fault (DB-FORM-004)."""
+    """Return a region's health replies, unless CockroachDB's HTTP port is at fault there (DB-FORM-004).
+
+    It is if no node answers on it, and nothing shows that the region's SQL port is silent too.
+    """
     replies = [reply for reply in database.health if reply.region == region]
     answers = any(reply.status is not None and reply.status not in REJECTED_REQUEST for reply in replies)
-    return replies if answers or has_primary(database) else ()
+    is_sql_silent = any(not (gateway.node or gateway.code) for gateway in database.gateways if gateway.region == region)
+    return replies if answers or is_sql_silent or has_primary(database) else ()

@@ -13,6 +13,7 @@ from itertools import combinations
 from typing import Self
 
 from meshproof.analysis.formation.members import has_primary
+from meshproof.analysis.service.health import with_failing_heartbeats
 from meshproof.analysis.service.liveness import Liveness, Member
 from meshproof.model.facts import Database, Placement
 from meshproof.model.formatting import grouped
@@ -68,7 +69,7 @@ class QuorumCount:
         self._members |= {member.node: member for member in members if member.node}
         broken = frozenset(frozenset((link.source, link.target)) for link in database.links if link.healthy is False)
         live, unready = self._nodes(Liveness.READY, Liveness.UNREADY), self._nodes(Liveness.UNREADY)
-        self._known = _Working(live, _unproven_links(database, live, all_live=len(live) == len(self._members)))
+        self._known = _Working(live, _unproven_links(database, live))
         self._possible = _Working(live | self._nodes(Liveness.UNKNOWN), broken)
         self._known_to_stay, self._may_stay = self._known.without(unready), self._possible.without(unready)
 
@@ -79,8 +80,9 @@ class QuorumCount:
 
     @cached_property
     def is_proven(self) -> bool:
-        """Whether all the listed data is known to have a quorum."""
-        return all(self._serves(self._known, voters) for voters in self._units)
+        """Whether all the listed data that is not `unavailable` is known to have a quorum."""
+        serving = (voters for voters in self._units if self._serves(self._possible, voters))
+        return all(self._serves(self._known, voters) for voters in serving)
 
     @cached_property
     def needs_unready(self) -> list[Placement]:
@@ -148,12 +150,13 @@ def _unlisted_voters(database: Database, lost_regions: frozenset[str]) -> Iterat
             yield Member(replica.node, replica.region, replica.node, liveness)
 
 
-def _unproven_links(database: Database, live: Nodes, *, all_live: bool) -> frozenset[Nodes]:
+def _unproven_links(database: Database, live: Nodes) -> frozenset[Nodes]:
     """Return the pairs of live nodes that are not known to be connected in both directions."""
     healthy = {(link.source, link.target) for link in database.links if link.healthy}
-    located = {link.source for link in database.links if link.healthy is False}
-    # A latency outlasts its connection for a while. The gauge also counts the connections to a dead node.
-    failing = {count.node for count in database.counts if count.broken_links and all_live} - located
+    dead = {node.name for node in database.nodes if node.live is False}
+    located = {link.source for link in database.links if link.healthy is False and link.target not in dead}
+    # A latency outlasts its connection for a while.
+    failing = {count.node for count in with_failing_heartbeats(database)} - located
     unproven = set()
     for pair in combinations(live, 2):
         if not healthy.issuperset((pair, pair[::-1])) or failing.intersection(pair):

@@ -4,12 +4,11 @@ It joins the database's own status with its pods, their nodes and the lost regio
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
-from operator import attrgetter
 
 from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
-from meshproof.analysis.formation.placement import is_shared
+from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.health import (
     BROKEN_LINKS,
     STALLS,
@@ -20,6 +19,7 @@ from meshproof.analysis.service.health import (
     check_standbys,
     count_leaderless,
     missing_nodes,
+    with_failing_heartbeats,
 )
 from meshproof.analysis.service.liveness import Liveness, Member, assess_members, conclusive_replies, pod_sign
 from meshproof.analysis.service.quorum import Loss, QuorumCount
@@ -29,7 +29,7 @@ from meshproof.model.facts.database import count_ranges
 from meshproof.model.formatting import pluralize
 from meshproof.model.plan import Plan
 from meshproof.model.unreachable import lost_regions
-from meshproof.model.verdict import Finding
+from meshproof.model.verdict import Finding, Findings
 
 
 @dataclass(frozen=True)
@@ -51,11 +51,13 @@ class Quorum:
     Attributes:
         holds: None if unknown.
         failure: if it does not hold, what follows "The database".
+        ranges: how many have no quorum or no leader; 0 if that is not known.
         units: the data without a quorum, as far as the placement shows it.
     """
 
     holds: bool | None
     failure: str = ""
+    ranges: int = 0
     units: tuple[Placement, ...] = ()
 
 
@@ -95,11 +97,13 @@ class DatabaseState:
         if has_primary(self.database):
             return self._quorum_of_primary(self.database)
         by_gauges = self.quorum_by_gauges
+        is_proven = self._has_placement and self._count.is_proven
         if units := tuple(self._count.unavailable):
-            return Quorum(False, f"has no quorum for {pluralize(count_ranges(units), 'range')}", units)
-        if by_gauges.holds and not (self._has_placement and self._count.is_proven):
-            return Quorum(None)
-        return by_gauges
+            ranges = max(count_ranges(units), by_gauges.ranges)
+            is_exact = is_proven and by_gauges.holds is not None and ranges == count_ranges(units)
+            bound = "" if is_exact else "at least "
+            return Quorum(False, f"has no quorum for {bound}{pluralize(ranges, 'range')}", ranges, units)
+        return Quorum(None) if by_gauges.holds and not is_proven else by_gauges
 
     @cached_property
     def quorum_by_gauges(self) -> Quorum:
@@ -111,13 +115,13 @@ class DatabaseState:
         if not counts:
             return Quorum(False, "has no quorum") if len(reported) >= count_planned_nodes(self.plan) else Quorum(None)
         if unavailable := sum(count.unavailable or 0 for count in counts):
-            return Quorum(False, f"has no quorum for {pluralize(unavailable, 'range')}")
+            return Quorum(False, f"has no quorum for {pluralize(unavailable, 'range')}", unavailable)
         may_be_live = [member for member in self.members if member.liveness is not Liveness.DEAD]
         if len(counts) < len(may_be_live) or any(count.unavailable is None for count in counts):
             return Quorum(None)
         leaderless = count_leaderless(counts)
         if leaderless:
-            return Quorum(False, f"has no leader for {pluralize(leaderless, 'range')}")
+            return Quorum(False, f"has no leader for {pluralize(leaderless, 'range')}", leaderless)
         is_stalled = any(getattr(count, symptom.gauge) for count in counts for symptom in STALLS)
         if leaderless is None or is_stalled or not any(count.ranges for count in counts):
             return Quorum(None)
@@ -126,8 +130,9 @@ class DatabaseState:
     @property
     def is_stopped(self) -> bool:
         """Whether the quorum is lost for more than some known tables."""
-        units = self.quorum.units
-        return self.quorum.holds is False and (not units or any(map(is_shared, units)))
+        quorum = self.quorum
+        are_tables_known = 0 < count_ranges(quorum.units) == quorum.ranges
+        return quorum.holds is False and (not are_tables_known or any(unit.system for unit in quorum.units))
 
     @property
     def needs_unready(self) -> Sequence[Placement]:
@@ -202,6 +207,8 @@ class DatabaseState:
                 yield Obstacle(f"{pod.region}/{pod.name} is {sign.reason}", is_fault=False)
         if self.database:
             yield from self._reported_obstacles(self.database)
+            yield from _failed_requests(self.database)
+            yield from self._unknowns(self.database)
 
     def _missing_pods(self) -> Iterator[Obstacle]:
         for region in self.listing.regions:
@@ -219,40 +226,45 @@ class DatabaseState:
             basis = f"by readiness replies that the database's CA verifies; liveness is not readable{error}"
             yield Obstacle(f"{live} of {planned} nodes are live, {basis}", is_fault=False)
 
-    def _possible_partition(self, database: Database) -> Iterator[Obstacle]:
-        """Yield the signs of a broken connection that are too weak for a verdict, as a dead node can cause them too."""
-        live = {member.node: member.name for member in self.members if member.is_live}
-        for link in database.links:
-            if link.healthy is False and live.keys() >= {link.source, link.target}:
-                yield Obstacle(f"{live[link.source]} may be cut off from {live[link.target]}", is_fault=True)
-        if not any(node.live is False for node in database.nodes):
-            for count in filter(attrgetter("broken_links"), database.counts):
-                yield Obstacle(f"node {count.node} reports {BROKEN_LINKS.what}", is_fault=True)
-
     def _reported_obstacles(self, database: Database) -> Iterator[Obstacle]:
         for node in database.nodes:
             if node.decommissioning:
                 yield Obstacle(f"node {node.name} is decommissioning", is_fault=False)
-        data = check_standbys(database) if has_primary(database) else check_ranges(self.plan, database)
-        is_listed = bool(database.nodes)
-        links = check_links(self.plan, database)
-        canaries = check_canaries(self.plan, database.canaries)
-        for finding in (*data.violations, *links.violations, *canaries.violations):
-            is_evidence = is_listed or not has_primary(database) or finding in canaries.violations
-            yield Obstacle(_describe(finding), is_fault=is_evidence and not finding.advisory)
-        yield from self._possible_partition(database)
+        violations = [*self._check_data(database).violations, *check_links(self.plan, database).violations]
+        for finding in (*violations, *check_canaries(self.plan, database.canaries).violations):
+            yield Obstacle(_describe(finding), is_fault=not finding.advisory)
+        for count in with_failing_heartbeats(database):  # they give no verdict if the nodes are unknown
+            yield Obstacle(f"node {count.node} reports {BROKEN_LINKS.what}", is_fault=True)
         if self.quorum.holds is False:
             yield Obstacle(f"the database {self.quorum.failure}", is_fault=True)
-        for gap in database.gaps:
-            if gap.timed_out:
-                yield Obstacle(f"{gap.subject}: {gap.error}", is_fault=True)
-        for gateway in database.gateways:
-            if gateway.timed_out:
-                yield Obstacle(f"clients in {gateway.region}: {gateway.detail}", is_fault=True)
+
+    def _unknowns(self, database: Database) -> Iterator[Obstacle]:
         replies = [reply for region in self.plan.regions for reply in conclusive_replies(database, region.name)]
-        unknown = [*check_readiness(replies).gaps, *(links.findings if is_listed else ()), *data.gaps]
-        for finding in (*unknown, *(canaries.gaps if database.canaries else ())):
-            yield Obstacle(_describe(finding), is_fault=False)
+        gaps = [*check_readiness(replies).gaps, *self._check_data(database).gaps]
+        if database.nodes:  # an SQL user who cannot list them may still start a watch
+            gaps += check_links(self.plan, database).findings
+        if database.canaries:  # a poll runs none
+            gaps += check_canaries(self.plan, database.canaries).gaps
+        for gap in gaps:
+            yield Obstacle(_describe(gap), is_fault=False)
+
+    def _check_data(self, database: Database) -> Findings:
+        if not has_primary(database):  # that some replica is moving excuses nothing here
+            at_rest = tuple(replace(unit, moving=False) for unit in database.placement)
+            return check_ranges(self.plan, replace(database, placement=at_rest))
+        if database.nodes:
+            return check_standbys(database)
+        return Findings(gaps=[Finding("the database", "a list of members", "no member is listed")])
+
+
+def _failed_requests(database: Database) -> Iterator[Obstacle]:
+    """Yield the statements and logins that have failed, other than by the server's rejection of the user."""
+    for gap in database.gaps:
+        if gap.shows_fault:
+            yield Obstacle(f"{gap.subject}: {gap.error}", is_fault=True)
+    for gateway in database.gateways:
+        if not gateway.node and not explain_rejection(gateway.detail, gateway.code):
+            yield Obstacle(f"clients in {gateway.region} cannot log in: {gateway.detail}", gateway.shows_fault)
 
 
 def _describe(finding: Finding) -> str:

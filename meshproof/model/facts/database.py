@@ -81,7 +81,7 @@ class Gateway:
         written: whether a write was acknowledged; None if not attempted.
         detail: the error message.
         code: its SQLSTATE; "" if no server answered.
-        timed_out: the login did not end in time.
+        shows_fault: the login timed out, or the server failed it without rejecting the user.
     """
 
     region: str
@@ -94,7 +94,7 @@ class Gateway:
     written: bool | None = None
     detail: str = ""
     code: str = ""
-    timed_out: bool = False
+    shows_fault: bool = False
 
     def with_error(self, message: str, code: str) -> Self:
         """Add an error, unless there is an earlier one."""
@@ -220,7 +220,7 @@ class ReplicationCount:
         quiescent: its replicas that are idle, and neither send nor expect Raft heartbeats.
         replicas: all its replicas, of which each range has several in the cluster.
         free_disk: the free share of its fullest store; 1 is all. Not read over SQL.
-        broken_links: its connections to other nodes whose heartbeats fail. Not read over SQL.
+        broken_links: its connections to other nodes whose heartbeats fail.
         cpu: the share of its CPU in use; 1 is all. Not read over SQL.
     """
 

@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar, cast
 
-from meshproof.model.errors import ObservationError, gap_reason, is_timeout
+from meshproof.model.errors import MeshproofError, ObservationError, gap_reason
 from meshproof.model.subjects import NodeRef, ObjectRef, Subject
 from meshproof.model.verdict import Finding, GapReason
 
@@ -26,7 +26,7 @@ class Gap:
         reason: set by `of` from the type of the error.
         node: the only node that it concerns, if any.
         flow: the only declared flow that it concerns, if any.
-        timed_out: the database did not answer in time. Set by `of` from the error.
+        shows_fault: set by `of`; see `MeshproofError.shows_fault`.
     """
 
     region: str
@@ -36,12 +36,13 @@ class Gap:
     reason: GapReason | None = None
     node: str = ""
     flow: str = ""
-    timed_out: bool = False
+    shows_fault: bool = False
 
     @classmethod
     def of(cls, region: str, subject: str, error: object, parts: tuple[str, ...] = (), node: str = "") -> Gap:
         """Return the gap that an exception or an error message leaves."""
-        return cls(region, subject, str(error), parts, gap_reason(error), node, timed_out=is_timeout(error))
+        shows_fault = isinstance(error, MeshproofError) and error.shows_fault
+        return cls(region, subject, str(error), parts, gap_reason(error), node, shows_fault=shows_fault)
 
     @classmethod
     def of_node(cls, region: str, node: str, what: str, error: object, parts: tuple[str, ...] = ()) -> Gap:

@@ -19,7 +19,6 @@ from meshproof.analysis.service.state import DatabaseState, decide_writes
 from meshproof.analysis.survival.impact import primary_regions
 from meshproof.logs import ignore_errors
 from meshproof.model.database_condition import HEALTHY, DatabaseCondition, PodListing
-from meshproof.model.errors import is_timeout
 from meshproof.model.facts import (
     COCKROACHDB,
     CrossRegionRead,
@@ -63,6 +62,7 @@ from meshproof.probes.database.interface import (
     Dialer,
     EngineTimings,
     SessionError,
+    is_timeout,
 )
 from meshproof.probes.database.members import MemberCache
 from meshproof.probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
@@ -132,7 +132,6 @@ class CockroachDB:
         self._unhealthy = ""
         self._next_health_check = 0.0
         self._dead_without_data: set[str] = set()
-        self._clock_offsets: dict[str, float] = {}
 
     # --- sessions ---------------------------------------------------------------------------------------------------
 
@@ -278,9 +277,9 @@ class CockroachDB:
         state = DatabaseState(self._mesh_plan, facts)
         if not read_all and any(member.liveness is not Liveness.READY for member in state.members):
             return state
-        links = statements.read_status(cluster).links if facts.nodes else ()
+        status = statements.read_status(cluster, facts.nodes) if facts.nodes else statements.ClusterStatus((), None)
         counts, gaps = self._counts(cluster, verify=not read_all)
-        facts = replace(facts, links=links, counts=counts, gaps=(*facts.gaps, *gaps))
+        facts = replace(facts, links=status.links, counts=status.complete(counts), gaps=(*facts.gaps, *gaps))
         state = DatabaseState(self._mesh_plan, facts)
         # No gauge counts a range whose replicas are all on replaced nodes. None can move there, so one look suffices.
         dead = {node.name for node in facts.nodes if node.live is False}
@@ -308,7 +307,11 @@ class CockroachDB:
         # An unverified reply can prevent an outage, but cannot show that a node is live.
         replies = self._console.readiness(self._members, verify=not nodes or any(x.live is None for x in nodes))
         health = tuple(HealthResponse(member.region, member.pod, console.READY, status) for member, status in replies)
-        return DatabaseFacts(COCKROACHDB, nodes=nodes, health=health, pods=self._members.pods, gaps=tuple(gaps))
+        # Only its SQL port tells a region that has died from one whose HTTP port is blocked.
+        silent = {reply.region for reply in health} - {reply.region for reply in health if reply.status}
+        gateways = tuple(self._gateway(region, []) for region in self._open_regions if region in silent)
+        facts = DatabaseFacts(COCKROACHDB, nodes=nodes, gateways=gateways, health=health, pods=self._members.pods)
+        return replace(facts, gaps=tuple(gaps))
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Read the usage from the metrics endpoints or, if one of them fails, over SQL."""
@@ -407,37 +410,42 @@ class CockroachDB:
 
     def read_status(self) -> DatabaseFacts:
         """Collect the database facts that need no write."""
-        return self._read(await_placement=False, await_gauges=False)[0]
+        return self._read(await_placement=False, await_gauges=True)[0]
 
     def _read(self, *, await_placement: bool, await_gauges: bool) -> tuple[DatabaseFacts, bool]:
-        """Return the facts that need no write, and whether any region has accepted a session."""
-        facts = self._read_endpoints()
+        """Return the facts that need no write, and whether any region has accepted a session.
+
+        The placement comes first, because listing it can take minutes.
+        """
+        self._members.refresh()
+        replies = self._console.readiness(self._members)
+        self._ready_regions = {member.region for member, status in replies if status == console.OK}
+        gaps: list[Gap] = []
         with ExitStack() as stack:
             try:
                 query, cluster = stack.enter_context(self._status())
             except DatabaseError as error:
                 gap = Gap.of("", "the database", error, (*STATUS_PARTS, *WRITE_PARTS))
-                gap = replace(gap, error=explain_rejection(str(error), error.code) or gap.error)
-                return replace(facts, gaps=(*facts.gaps, gap)), False
-            facts = self._read_tables(facts, query, cluster, await_placement=await_placement)
-            if await_gauges:
+                facts, _ = self._read_endpoints()
+                reason = explain_rejection(str(error), error.code) or gap.error
+                return replace(facts, gaps=(*facts.gaps, replace(gap, error=reason))), False
+            read = partial(_read_placement, query, cluster, gaps, wait=await_placement)
+            placement: tuple[Placement, ...] = _collect("placement", read, (), gaps)
+            facts = self._read_tables(query, cluster)
+            facts = replace(facts, placement=placement, gaps=(*gaps, *facts.gaps, *self._closed_gateways()))
+            members = DatabaseState(self._mesh_plan, facts).members
+            if await_gauges and all(member.liveness is Liveness.READY for member in members):  # or they will not pass
                 facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
         return replace(facts, canaries=run_canaries(self._mesh_plan, self)), True
 
-    def _read_endpoints(self) -> DatabaseFacts:
-        """Request every pod's health and metrics, and log in through every region's Service."""
+    def _read_endpoints(self) -> tuple[DatabaseFacts, dict[str, float]]:
+        """Ask every pod's HTTP port and every region's Service. Also return the clock offsets (s) by node ID."""
         read_at = datetime.now(UTC)
-        self._members.refresh()
         health = self._console.health(self._members, console.HEALTH, console.READY)
-        self._ready_regions = {
-            reply.region for reply in health if (reply.path, reply.status) == (console.READY, console.OK)
-        }
         counts, metrics, gaps = self._console.metrics(self._members)
-        self._clock_offsets = {
-            node: page[console.CLOCK_OFFSET] / 1e9 for node, page in metrics.items() if console.CLOCK_OFFSET in page
-        }
+        offsets = {node: x[console.CLOCK_OFFSET] / 1e9 for node, x in metrics.items() if console.CLOCK_OFFSET in x}
         gateways = tuple(self._gateway(region, gaps) for region in self._open_regions)
-        return DatabaseFacts(
+        facts = DatabaseFacts(
             COCKROACHDB,
             gateways=gateways,
             counts=counts,
@@ -447,40 +455,36 @@ class CockroachDB:
             gaps=tuple(gaps),
             read_at=read_at,
         )
+        return facts, offsets
 
-    def _read_tables(
-        self, facts: DatabaseFacts, query: QueryFunction, cluster: QueryFunction, *, await_placement: bool
-    ) -> DatabaseFacts:
-        """Add the status tables. The links and the nodes follow the placement, which can take minutes to list."""
+    def _read_tables(self, query: QueryFunction, cluster: QueryFunction) -> DatabaseFacts:
+        """Return the facts of the endpoints and of the status tables, apart from the placement."""
+        facts, offsets = self._read_endpoints()
         counts, gaps = facts.counts, list(facts.gaps)
+        if unscraped := facts.gaps_naming("counts"):
+            counts, missing = self._counts(cluster)
+            gaps = [*(gap for gap in gaps if gap not in unscraped), *missing]
         collect = partial(_collect, gaps=gaps)
         empty: tuple[Any, ...] = ()
-        placement = collect("placement", partial(_read_placement, query, cluster, gaps, wait=await_placement), empty)
-        if missing := facts.gaps_naming("counts"):
-            gaps[:] = (gap for gap in gaps if gap not in missing)
-            counts, missing = self._counts(cluster)
-            gaps += missing
+        nodes = collect("nodes", partial(self._read_nodes, cluster, gaps), empty)
         try:
-            status = statements.read_status(cluster)
+            status = statements.read_status(cluster, nodes)
         except DatabaseError as error:
             status = statements.ClusterStatus((), None)
             gaps.append(Gap.of("", "links", error, ("links", "maximum_offset")))
-        nodes = collect("nodes", partial(self._read_nodes, cluster, gaps), empty)
-        offsets = {**status.offsets, **self._clock_offsets}
         goals = collect("goals", partial(statements.read_goals, query), empty)
         facts = replace(
             facts,
             version=collect("version", partial(read_release, query), ""),
-            counts=counts,
+            counts=status.complete(counts),
             regions=collect("regions", partial(statements.read_regions, query, nodes), empty),
-            nodes=tuple(replace(node, clock_offset=offsets.get(node.name)) for node in nodes),
+            nodes=tuple(replace(x, clock_offset=offsets.get(x.name, status.offsets.get(x.name))) for x in nodes),
             links=status.links,
-            placement=placement,
             goals=tuple(goal for goal in goals if not temporary.is_temporary(goal.database)),
             zones=collect("zones", partial(statements.read_zones, query), empty),
             maximum_offset=status.maximum_offset,
         )
-        return replace(facts, gaps=(*gaps, *self._closed_gateways()))
+        return replace(facts, gaps=tuple(gaps))
 
     def try_reads(self) -> tuple[list[compatibility.Attempt], list[str]]:
         """Try each login, endpoint and read-only statement. Return the results and `read_grants`. Raises ProbeError."""
@@ -522,7 +526,7 @@ class CockroachDB:
                 cluster = _collect("cluster_id", partial(read_scalar, query, statements.CLUSTER_ID), "", gaps)
                 return Gateway(region, endpoint, session.node or "unidentified", session.node_region, cluster, version)
         except DatabaseError as error:
-            failed = Gateway(region, endpoint, "", "", "", "", read=False, written=False, timed_out=error.timed_out)
+            failed = Gateway(region, endpoint, "", "", "", "", read=False, written=False, shows_fault=error.shows_fault)
             return failed.with_error(str(error), error.code)
 
     def _probe_reads_and_writes(self, facts: DatabaseFacts) -> DatabaseFacts:

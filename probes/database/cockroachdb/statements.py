@@ -6,11 +6,11 @@ Any column may be NULL, for example for a node that has left gossip.
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from itertools import pairwise
+from itertools import pairwise, permutations
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from meshproof.model.facts import (
@@ -78,11 +78,22 @@ DEFAULT_MAXIMUM_OFFSET_S = 0.5
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """The contents of `kv_node_status`. Offsets are in seconds; `offsets` has each node's mean, by node ID."""
+    """The contents of `kv_node_status`. Offsets are in seconds; `offsets` has each node's mean, by node ID.
+
+    `broken_links` has the gauge of that name by node ID, as each node has last persisted it.
+    """
 
     links: tuple[NodeLink, ...]
     maximum_offset: float | None
     offsets: Mapping[str, float] = field(default_factory=dict)
+    broken_links: Mapping[str, int | None] = field(default_factory=dict)
+
+    def complete(self, counts: Iterable[ReplicationCount]) -> tuple[ReplicationCount, ...]:
+        """Add `broken_links` to the counts that lack it, as those from `read_range_counts` do."""
+        return tuple(
+            replace(count, broken_links=self.broken_links.get(count.node)) if count.broken_links is None else count
+            for count in counts
+        )
 
 
 class Liveness(NamedTuple):
@@ -226,33 +237,46 @@ def read_nodes(
 
 
 @parsing("kv_node_status")
-def read_status(query: QueryFunction) -> ClusterStatus:
-    """Return inter-node connections, clock offsets and the smallest --max-offset."""
-    links, max_offsets = [], [DEFAULT_MAXIMUM_OFFSET_S]
-    rows = query(STATUS)
-    for row in rows:
-        source = str(row["node_id"])
-        peers = {str(peer): activity for peer, activity in _json(row["activity"]).items()}
-        max_offsets += _parse_max_offsets(_json(row["args"]))
-        for target in (str(other["node_id"]) for other in rows if other is not row):
-            links.append(_parse_link(source, target, peers.get(target), as_count(row["broken_links"])))
+def read_status(query: QueryFunction, nodes: Iterable[DatabaseNode] = ()) -> ClusterStatus:
+    """Return inter-node connections, clock offsets and the smallest --max-offset. `nodes` tells which are dead."""
+    rows = {str(row["node_id"]): row for row in query(STATUS)}
+    latencies = {name: _parse_latencies(_json(row["activity"])) for name, row in rows.items()}
+    broken = {name: as_count(row["broken_links"]) for name, row in rows.items()}
+    links = list(_infer_links(latencies, broken, dead={node.name for node in nodes if node.live is False}))
     if not any(link.healthy for link in links):  # the query needed some connection, so the format has changed
         links = [NodeLink(link.source, link.target, None) for link in links]
-    offsets = {str(row["node_id"]): row["clock_offset"] / 1e9 for row in rows if row["clock_offset"] is not None}
-    return ClusterStatus(tuple(links), min(max_offsets[1:], default=max_offsets[0]), offsets)
+    max_offsets = [offset for row in rows.values() for offset in _parse_max_offsets(_json(row["args"]))]
+    offsets = {name: row["clock_offset"] / 1e9 for name, row in rows.items() if row["clock_offset"] is not None}
+    return ClusterStatus(tuple(links), min(max_offsets, default=DEFAULT_MAXIMUM_OFFSET_S), offsets, broken)
 
 
-def _parse_link(source: str, target: str, activity: Mapping[str, Any] | None, broken: int | None) -> NodeLink:
-    """Interpret an entry of `activity`, given the number of the source's connections whose heartbeats fail.
+def _parse_latencies(activity: Mapping[Any, Any]) -> dict[str, float]:
+    """Return the round-trip time (s) to each peer; 0 without a measurement."""
+    return {str(peer): float(entry.get("latency") or 0) / 1e9 for peer, entry in activity.items()}
 
-    A node lists every other, with the latency 0 if it has no measurement: either its heartbeats fail, or it has never
-    dialled that node (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go).
+
+def _infer_links(
+    latencies: Mapping[str, Mapping[str, float]], broken: Mapping[str, int | None], dead: Set[str]
+) -> Iterator[NodeLink]:
+    """Yield a link for each ordered pair of nodes, given each one's latencies and its count of failing connections.
+
+    A node lists every other, with the latency 0 if its heartbeats fail or if it has never dialled it
+    (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go). Only the count tells the two apart. It also
+    includes the connections to dead nodes, whose number the nodes that reach all live peers show.
     """
-    if activity and (latency := activity.get("latency")):
-        return NodeLink(source, target, healthy=True, round_trip=float(latency) / 1e9)
-    if activity is None or broken is None:
-        return NodeLink(source, target, healthy=None)
-    return NodeLink(source, target, healthy=False) if broken else NodeLink(source, target, healthy=None, unused=True)
+    live = latencies.keys() - dead
+    connected = (name for name in live if all(latencies[name].get(peer) for peer in live - {name}))
+    to_dead = [count for name in connected if dead and (count := broken[name]) is not None] or [len(dead)]
+    for source, target in permutations(latencies, 2):
+        latency, count = latencies[source].get(target), broken[source]
+        if latency:
+            yield NodeLink(source, target, healthy=True, round_trip=latency)
+        elif latency is None or count is None:
+            yield NodeLink(source, target, healthy=None)
+        elif count > (0 if target in dead else max(to_dead)):
+            yield NodeLink(source, target, healthy=False)
+        else:
+            yield NodeLink(source, target, healthy=None, unused=count <= min(to_dead))
 
 
 @parsing("kv_store_status")

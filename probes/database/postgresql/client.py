@@ -11,7 +11,6 @@ from meshproof.analysis.formation.members import PlannedMember, database_of
 from meshproof.analysis.formation.refusals import deciding_code
 from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
-from meshproof.model.errors import is_timeout
 from meshproof.model.facts import POSTGRESQL
 from meshproof.model.fleet import Fleet
 from meshproof.model.plan import Canary
@@ -24,6 +23,7 @@ from meshproof.probes.database.interface import (
     DatabaseError,
     Dialer,
     SessionError,
+    is_timeout,
     stand_in_factor,
 )
 from meshproof.probes.database.members import MemberCache

@@ -369,7 +369,7 @@ def _probe_gateway(database: PatroniClient, region: str) -> Gateway:
             [(address, version)] = session.query(SERVER_INFO, within=TIMEOUT)
             [(cluster,)] = session.query(CLUSTER_ID, within=TIMEOUT)
     except DatabaseError as error:
-        failed = Gateway(region, endpoint, "", "", "", "", read=False, timed_out=error.timed_out)
+        failed = Gateway(region, endpoint, "", "", "", "", read=False, shows_fault=error.shows_fault)
         return failed.with_error(str(error), error.code)
     return Gateway(region, endpoint, address, "", cluster, version, read=True)
 

@@ -50,7 +50,7 @@ def lose(regions, facts):
 def test_a_reading_from_before_the_loss_of_a_region_is_not_used(answer):
     assert answer(HERE / "lost-in-mid-run")[1] == (
         "The database's state is unknown, since it was last read before us-west-1 was lost: "
-        "2 of 3 pods are known to be Ready, in us-east-1 and us-east-2; one more loss may stop it"
+        "2 of 3 pods are known to be Ready, in us-east-1 and us-east-2; no loss is known to be safe"
     )
 
 
@@ -73,7 +73,7 @@ def test_a_last_reading_that_failed_replaces_the_first(answer):
         write_facts(facts / "last-reading.json", DatabaseReading(failure="it could not be read again"))
 
     word, sentence = answer(HEALTHY, fail, exit_code=0)
-    assert (word, sentence.partition(":")[0]) == (
+    assert (word, sentence.partition(";")[0]) == (
         "partly",
         "The database's state is unknown, since it could not be read again",
     )
@@ -82,8 +82,9 @@ def test_a_last_reading_that_failed_replaces_the_first(answer):
 def test_a_member_in_a_lost_region_is_not_live_whatever_a_stale_list_says(answer):
     assert answer(HERE / "two-regions-lost") == (
         "no",
-        "Seen from us-east-2, the database has no quorum: 1 of 3 members is live, "
-        "not us-east-1/cockroachdb-0 and us-west-1/cockroachdb-0; us-east-2/cockroachdb-0 is draining or not ready",
+        "Seen from us-east-2, the database has no quorum: 1 of 3 members is live; "
+        "us-east-1/cockroachdb-0 and us-west-1/cockroachdb-0 are down; "
+        "us-east-2/cockroachdb-0 is draining or not ready",
     )
 
 

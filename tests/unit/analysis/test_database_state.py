@@ -87,7 +87,7 @@ def test_a_primary_without_a_synchronous_standby_is_the_only_voter():
 
 def test_a_member_that_patroni_has_forgotten_is_dead():
     present = PresentState(assess(nodes=(PRIMARY, STANDBY)))
-    assert present.summary.endswith(f"2 of 3 members are live, not {REPLICA.region}/cockroachdb-0")
+    assert present.summary.endswith(f"2 of 3 members are live; {REPLICA.region}/cockroachdb-0 is down")
 
 
 def test_an_unreadable_list_of_members_is_a_problem_and_no_fault():

@@ -7,7 +7,7 @@ from threading import Event
 import pytest
 
 from meshproof.fixtures.database_state import present_state
-from meshproof.gathering.last_reading import LastReader, latest_reading, store_last_reading
+from meshproof.gathering.last_reading import TIMEOUT, LastReader, latest_reading, store_last_reading
 from meshproof.model.availability import State
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.changes import ClusterChange, Dependency
@@ -104,7 +104,7 @@ def test_a_reading_that_fails_leaves_the_state_unknown(scenario):
     assert present.summary.startswith("The database's state is unknown, since it could not be read again (the tunnel")
     assert (present.state.quorum.holds, present.next_loss, present.is_degraded) == (
         None,
-        "one more loss may stop it",
+        "no loss is known to be safe",
         True,
     )
 
@@ -126,9 +126,10 @@ def test_the_reading_is_repeated_for_each_region_that_is_lost_during_it(scenario
 def test_a_reading_that_does_not_end_is_given_up(run, scenario):
     store(run, database=scenario.read_status())
     ended = Event()
-    store_last_reading(run, ended.wait, within=timedelta(0))
-    ended.set()
+    store_last_reading(run, ended.wait, within=timedelta(0), cancel=ended.set)
+    assert ended.is_set()
     assert latest_reading(run, scenario.plan) == DatabaseReading(failure="its last reading did not finish")
+    assert scenario.present(latest_reading(run, scenario.plan)).summary.endswith("did not finish")
 
 
 def test_a_first_reading_that_stands_is_not_replaced(run, scenario):
@@ -136,7 +137,7 @@ def test_a_first_reading_that_stands_is_not_replaced(run, scenario):
     store(run, workloads=Workloads())
     assert latest_reading(run, scenario.plan) is None
     store(run, database=scenario.read_status())
-    store_last_reading(run, lambda: None)
+    store_last_reading(run, lambda: None, within=TIMEOUT, cancel=pytest.fail)
     assert latest_reading(run, scenario.plan).database
 
 
@@ -186,7 +187,7 @@ def next_loss(run, scenario, monkeypatch):
 
     def next_loss(*rows, by_guard=""):
         monkeypatch.setattr("meshproof.fixtures.database_state.first_refusal", lambda *_: by_guard)
-        store_last_reading(run, scenario.read)
+        store_last_reading(run, scenario.read, within=TIMEOUT, cancel=pytest.fail)
         fleet = Fleet(scenario.plan, "attach", (), frozenset())
         return present_state(run, fleet, load_catalogue(), results(*rows)).next_loss
 
@@ -220,7 +221,7 @@ def test_nor_while_another_precondition_does(next_loss, scenario, run):
     assert "not safe: liveness is not readable" in next_loss()
     scenario.change_pods([1], started=datetime.now(UTC).isoformat())
     assert "not safe: pod us-east-1/cockroachdb-0 started" in next_loss()
-    assert next_loss(by_guard="a policy cannot be read").endswith("its routes or network policy are not verified")
+    assert next_loss(by_guard="a policy cannot be read").endswith("that `meshproof outage plan` shows")
     stop_disruptions(run, "a write was lost")
     assert next_loss().endswith("not safe: a write was lost")
 

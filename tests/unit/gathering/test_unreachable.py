@@ -98,6 +98,18 @@ def test_a_restart_is_waited_out_unless_the_region_is_lost(monkeypatch, find, ev
     assert find() == [replace(evidence, during_run=find is during_run)] * given_up
 
 
+def test_a_region_that_is_lost_at_the_same_time_is_not_asked(monkeypatch):
+    monkeypatch.setattr(
+        unreachable, "Contact", lambda handle: Mock(handle=handle, responds=lambda _: handle.region == C)
+    )
+    ask = Mock(return_value=LOST)
+    monkeypatch.setattr(unreachable, "ask_other_regions", ask)
+    pods = ProbeSet("run", "meshproof", "", tuple(ProbePod(name, "n", "meshproof", "p", False) for name in (A, B, C)))
+    options = {"probe_set": lambda: pods, "is_active": lambda: True, "say": Mock(), "give_up": Mock()}
+    unreachable.ClusterWatch(Clusters(FLEET, "run"), **options).examine(A)
+    assert [pod.region for pod in ask.call_args.args[1].pods] == [A, C]
+
+
 def test_the_runs_own_outage_is_no_loss(monkeypatch):
     silence(monkeypatch, LOST, 100)
     assert during_run(is_active=Mock(side_effect=[True, False])) == []

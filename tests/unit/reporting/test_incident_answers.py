@@ -80,7 +80,12 @@ def test_the_rest_is_claimed_only_with_evidence(facts, sentence):
 @pytest.mark.parametrize(
     ("lost", "synchronous", "word", "pattern"),
     [
-        (NodeRole.REPLICA, True, Answer.PARTLY, "*a quorum in * and *: 2 of 3 members are live, not *would stop it*"),
+        (
+            NodeRole.REPLICA,
+            True,
+            Answer.PARTLY,
+            "*a quorum in * and *: 2 of 3 members are live; * is down; *would stop it*",
+        ),
         (NodeRole.REPLICA, None, Answer.PARTLY, "*quorum is unknown: 2 of 3*"),
         (NodeRole.SYNCHRONOUS, True, Answer.NO, "*cannot commit, since there is no synchronous standby: 2 of 3*"),
         (NodeRole.PRIMARY, None, Answer.NO, "*cannot commit, since there is no primary: 2 of 3*"),

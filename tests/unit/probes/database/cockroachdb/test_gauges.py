@@ -12,9 +12,7 @@ def cluster(tmp_path):
     return ClusterDouble(RELEASES[-1], tmp_path / "rows.sqlite")
 
 
-@pytest.mark.parametrize(
-    ("console_down", "live_nodes", "free", "links"), [(False, 9, 0.6, 0), (True, None, None, None)]
-)
+@pytest.mark.parametrize(("console_down", "live_nodes", "free", "links"), [(False, 9, 0.6, 0), (True, None, None, 0)])
 def test_gauges_are_read_and_an_absent_one_is_unknown(cluster, database, console_down, live_nodes, free, links):
     cluster.console_down = console_down
     vars(cluster.nodes[0]).update(leaders=400, tripped=600, slow_raft=None)

@@ -169,7 +169,7 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
         (
             (7,),
             0,
-            "8 of 9 members are live, not us-west-1/cockroachdb-0",
+            "8 of 9 members are live; us-west-1/cockroachdb-0 is down",
             "the loss of us-east-1 or us-east-2 would stop it",
         ),
         (
@@ -178,11 +178,11 @@ DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)
             "a quorum in us-east-2 and us-west-1: 6 of 9",
             "us-east-2/cockroachdb-1 or us-west-1/cockroachdb-0 would stop it",
         ),
-        ((1, 4), 3, "no quorum for 1 range, of timeseries: 7 of 9", ""),
+        ((1, 4), 3, "no quorum for at least 3 ranges, also of the DB Console", ""),
         (
             range(1, 10),
             0,
-            "no quorum for 6 ranges, of the system, meshproof.bank, meshproof.ledger and 2 more: 0 of 9",
+            "no quorum for its system ranges, which every table needs: 0 of 9",
             "",
         ),
     ],

@@ -45,14 +45,11 @@ class World:
         self.members = set(self.scenario.pods)
         self.cluster.essential_metrics = random.random() < 0.3
         self.defects = {name for name in (*DEFECTS, *STATEMENTS) if random.random() < 0.06}
-        if "stale liveness" in self.defects:  # some source must know of a death
-            self.defects.discard("stale pods")
         replaced = {self.scenario.add_replaced_node(random.choice(REGIONS))} if random.random() < 0.1 else set()
         regions = {node.number: node.region for node in self.cluster.nodes}
         self.truth = Truth(regions, {}, dead=set(replaced))
         self._place_ranges()
-        if not replaced:
-            self._leave_links_unused()
+        self._leave_links_unused()
         self.cluster.refresh_gauges()
 
     def _place_ranges(self):
@@ -134,7 +131,7 @@ class World:
             if "stale liveness" in defects and node.number in self.members:
                 node.live = True
             # Only the gauge of failing heartbeats then shows a broken link, and only while no node is dead.
-            if "stale latencies" in defects and not (self.truth.dead or cluster.metrics_down):
+            if "stale latencies" in defects and not self.truth.dead:
                 node.unreachable.clear()
         for name in sorted(defects.intersection(STATEMENTS)):
             self.scenario.refuse(name, random.choice((TIMEOUT, FORBIDDEN)))
@@ -238,8 +235,10 @@ def assert_exact(world, present):
     is_healthy = not (world.has_fault or world.is_under_replicated)
     assert (not state.problem, not state.fault) == (is_healthy, is_healthy)
     assert state.tolerates_loss == (is_healthy and not actual(world))
-    for table in truth.stopped() - {"meta", "system"}:
-        assert table in present.summary
+    for name in ["its system ranges"] if truth.stopped() & {"meta", "system"} else truth.stopped():
+        assert name in present.summary
+    assert "at least" not in present.summary
+    assert ("connections fail" in present.summary) == any(truth.dead.isdisjoint(cut) for cut in truth.cuts)
 
 
 def assert_guard_and_writes_agree(world):

@@ -89,6 +89,19 @@ def only_on_a_replaced_node(scenario):
     scenario.place(shop=(scenario.add_replaced_node(EAST),))
 
 
+def unnamed(scenario):
+    vars(scenario.cluster.ranges[-1]).update(database=None, table=None)
+
+
+def by_address(scenario):
+    for each in scenario.cluster.nodes:
+        each.advertised = f"10.0.0.{each.number}:26257"
+
+
+def replaced_node(scenario):
+    scenario.add_replaced_node(EAST)
+
+
 def surplus_pod(scenario):
     scenario.pods[10] = replace(scenario.pods[9], name="cockroachdb-3", ready=False)
 
@@ -114,6 +127,26 @@ STATES = {
         *PARTITION,
         refreshed,
         *(node(number, broken_links=0) for number in range(1, 10)),
+    ),
+    "a death, and more failing heartbeats than it explains": (kill(2), refreshed, node(4, broken_links=5)),
+    "a death, and as many as it can explain": (kill(2), refreshed, node(4, broken_links=4)),
+    "failing heartbeats that only SQL shows": (node(3, broken_links=1), double(metrics_down=True)),
+    "a region has just died": tuple(node(number, running=False) for number in (1, 2, 3)),
+    "a region's servers refuse logins": (double(rejecting_regions={EAST}),),
+    "a table is down, and the gauges show more": (place(shop=(1, 2, 3)), lose(EAST), refreshed, node(4, unavailable=2)),
+    "a table is down, and other members are unknown": (place(shop=(1, 2, 3)), lose(EAST), refreshed, node_down(4)),
+    "a hidden table is down": (
+        place(shop=(1, 2, 3)),
+        unnamed,
+        lose(EAST),
+        refreshed,
+        refuse("is_superuser", FORBIDDEN),
+    ),
+    "members without a known pod drain": (by_address, double(metrics_down=True), drain(1)),
+    "a member without a known pod or region is on a dead node": (
+        by_address,
+        node(1, running=False, locality="a=b"),
+        node_down(1),
     ),
     "a partition": (FIVE, *PARTITION),
     "a partition that nothing reports": (*PARTITION, refuse("kv_node_status", TIMEOUT), double(metrics_down=True)),
@@ -150,7 +183,7 @@ STATES = {
     "a node has no region": (node(7, locality="rack=1", advertised="10.0.0.7:26257"), double(metrics_down=True)),
     "a dropped table has lost every replica": (
         place(shop=(1, 2, 3)),
-        lambda scenario: vars(scenario.cluster.ranges[-1]).update(database=None, table=None),
+        unnamed,
         lose(EAST),
         refreshed,
     ),
@@ -191,7 +224,7 @@ def test_such_a_table_is_a_violation_and_refuses_an_outage_after_its_nodes_were_
 
 
 def test_the_ranges_are_listed_once_for_a_replaced_node():
-    scenario = after(lambda scenario: scenario.add_replaced_node(EAST))
+    scenario = after(replaced_node)
     database = scenario.adapter()
     assert database.unhealthy_reason() == database.unhealthy_reason() == ""
     assert sum(text.startswith("SHOW CLUSTER RANGES") for text in scenario.cluster.executed) == 1
@@ -218,7 +251,7 @@ def test_a_partition_counts_for_the_next_loss():
     ("steps", "text"),
     [
         ((), "one more loss is not safe: DNS is down"),
-        ((place(shop=(1, 2, 3)),), "would stop shop.orders; no other loss is safe: DNS is down"),
+        ((place(shop=(1, 2, 3)),), "would stop shop.orders; no loss is safe: DNS is down"),
     ],
 )
 def test_no_loss_is_tolerated_that_the_guard_would_refuse(steps, text):
@@ -242,10 +275,12 @@ def test_without_a_query_only_the_pods_count():
     assert (present.next_loss, present.is_degraded) == ("", True)
 
 
-def dies_during_the_reading(*nodes):
-    return lambda scenario: scenario.cluster.after.update(
-        {"SHOW CLUSTER RANGES": lambda: scenario.cluster.stop(*nodes)}
-    )
+def during_the_listing(step):
+    return lambda scenario: scenario.cluster.after.update({"SHOW CLUSTER RANGES": lambda: step(scenario)})
+
+
+def with_a_learner(scenario):
+    scenario.cluster.ranges[-1].learners = (8,)
 
 
 def drains_during_the_canaries(scenario):
@@ -257,11 +292,16 @@ def drains_during_the_canaries(scenario):
     [
         ((kill(1, 4), refreshed), "database in us-east-1: 2 live nodes"),
         ((lose(EAST), refreshed), "its members in us-east-1 cannot be observed"),
-        ((dies_during_the_reading(1),), "database in us-east-1: 2 live nodes"),
+        ((during_the_listing(kill(1)),), "database in us-east-1: 2 live nodes"),
         ((drains_during_the_canaries,), "us-east-1/cockroachdb-0 is terminating"),
         ((refuse(CANARY.query, TIMEOUT),), "clients in us-east-1: the canary orders fails (SQLSTATE 57014)"),
         ((node(1, unavailable=3), refuse("crdb_internal", TIMEOUT), double(metrics_down=True)), "statement timeout"),
         ((refuse("SHOW ALL ZONE", TIMEOUT),), "zones: query execution canceled"),
+        ((refuse("SHOW DATABASES", ("XXUUU", "r11 has lost quorum")),), "goals: r11 has lost quorum"),
+        ((double(rejecting_regions={EAST}),), "clients in us-east-1 cannot log in: server is shutting down"),
+        ((during_the_listing(node(1, unavailable=30)),), "unavailable ranges: 30"),
+        ((during_the_listing(node(1, ready=503)),), "is draining or not ready"),
+        ((node(1, underreplicated=9), with_a_learner), "under-replicated ranges: 9"),
         ((refuse("SHOW ALL ZONE", FORBIDDEN),), ""),
         ((refuse(CANARY.query, FORBIDDEN),), ""),
         ((), ""),
@@ -278,9 +318,20 @@ def test_a_login_that_times_out_is_a_fault():
     scenario = after()
     facts = scenario.read_status()
     first, *others = facts.gateways
-    gateways = (replace(first, detail="no connection within 10 s", timed_out=True), *others)
+    gateways = (replace(first, detail="no connection within 10 s", node="", shows_fault=True), *others)
     state = DatabaseState(scenario.plan, replace(facts, gateways=gateways))
-    assert state.fault == "clients in us-east-1: no connection within 10 s"
+    assert state.fault == "clients in us-east-1 cannot log in: no connection within 10 s"
+
+
+def test_a_region_that_answers_on_no_port_refuses_an_outage_before_its_liveness_expires():
+    scenario = after(*STATES["a region has just died"])
+    assert "us-east-1/cockroachdb-0 is not answering" in scenario.adapter().unhealthy_reason()
+
+
+def test_the_last_reading_lets_a_symptom_pass():
+    scenario = after(node(1, unavailable=1))
+    scenario.cluster.after["SHOW DATABASES"] = lambda: node(1, unavailable=0)(scenario)
+    assert scenario.present().next_loss == TOLERATED
 
 
 def test_a_canary_that_the_server_rejects_refuses_an_outage():
@@ -303,7 +354,10 @@ NEVER_DIALLED = node(3, unreachable={9}), node(9, unreachable={3})
         (NEVER_DIALLED, {}),
         ((*NEVER_DIALLED, double(metrics_down=True)), {}),
         ((*NEVER_DIALLED, node(3, broken_links=2)), {"DB-FORM-010": "violated"}),
-        ((*NEVER_DIALLED, lambda scenario: scenario.add_replaced_node(EAST)), {"DB-FORM-010": "inconclusive"}),
+        ((*NEVER_DIALLED, replaced_node), {}),
+        ((replaced_node, cut([3], [9])), {"DB-FORM-010": "violated"}),
+        ((replaced_node, node(1, broken_links=3), cut([3], [9])), {"DB-FORM-010": "inconclusive"}),
+        ((replaced_node, node(3, broken_links=5)), {"DB-FORM-010": "violated"}),
         ((double(essential_metrics=True),), {}),
         ((double(essential_metrics=True), refuse("metrics->>'ranges", FORBIDDEN)), {}),
         ((double(essential_metrics=True), node(4, slow_raft=3)), {"DB-FORM-013": "violated"}),
