@@ -97,10 +97,12 @@ def settle(run: Run, clusters: Clusters, probe_set: ProbeSet, dead_paths: Callab
     return _condition_of(lost_since) if lost_since and not condition.degraded else condition
 
 
-def read_status(clusters: Clusters, probe_set: ProbeSet) -> Database:
+def read_status(clusters: Clusters, probe_set: ProbeSet, *, with_placement: bool) -> Database:
     """Return the database's present status, without a write. Raises as `query_database`."""
     find_silent_endpoints = partial(_find_silent, clusters, probe_set)
-    return query_database(clusters, probe_set, lambda database: database.read_status(), find_silent_endpoints)
+    return query_database(
+        clusters, probe_set, lambda database: database.read_status(with_placement=with_placement), find_silent_endpoints
+    )
 
 
 class _Absence(NamedTuple):

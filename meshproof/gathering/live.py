@@ -304,10 +304,10 @@ class LiveSource:
             self._flush_changes()  # a check must not find the facts before the changes
 
     def observe_again(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Gather the present state of one family; of the database, only its status."""
+        """Gather the present state of one family; of the database, only its status, without the placement."""
         clusters, probe_set = self.clusters(run, fleet), self.intact_probe_set(run, fleet)
         if family == "database":
-            return database_readiness.read_status(clusters, probe_set)
+            return database_readiness.read_status(clusters, probe_set, with_placement=False)
         clusters = copy(clusters)
         clusters.repetition = next(self._readings)  # the names of temporary objects contain it
         return observe(family, clusters, probe_set)

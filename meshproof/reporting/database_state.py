@@ -7,9 +7,9 @@ from operator import attrgetter
 
 from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
 from meshproof.analysis.formation.placement import is_declared
-from meshproof.analysis.service.health import check_canaries, with_failing_heartbeats
+from meshproof.analysis.service.health import check_canaries, failing_heartbeats
 from meshproof.analysis.service.liveness import Liveness, Member
-from meshproof.analysis.service.quorum import Loss
+from meshproof.analysis.service.quorum import Loss, has_system_range
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.model.facts import Placement
 from meshproof.model.formatting import format_list, grouped
@@ -63,7 +63,7 @@ class PresentState:
         clauses = []
         if units := state.needs_unready:
             clauses.append(f"without the members that are not ready, {_name_effect(state.plan, units)} would stop")
-        if not _has_system_range(units):
+        if not has_system_range(units):
             clauses.append(_describe_losses(state) if state.is_next_loss_known else "no loss is known to be safe")
             clauses.append(self._obstacle)
         return "; ".join(filter(None, clauses))
@@ -100,7 +100,7 @@ class PresentState:
         """Why the losses that stop no data are not safe either; "" if no such loss is left to mention."""
         state = self.state
         refusal = "" if _with_liveness(state, Liveness.DEAD) else self.refusal()  # a dead member is reason enough
-        critical = {loss.member for loss in state.losses if _has_system_range(loss.units)}
+        critical = {loss.member for loss in state.losses if has_system_range(loss.units)}
         if not state.is_next_loss_known or critical.issuperset(_with_liveness(state, Liveness.READY)):
             return refusal
         start = "no loss is safe" if state.losses else "one more loss is not safe"
@@ -127,7 +127,7 @@ def _describe_quorum(state: DatabaseState) -> str:
     if quorum.holds:
         return f"The database has a quorum{where}"
     text = f"database {quorum.failure}"
-    if _has_system_range(quorum.units):
+    if has_system_range(quorum.units):
         text = "database has no quorum for its system ranges, which every table needs"
     elif quorum.units:
         text += f", {'also ' * state.is_stopped}of {_name_tables(state.plan, quorum.units)}"
@@ -181,13 +181,12 @@ def _describe_partition(state: DatabaseState) -> str:
     places = sorted(f"{'between' if len(pair) > 1 else 'within'} {format_list(sorted(pair))}" for pair in pairs)
     if places:
         return f"connections fail {format_list(places)}"
-    are_dead_counted = database.nodes or all(member.is_live for member in state.members)
-    return "not all are connected" if are_dead_counted and with_failing_heartbeats(database) else ""
+    return "not all are connected" if any(failing_heartbeats(database)) else ""
 
 
 def _describe_losses(state: DatabaseState) -> str:
     """Name the smallest losses that stop the whole database, and then the others that stop some tables."""
-    fatal = [loss for loss in state.losses if _has_system_range(loss.units)]
+    fatal = [loss for loss in state.losses if has_system_range(loss.units)]
     partial = [loss for loss in state.losses if loss not in fatal]
     also = " as well" if _with_liveness(state, Liveness.UNREADY) else ""
     clauses = []
@@ -214,12 +213,8 @@ def _name_targets(state: DatabaseState, losses: Iterable[Loss]) -> Iterator[str]
             yield from (member.name for member in members)
 
 
-def _has_system_range(units: Iterable[Placement]) -> bool:
-    return any(unit.system for unit in units)
-
-
 def _name_effect(plan: Plan, units: Sequence[Placement]) -> str:
-    return "it" if _has_system_range(units) else _name_tables(plan, units)
+    return "it" if has_system_range(units) else _name_tables(plan, units)
 
 
 def _name_tables(plan: Plan, units: Sequence[Placement]) -> str:

@@ -114,8 +114,11 @@ class DatabaseAdapter(Protocol):
         Failed queries become gaps; unlisted pods raise ProbeError.
         """
 
-    def read_status(self) -> DatabaseFacts:
-        """Like `observe`, but write nothing, and wait for no symptom to pass."""
+    def read_status(self, *, with_placement: bool = True) -> DatabaseFacts:
+        """Like `observe`, but write nothing, and do not wait for replicas that move.
+
+        The placement may be left out, since listing it can take minutes.
+        """
 
     def connect(self, region: str, *, within: timedelta, local: bool = False) -> DatabaseSession:
         """Open a session for consistent reads and writes from a region; with `local`, to any node of that region.

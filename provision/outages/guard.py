@@ -27,8 +27,8 @@ TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 ROLLBACK_TIME = timedelta(minutes=5)
 """Credentials must outlast a fault's TTL by this much."""
 
-MAX_HEALTH_AGE = timedelta(seconds=2)
-"""If reading the prerequisites takes longer, the database's health is checked once more."""
+MAX_HEALTH_WAIT = timedelta(seconds=5)
+"""If the check of the database takes longer, the prerequisites are read again, and then the database is."""
 
 
 @dataclass(frozen=True)
@@ -176,10 +176,11 @@ class Guard:
         """Check what takes long first, so that the database's health and its pods are as recent as possible."""
         self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
         steps.verify_rollback(rollback_deadline(ttl))
-        precondition()  # may wait for the database
-        checked = time.monotonic()
         self.require_permission()
-        if time.monotonic() - checked > MAX_HEALTH_AGE.total_seconds():
+        permitted = time.monotonic()
+        precondition()  # may wait for the database
+        if time.monotonic() - permitted > MAX_HEALTH_WAIT.total_seconds():
+            self.require_permission()
             precondition()
         for topic, text in steps.verify_targets():
             log.info("precondition %s: %s", topic, text)

@@ -1,6 +1,6 @@
 """The parts of a healthy database (docs/reference/service.md): members, links, ranges and canaries.
 
-The checks of a run report them as verdicts, and `state.database_state` joins them for everything else. The measure of
+The checks of a run report them as verdicts, and `state.DatabaseState` joins them for everything else. The measure of
 service follows the same symptoms over time.
 """
 
@@ -217,6 +217,8 @@ def check_ranges(plan: Plan, database: Database) -> Findings:
         found.add(_check_leaders(counts))
     if dead:
         found.add(_check_uncounted_ranges(database, dead))
+    elif not missing:
+        found.gaps += _possibly_uncounted_ranges(database)
     has_only_breakers = len(found.violations) == sum(bool(count.tripped) for count in counts)
     if has_only_breakers:
         found.violations = list(map(_as_only_symptom, found.violations))
@@ -232,6 +234,14 @@ def _check_uncounted_ranges(database: Database, dead: Set[str]) -> Findings:
         observed = f"{pluralize(count_ranges(units), 'range')} without a live replica"
         found.violations.append(Finding(owner, f"no {UNAVAILABLE.what}", observed, cause=UNAVAILABLE.cause))
     return found
+
+
+def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
+    """Without liveness records, the nodes that report no gauges may be dead."""
+    unknown = {node.name for node in database.nodes if node.live is None} - {count.node for count in database.counts}
+    for unit in database.placement if unknown else ():
+        if not unit.dropped and unknown.issuperset(replica.node for replica in unit.replicas):
+            yield Finding(unit.owner, f"no {UNAVAILABLE.what}", "no node with a replica reports its ranges")
 
 
 def _as_only_symptom(breaker: Finding) -> Finding:

@@ -13,6 +13,7 @@ from itertools import combinations
 from typing import Self
 
 from meshproof.analysis.formation.members import has_primary
+from meshproof.analysis.formation.placement import is_shared
 from meshproof.analysis.service.health import with_failing_heartbeats
 from meshproof.analysis.service.liveness import Liveness, Member
 from meshproof.model.facts import Database, Placement
@@ -135,6 +136,11 @@ class QuorumCount:
 
     def _select(self, voter_sets: Iterable[Nodes]) -> list[Placement]:
         return [unit for voters in voter_sets for unit in self._units[voters]]
+
+
+def has_system_range(units: Iterable[Placement]) -> bool:
+    """Return whether every table may need some of this data. A system table can be listed by its key alone."""
+    return any(unit.system or (is_shared(unit) and unit.dropped is False) for unit in units)
 
 
 def _voters(unit: Placement) -> Nodes:

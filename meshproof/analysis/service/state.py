@@ -10,7 +10,6 @@ from functools import cached_property
 from meshproof.analysis.formation.members import count_planned_nodes, database_of, has_primary
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.health import (
-    BROKEN_LINKS,
     STALLS,
     check_canaries,
     check_links,
@@ -22,7 +21,7 @@ from meshproof.analysis.service.health import (
     with_failing_heartbeats,
 )
 from meshproof.analysis.service.liveness import Liveness, Member, assess_members, conclusive_replies, pod_sign
-from meshproof.analysis.service.quorum import Loss, QuorumCount
+from meshproof.analysis.service.quorum import Loss, QuorumCount, has_system_range
 from meshproof.model.database_condition import DatabaseCondition, PodListing
 from meshproof.model.facts import Database, NodeRole, Placement
 from meshproof.model.facts.database import count_ranges
@@ -99,7 +98,8 @@ class DatabaseState:
         by_gauges = self.quorum_by_gauges
         is_proven = self._has_placement and self._count.is_proven
         if units := tuple(self._count.unavailable):
-            ranges = max(count_ranges(units), by_gauges.ranges)
+            uncounted = count_ranges(unit for unit in units if self._dead >= {x.node for x in unit.replicas})
+            ranges = max(count_ranges(units), uncounted + by_gauges.ranges)
             is_exact = is_proven and by_gauges.holds is not None and ranges == count_ranges(units)
             bound = "" if is_exact else "at least "
             return Quorum(False, f"has no quorum for {bound}{pluralize(ranges, 'range')}", ranges, units)
@@ -109,9 +109,8 @@ class DatabaseState:
     def quorum_by_gauges(self) -> Quorum:
         """What CockroachDB's live nodes report. No gauge counts a range that has no live replica."""
         reported = self.database.counts if self.database else ()
-        dead = {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
         # An isolated node takes all its ranges for unavailable.
-        counts = [count for count in reported if count.node not in dead and count.live_nodes != 0]
+        counts = [count for count in reported if count.node not in self._dead and count.live_nodes != 0]
         if not counts:
             return Quorum(False, "has no quorum") if len(reported) >= count_planned_nodes(self.plan) else Quorum(None)
         if unavailable := sum(count.unavailable or 0 for count in counts):
@@ -132,7 +131,7 @@ class DatabaseState:
         """Whether the quorum is lost for more than some known tables."""
         quorum = self.quorum
         are_tables_known = 0 < count_ranges(quorum.units) == quorum.ranges
-        return quorum.holds is False and (not are_tables_known or any(unit.system for unit in quorum.units))
+        return quorum.holds is False and (not are_tables_known or has_system_range(quorum.units))
 
     @property
     def needs_unready(self) -> Sequence[Placement]:
@@ -157,6 +156,10 @@ class DatabaseState:
     @cached_property
     def _all_members(self) -> tuple[Member, ...]:
         return assess_members(self.plan, self.database, self.listing)
+
+    @cached_property
+    def _dead(self) -> set[str]:
+        return {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
 
     @cached_property
     def _count(self) -> QuorumCount:
@@ -233,8 +236,8 @@ class DatabaseState:
         violations = [*self._check_data(database).violations, *check_links(self.plan, database).violations]
         for finding in (*violations, *check_canaries(self.plan, database.canaries).violations):
             yield Obstacle(_describe(finding), is_fault=not finding.advisory)
-        for count in with_failing_heartbeats(database):  # they give no verdict if the nodes are unknown
-            yield Obstacle(f"node {count.node} reports {BROKEN_LINKS.what}", is_fault=True)
+        for count in with_failing_heartbeats(database):  # they give no verdict if the dead nodes are unknown
+            yield Obstacle(f"node {count.node} has failing connections, to a dead node or a live one", is_fault=True)
         if self.quorum.holds is False:
             yield Obstacle(f"the database {self.quorum.failure}", is_fault=True)
 

@@ -408,11 +408,13 @@ class CockroachDB:
             return replace(facts, gaps=(*facts.gaps, condition.withheld("writes", *WRITE_PARTS)))
         return self._probe_reads_and_writes(facts)
 
-    def read_status(self) -> DatabaseFacts:
+    def read_status(self, *, with_placement: bool = True) -> DatabaseFacts:
         """Collect the database facts that need no write."""
-        return self._read(await_placement=False, await_gauges=True)[0]
+        return self._read(await_placement=False, await_gauges=True, with_placement=with_placement)[0]
 
-    def _read(self, *, await_placement: bool, await_gauges: bool) -> tuple[DatabaseFacts, bool]:
+    def _read(
+        self, *, await_placement: bool, await_gauges: bool, with_placement: bool = True
+    ) -> tuple[DatabaseFacts, bool]:
         """Return the facts that need no write, and whether any region has accepted a session.
 
         The placement comes first, because listing it can take minutes.
@@ -430,12 +432,12 @@ class CockroachDB:
                 reason = explain_rejection(str(error), error.code) or gap.error
                 return replace(facts, gaps=(*facts.gaps, replace(gap, error=reason))), False
             read = partial(_read_placement, query, cluster, gaps, wait=await_placement)
-            placement: tuple[Placement, ...] = _collect("placement", read, (), gaps)
+            placement: tuple[Placement, ...] = _collect("placement", read, (), gaps) if with_placement else ()
             facts = self._read_tables(query, cluster)
             facts = replace(facts, placement=placement, gaps=(*gaps, *facts.gaps, *self._closed_gateways()))
             members = DatabaseState(self._mesh_plan, facts).members
             if await_gauges and all(member.liveness is Liveness.READY for member in members):  # or they will not pass
-                facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._counts, cluster))
+                facts = rebalancing.await_healthy_ranges(self._mesh_plan, facts, partial(self._all_gauges, cluster))
         return replace(facts, canaries=run_canaries(self._mesh_plan, self)), True
 
     def _read_endpoints(self) -> tuple[DatabaseFacts, dict[str, float]]:
@@ -688,6 +690,16 @@ class CockroachDB:
                 # A closed port is no reason to leave the requirement untested if SQL fails too.
                 failed = (gap for gap in gaps if gap.reason is not GapReason.UNSUPPORTED)
                 return counts, [Gap.of("", "the range counts", error, ("counts",)), *failed]
+        return counts, gaps
+
+    def _all_gauges(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
+        """Like `_counts`, with the gauge of the connections, which SQL has in another table."""
+        counts, gaps = self._counts(query)
+        if any(count.broken_links is None for count in counts):
+            try:
+                counts = statements.read_status(query).complete(counts)
+            except DatabaseError as error:
+                gaps.append(Gap.of("", "the failing connections", error, ("counts",)))
         return counts, gaps
 
 

@@ -36,9 +36,6 @@ def await_healthy_ranges(
 
     def read_again() -> Database:
         counts, gaps = read()
-        # The gauges that SQL returns lack that of the connections.
-        known = {count.node: count.broken_links for count in facts.counts}
-        counts = tuple(replace(x, broken_links=known.get(x.node)) if x.broken_links is None else x for x in counts)
         return replace(facts, counts=counts, gaps=(*other_gaps, *gaps))
 
     if has_no_symptom(facts):

@@ -6,7 +6,7 @@ Any column may be NULL, for example for a node that has left gossip.
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -237,12 +237,12 @@ def read_nodes(
 
 
 @parsing("kv_node_status")
-def read_status(query: QueryFunction, nodes: Iterable[DatabaseNode] = ()) -> ClusterStatus:
+def read_status(query: QueryFunction, nodes: Sequence[DatabaseNode] = ()) -> ClusterStatus:
     """Return inter-node connections, clock offsets and the smallest --max-offset. `nodes` tells which are dead."""
     rows = {str(row["node_id"]): row for row in query(STATUS)}
     latencies = {name: _parse_latencies(_json(row["activity"])) for name, row in rows.items()}
     broken = {name: as_count(row["broken_links"]) for name, row in rows.items()}
-    links = list(_infer_links(latencies, broken, dead={node.name for node in nodes if node.live is False}))
+    links = list(_infer_links(latencies, broken, nodes))
     if not any(link.healthy for link in links):  # the query needed some connection, so the format has changed
         links = [NodeLink(link.source, link.target, None) for link in links]
     max_offsets = [offset for row in rows.values() for offset in _parse_max_offsets(_json(row["args"]))]
@@ -256,7 +256,7 @@ def _parse_latencies(activity: Mapping[Any, Any]) -> dict[str, float]:
 
 
 def _infer_links(
-    latencies: Mapping[str, Mapping[str, float]], broken: Mapping[str, int | None], dead: Set[str]
+    latencies: Mapping[str, Mapping[str, float]], broken: Mapping[str, int | None], nodes: Sequence[DatabaseNode]
 ) -> Iterator[NodeLink]:
     """Yield a link for each ordered pair of nodes, given each one's latencies and its count of failing connections.
 
@@ -264,6 +264,8 @@ def _infer_links(
     (`getNetworkActivity` in CockroachDB's pkg/server/status/recorder.go). Only the count tells the two apart. It also
     includes the connections to dead nodes, whose number the nodes that reach all live peers show.
     """
+    dead = {node.name for node in nodes if node.live is False}
+    are_dead_known = bool(nodes) and all(node.live is not None for node in nodes)
     live = latencies.keys() - dead
     connected = (name for name in live if all(latencies[name].get(peer) for peer in live - {name}))
     to_dead = [count for name in connected if dead and (count := broken[name]) is not None] or [len(dead)]
@@ -273,10 +275,13 @@ def _infer_links(
             yield NodeLink(source, target, healthy=True, round_trip=latency)
         elif latency is None or count is None:
             yield NodeLink(source, target, healthy=None)
-        elif count > (0 if target in dead else max(to_dead)):
+        elif count == 0:
+            yield NodeLink(source, target, healthy=None, unused=True)
+        elif target in dead or (are_dead_known and count > max(to_dead)):
             yield NodeLink(source, target, healthy=False)
-        else:
-            yield NodeLink(source, target, healthy=None, unused=count <= min(to_dead))
+        else:  # a node that is dialled dials back
+            is_mutual = latencies[target].get(source) == 0
+            yield NodeLink(source, target, healthy=None, unused=is_mutual and count <= min(to_dead))
 
 
 @parsing("kv_store_status")

@@ -48,8 +48,8 @@ class PostgreSQL(PatroniClient):
         with self._long_timeouts():
             return add_writes(self, facts)
 
-    def read_status(self) -> DatabaseFacts:
-        """Collect the database facts that need no write."""
+    def read_status(self, *, with_placement: bool = True) -> DatabaseFacts:
+        """Collect the database facts that need no write. The placement is always among them: it costs no request."""
         self.members.refresh()
         with self._long_timeouts():
             return replace(read_status(self), canaries=run_canaries(self.fleet.plan, self))

@@ -85,6 +85,13 @@ def test_a_primary_without_a_synchronous_standby_is_the_only_voter():
     assert {loss.region for loss in state.losses} == {PRIMARY.region}
 
 
+def test_a_standby_that_is_no_voter_still_counts_for_the_majority_of_regions():
+    [unit] = HEALTHY.placement
+    replicas = tuple(replace(replica, voter=replica.node == PRIMARY.name) for replica in unit.replicas)
+    state = assess(synchronous=False, placement=(replace(unit, replicas=replicas),), lost=[STANDBY])
+    assert {loss.region for loss in state.losses} == {PRIMARY.region, REPLICA.region}
+
+
 def test_a_member_that_patroni_has_forgotten_is_dead():
     present = PresentState(assess(nodes=(PRIMARY, STANDBY)))
     assert present.summary.endswith(f"2 of 3 members are live; {REPLICA.region}/cockroachdb-0 is down")

@@ -218,19 +218,22 @@ def test_no_fault_follows_one_whose_pods_did_not_return(servers, tmp_path):
 
 
 @pytest.mark.usefixtures("first_run")
-@pytest.mark.parametrize(("seconds", "after_reading"), [(0, []), (5, ["health"])])
-def test_the_prerequisites_are_read_after_each_wait_for_health(servers, clock, tmp_path, seconds, after_reading):
+@pytest.mark.parametrize(("seconds", "after_waiting"), [(4, []), (6, ["prerequisites", "health"])])
+def test_the_prerequisites_are_read_after_each_wait_for_health(servers, clock, tmp_path, seconds, after_waiting):
     def read_again():
         events.append("prerequisites")
-        clock.sleep(seconds)
         return "DNS is down" if "timer" in events else ""
+
+    def await_health():
+        events.append("health")
+        clock.sleep(seconds)
 
     events, run = [], Run("first", tmp_path, datetime.now(UTC))
     steps = OutageSteps((), partial(events.append, "fault"), prepare=(partial(events.append, "timer"),))
     guard = guard_of(run, servers.fleet("first"), Prerequisites(load_catalogue()), by_new_facts=read_again)
     with pytest.raises(OutageError, match="no fault was injected: DNS is down"):
-        guard.begin("outage", lambda: steps, ttl=REQUEST.ttl, precondition=partial(events.append, "health"))
-    assert events == ["health", "prerequisites", *after_reading, "timer", "health", "prerequisites"]
+        guard.begin("outage", lambda: steps, ttl=REQUEST.ttl, precondition=await_health)
+    assert events == ["prerequisites", "health", *after_waiting, "timer", "prerequisites"]
 
 
 CHANGES = {

@@ -7,12 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.analysis.service.liveness import conclusive_replies
 from meshproof.analysis.service.state import DatabaseState
 from meshproof.model.availability import State
 from meshproof.model.database_condition import DatabaseReading
+from meshproof.model.facts import CanaryResult
 from meshproof.model.plan import Canary
 from meshproof.model.unreachable import UnreachableCluster
 from meshproof.model.verdict import GapReason, Outcome
+from meshproof.probes.database.cockroachdb.console import READY
 from meshproof.probes.database.cockroachdb.statements import ALLOW_INTERNALS
 from meshproof.reporting.database_state import TOLERATED
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS
@@ -93,6 +96,16 @@ def unnamed(scenario):
     vars(scenario.cluster.ranges[-1]).update(database=None, table=None)
 
 
+def as_system_table(scenario):
+    vars(scenario.cluster.ranges[-1]).update(database=None, table=None, start="/Table/11")
+
+
+def with_more_tables(scenario):
+    last = scenario.cluster.ranges[-1]
+    for number in range(200, 206):
+        scenario.cluster.ranges.append(replace(last, number=number, start=f"/Table/{number}", table=f"t{number}"))
+
+
 def by_address(scenario):
     for each in scenario.cluster.nodes:
         each.advertised = f"10.0.0.{each.number}:26257"
@@ -133,7 +146,7 @@ STATES = {
     "failing heartbeats that only SQL shows": (node(3, broken_links=1), double(metrics_down=True)),
     "a region has just died": tuple(node(number, running=False) for number in (1, 2, 3)),
     "a region's servers refuse logins": (double(rejecting_regions={EAST}),),
-    "a table is down, and the gauges show more": (place(shop=(1, 2, 3)), lose(EAST), refreshed, node(4, unavailable=2)),
+    "a table is down, and the gauges show more": (place(shop=(1, 2, 3)), lose(EAST), refreshed, node(4, unavailable=1)),
     "a table is down, and other members are unknown": (place(shop=(1, 2, 3)), lose(EAST), refreshed, node_down(4)),
     "a hidden table is down": (
         place(shop=(1, 2, 3)),
@@ -142,6 +155,12 @@ STATES = {
         refreshed,
         refuse("is_superuser", FORBIDDEN),
     ),
+    "a nameless system table is down": (place(shop=(1, 2, 3)), as_system_table, lose(EAST), refreshed),
+    "a table has lost its majority, and the gauges agree": (place(shop=(1, 2, 4)), lose(EAST), refreshed),
+    "a table is down with all members of a reachable region": (place(shop=(1, 2, 3)), kill(1, 2, 3), refreshed),
+    "many tables are down": (place(shop=(1, 2, 3)), with_more_tables, lose(EAST), refreshed),
+    "all members of a region are critical": (place(system=(1, 2, 3)), pod(3, ready=False)),
+    "the last ready member of a region is critical": (place(system=(1, 4, 7)), drain(2, 3, 4)),
     "members without a known pod drain": (by_address, double(metrics_down=True), drain(1)),
     "a member without a known pod or region is on a dead node": (
         by_address,
@@ -179,6 +198,11 @@ STATES = {
     "no access to the nodes, and failing heartbeats": (node(3, broken_links=1), double(internals_forbidden=True)),
     "no access to the liveness": (refuse("kv_node_liveness", FORBIDDEN),),
     "no access to the liveness, and a silent port": (refuse("kv_node_liveness", FORBIDDEN), double(console_down=True)),
+    "no access to the liveness, and one port rejects the request": (
+        refuse("kv_node_liveness", FORBIDDEN),
+        node(1, ready=401),
+    ),
+    "no access to the liveness, and a replaced node": (refuse("kv_node_liveness", FORBIDDEN), replaced_node),
     "a dead node has left gossip": (kill(1), node(1, locality="", advertised="", tag=""), refreshed),
     "a node has no region": (node(7, locality="rack=1", advertised="10.0.0.7:26257"), double(metrics_down=True)),
     "a dropped table has lost every replica": (
@@ -334,6 +358,69 @@ def test_the_last_reading_lets_a_symptom_pass():
     assert scenario.present().next_loss == TOLERATED
 
 
+def test_a_failing_connection_that_only_sql_shows_may_pass_too():
+    scenario = after(*STATES["failing heartbeats that only SQL shows"])
+    scenario.cluster.after["SHOW ALL ZONE"] = lambda: node(3, broken_links=0)(scenario)
+    assert scenario.present().next_loss == TOLERATED
+
+
+@pytest.mark.parametrize("status", [None, 401])
+@pytest.mark.parametrize(("node", "code", "count"), [("1", "", 0), ("", "28P01", 0), ("", "", 3)])
+def test_an_http_port_without_answers_counts_only_if_the_sql_port_is_silent_too(status, node, code, count):
+    facts = after().read_status()
+    health = tuple(replace(reply, status=status) for reply in facts.health if reply.path == READY)
+    gateways = tuple(replace(gateway, node=node, code=code) for gateway in facts.gateways)
+    assert len(conclusive_replies(replace(facts, health=health, gateways=gateways), EAST)) == count
+
+
+def test_the_status_can_be_read_without_a_listing_of_the_ranges():
+    scenario = after()
+    assert scenario.adapter().read_status(with_placement=False).links
+    assert not any("RANGES" in text for text in scenario.cluster.executed)
+
+
+def test_no_region_is_named_if_no_member_is_live():
+    scenario = after()
+    facts = scenario.read_status()
+    for region in REGIONS:
+        scenario.lose(region)
+    summary = scenario.present(DatabaseReading(facts, scenario.list_pods())).summary
+    assert summary.startswith("The database has no quorum for its system ranges")
+
+
+def test_two_members_are_named_by_their_region():
+    scenario = after(place(system=(3, 4, 5), shop=(3, 4, 5), meshproof=(3, 4, 5)), kill(1, 2), sizes=(2, 2, 2))
+    assert scenario.present().summary.endswith("those in us-east-1 are down")
+
+
+def test_a_missing_pod_is_a_fault_without_a_query():
+    scenario = after(lambda scenario: scenario.pods.pop(3))
+    assert DatabaseState(scenario.plan, None, scenario.list_pods()).fault == "us-east-1 has 2 of 3 database pods"
+
+
+def test_a_lost_quorum_is_a_fault_by_itself():
+    scenario = after(place(shop=(1, 2, 3)))
+    facts = scenario.read_status()
+    abandoned = replace(facts.placement[-1], replicas=())
+    state = DatabaseState(scenario.plan, replace(facts, placement=(abandoned,)))
+    assert state.fault == "the database has no quorum for 1 range"
+
+
+@pytest.mark.parametrize(
+    ("results", "text"),
+    [
+        ({}, "no canary could be run"),
+        ({EAST: True, OHIO: True, WEST: True}, "the canaries answer in us-east-1, us-east-2 and us-west-1"),
+        ({EAST: False, OHIO: True}, "the canaries answer in us-east-2, but a canary fails in us-east-1"),
+    ],
+)
+def test_the_words_for_the_canaries(results, text):
+    scenario = after(canaries=(CANARY,))
+    canaries = tuple(CanaryResult("orders", region, succeeded) for region, succeeded in results.items())
+    assert scenario.present(DatabaseReading(replace(scenario.read_status(), canaries=canaries))).canaries == text
+    assert scenario.present(DatabaseReading()).canaries == after().present().canaries == ""
+
+
 def test_a_canary_that_the_server_rejects_refuses_an_outage():
     state = after(refuse(CANARY.query, FORBIDDEN), canaries=(CANARY,)).present().state
     assert ("the canary orders fails" in state.problem, state.fault) == (True, "")
@@ -357,6 +444,11 @@ NEVER_DIALLED = node(3, unreachable={9}), node(9, unreachable={3})
         ((*NEVER_DIALLED, replaced_node), {}),
         ((replaced_node, cut([3], [9])), {"DB-FORM-010": "violated"}),
         ((replaced_node, node(1, broken_links=3), cut([3], [9])), {"DB-FORM-010": "inconclusive"}),
+        ((replaced_node, node(3, unreachable={9, 10})), {"DB-FORM-010": "inconclusive"}),
+        (
+            (only_on_a_replaced_node, refreshed, refuse("kv_node_liveness", FORBIDDEN)),
+            dict.fromkeys(("DB-FORM-001", "DB-FORM-010", "DB-FORM-013"), "inconclusive"),
+        ),
         ((replaced_node, node(3, broken_links=5)), {"DB-FORM-010": "violated"}),
         ((double(essential_metrics=True),), {}),
         ((double(essential_metrics=True), refuse("metrics->>'ranges", FORBIDDEN)), {}),
