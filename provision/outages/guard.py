@@ -28,7 +28,10 @@ ROLLBACK_TIME = timedelta(minutes=5)
 """Credentials must outlast a fault's TTL by this much."""
 
 MAX_HEALTH_WAIT = timedelta(seconds=5)
-"""If the check of the database takes longer, the prerequisites are read again, and then the database is."""
+"""If the check of the database takes longer, the prerequisites are read again."""
+
+HEALTH_CHECKS = 2
+"""The database is then checked again too, but only once: on a large cluster that always takes long."""
 
 
 @dataclass(frozen=True)
@@ -177,11 +180,12 @@ class Guard:
         self._lease.confirm(rollback_deadline(ttl))  # may wait for an API server
         steps.verify_rollback(rollback_deadline(ttl))
         self.require_permission()
-        permitted = time.monotonic()
-        precondition()  # may wait for the database
-        if time.monotonic() - permitted > MAX_HEALTH_WAIT.total_seconds():
+        for _ in range(HEALTH_CHECKS):
+            permitted = time.monotonic()
+            precondition()  # may wait for the database
+            if time.monotonic() - permitted <= MAX_HEALTH_WAIT.total_seconds():
+                break
             self.require_permission()
-            precondition()
         for topic, text in steps.verify_targets():
             log.info("precondition %s: %s", topic, text)
         self._lease.confirm(rollback_deadline(ttl), within=RENEW_INTERVAL)

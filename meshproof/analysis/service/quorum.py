@@ -80,6 +80,12 @@ class QuorumCount:
         return self._select(voters for voters in self._units if not self._serves(self._possible, voters))
 
     @cached_property
+    def without_live_replica(self) -> list[Placement]:
+        """The `unavailable` data that no gauge counts."""
+        dead = self._nodes(Liveness.DEAD)
+        return [unit for unit in self.unavailable if dead.issuperset(replica.node for replica in unit.replicas)]
+
+    @cached_property
     def is_proven(self) -> bool:
         """Whether all the listed data that is not `unavailable` is known to have a quorum."""
         serving = (voters for voters in self._units if self._serves(self._possible, voters))

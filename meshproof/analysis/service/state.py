@@ -98,7 +98,7 @@ class DatabaseState:
         by_gauges = self.quorum_by_gauges
         is_proven = self._has_placement and self._count.is_proven
         if units := tuple(self._count.unavailable):
-            uncounted = count_ranges(unit for unit in units if self._dead >= {x.node for x in unit.replicas})
+            uncounted = count_ranges(self._count.without_live_replica)
             ranges = max(count_ranges(units), uncounted + by_gauges.ranges)
             is_exact = is_proven and by_gauges.holds is not None and ranges == count_ranges(units)
             bound = "" if is_exact else "at least "
@@ -109,8 +109,9 @@ class DatabaseState:
     def quorum_by_gauges(self) -> Quorum:
         """What CockroachDB's live nodes report. No gauge counts a range that has no live replica."""
         reported = self.database.counts if self.database else ()
+        dead = {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
         # An isolated node takes all its ranges for unavailable.
-        counts = [count for count in reported if count.node not in self._dead and count.live_nodes != 0]
+        counts = [count for count in reported if count.node not in dead and count.live_nodes != 0]
         if not counts:
             return Quorum(False, "has no quorum") if len(reported) >= count_planned_nodes(self.plan) else Quorum(None)
         if unavailable := sum(count.unavailable or 0 for count in counts):
@@ -156,10 +157,6 @@ class DatabaseState:
     @cached_property
     def _all_members(self) -> tuple[Member, ...]:
         return assess_members(self.plan, self.database, self.listing)
-
-    @cached_property
-    def _dead(self) -> set[str]:
-        return {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
 
     @cached_property
     def _count(self) -> QuorumCount:

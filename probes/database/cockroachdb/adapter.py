@@ -696,10 +696,8 @@ class CockroachDB:
         """Like `_counts`, with the gauge of the connections, which SQL has in another table."""
         counts, gaps = self._counts(query)
         if any(count.broken_links is None for count in counts):
-            try:
+            with ignore_errors("reading the failing connections again", DatabaseError):
                 counts = statements.read_status(query).complete(counts)
-            except DatabaseError as error:
-                gaps.append(Gap.of("", "the failing connections", error, ("counts",)))
         return counts, gaps
 
 

@@ -36,6 +36,9 @@ def await_healthy_ranges(
 
     def read_again() -> Database:
         counts, gaps = read()
+        # A failing connection stands until a new value clears it.
+        known = {count.node: count.broken_links for count in facts.counts}
+        counts = tuple(replace(x, broken_links=known.get(x.node)) if x.broken_links is None else x for x in counts)
         return replace(facts, counts=counts, gaps=(*other_gaps, *gaps))
 
     if has_no_symptom(facts):

@@ -218,15 +218,18 @@ def test_no_fault_follows_one_whose_pods_did_not_return(servers, tmp_path):
 
 
 @pytest.mark.usefixtures("first_run")
-@pytest.mark.parametrize(("seconds", "after_waiting"), [(4, []), (6, ["prerequisites", "health"])])
-def test_the_prerequisites_are_read_after_each_wait_for_health(servers, clock, tmp_path, seconds, after_waiting):
+@pytest.mark.parametrize(
+    ("waits", "after_waiting"),
+    [([4], []), ([6, 4], ["prerequisites", "health"]), ([6, 6], ["prerequisites", "health", "prerequisites"])],
+)
+def test_the_prerequisites_are_read_after_each_wait_for_health(servers, clock, tmp_path, waits, after_waiting):
     def read_again():
         events.append("prerequisites")
         return "DNS is down" if "timer" in events else ""
 
     def await_health():
         events.append("health")
-        clock.sleep(seconds)
+        clock.sleep(waits[events.count("health") - 1])
 
     events, run = [], Run("first", tmp_path, datetime.now(UTC))
     steps = OutageSteps((), partial(events.append, "fault"), prepare=(partial(events.append, "timer"),))

@@ -388,6 +388,17 @@ def test_no_region_is_named_if_no_member_is_live():
     assert summary.startswith("The database has no quorum for its system ranges")
 
 
+def test_a_failing_connection_stands_if_it_cannot_be_read_again():
+    scenario = after(*STATES["failing heartbeats that only SQL shows"])
+    scenario.cluster.after["SHOW ALL ZONE"] = lambda: scenario.refuse("kv_node_status", TIMEOUT)
+    assert outcomes(scenario) == {"DB-FORM-010": "violated"}
+
+
+def test_the_ranges_in_the_gauges_are_others_than_those_on_unlisted_stores():
+    steps = STATES["a table is down, and the gauges show more"]
+    assert "at least 2 ranges, also of" in after(*steps, refuse("kv_store_status", FORBIDDEN)).present().summary
+
+
 def test_two_members_are_named_by_their_region():
     scenario = after(place(system=(3, 4, 5), shop=(3, 4, 5), meshproof=(3, 4, 5)), kill(1, 2), sizes=(2, 2, 2))
     assert scenario.present().summary.endswith("those in us-east-1 are down")
