@@ -30,7 +30,7 @@ def answer(tmp_path, fast_python):
         for edit in edits:
             edit(copy / "facts")
         report = replay(copy, "", tmp_path / "reports", exit_code)
-        found = next(each for each in report["answers"] if each["question"] == "survival")
+        found = next(answer for answer in report["answers"] if answer["question"] == "survival")
         assert found["figure"] in " ".join(" ".join(report["screen"]).split()), "it is never cut"
         assert TOLERATED not in found["figure"]
         return found["answer"], found["figure"]

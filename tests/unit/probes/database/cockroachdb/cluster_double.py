@@ -187,16 +187,16 @@ class ClusterDouble:
         live = {node.number: node for node in self.nodes if node.live}
         for node in live.values():
             node.ranges = node.leaders = node.unavailable = node.underreplicated = 0
-        for each in self.ranges:
-            replicas = [live[number] for number in (*each.voters, *each.others) if number in live]
-            voters = [number for number in each.voters if number in live]
+        for unit in self.ranges:
+            replicas = [live[number] for number in (*unit.voters, *unit.others) if number in live]
+            voters = [number for number in unit.voters if number in live]
             for counter in replicas[:1]:
                 counter.ranges += 1
-                counter.unavailable += 2 * len(voters) <= len(each.voters)
-                counter.underreplicated += len(voters) < len(each.voters)
+                counter.unavailable += 2 * len(voters) <= len(unit.voters)
+                counter.underreplicated += len(voters) < len(unit.voters)
             for candidate in voters:
                 votes = [x for x in voters if self.cuts.isdisjoint({(candidate, x), (x, candidate)})]
-                if 2 * len(votes) > len(each.voters):
+                if 2 * len(votes) > len(unit.voters):
                     live[candidate].leaders += 1
                     break
 

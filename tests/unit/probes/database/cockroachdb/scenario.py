@@ -50,9 +50,9 @@ class Scenario:
 
     def place(self, **voters):
         """Give the ranges of some owners other voters. `system` stands for all system ranges."""
-        for each in self.cluster.ranges:
-            owner = each.database if each.database in ("shop", "meshproof") else "system"
-            each.voters = voters.get(owner, each.voters)
+        for unit in self.cluster.ranges:
+            owner = unit.database if unit.database in ("shop", "meshproof") else "system"
+            unit.voters = voters.get(owner, unit.voters)
 
     def add_replaced_node(self, region):
         """Add a dead node whose pod has returned with a new ID."""

@@ -107,8 +107,8 @@ def with_more_tables(scenario):
 
 
 def by_address(scenario):
-    for each in scenario.cluster.nodes:
-        each.advertised = f"10.0.0.{each.number}:26257"
+    for member in scenario.cluster.nodes:
+        member.advertised = f"10.0.0.{member.number}:26257"
 
 
 def replaced_node(scenario):
@@ -241,7 +241,7 @@ def test_a_table_without_a_live_replica_is_named(exempt, name):
 def test_such_a_table_is_a_violation_and_refuses_an_outage_after_its_nodes_were_replaced():
     scenario = after(only_on_a_replaced_node, refreshed)
     verdict = JUDGES["DB-FORM-013"](scenario.plan, scenario.read_status())
-    assert [(each.subject, each.observed) for each in verdict.violations] == [
+    assert [(finding.subject, finding.observed) for finding in verdict.violations] == [
         ("shop.orders", "1 range without a live replica")
     ]
     assert scenario.adapter().unhealthy_reason() == "shop.orders: 1 range without a live replica"
@@ -440,7 +440,7 @@ def test_a_canary_that_the_server_rejects_refuses_an_outage():
 def outcomes(scenario):
     facts = scenario.read_status()
     verdicts = {name: JUDGES[name](scenario.plan, facts) for name in ("DB-FORM-001", "DB-FORM-010", "DB-FORM-013")}
-    return {name: each.outcome.value for name, each in verdicts.items() if each.outcome is not Outcome.MET}
+    return {name: found.outcome.value for name, found in verdicts.items() if found.outcome is not Outcome.MET}
 
 
 NEVER_DIALLED = node(3, unreachable={9}), node(9, unreachable={3})
