@@ -63,7 +63,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-FORM-004",
         Patch(third.name, stateful_set_path(plan, third), {"spec": {"replicas": 0}}),
         confirm=lambda control: control.get(third.name, pod_path(plan, third.name)) is None,
-        follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 9),
+        follows=DATABASE_POD_DOWN | ids("NET-DNS", 6, 7, 9) | {"DB-FORM-024", "SEC-TLS-003"},  # no pod is left
         layer=Layer.AVAILABILITY,
     )
     yield database_fault(

@@ -42,7 +42,7 @@ def _writes_refused() -> Fault:
         "DB-FORM-011",
         RunSql("", (f"ALTER SYSTEM SET {setting} = on", RELOAD), (f"ALTER SYSTEM RESET {setting}", RELOAD)),
         confirm=query_returns(f"SHOW {setting}", "on"),
-        follows=SQL_WRITES,
+        follows=SQL_WRITES | {"DB-FORM-014"},  # it reads the commit settings in a read-write session
     )
 
 
