@@ -31,9 +31,9 @@ class Liveness(IntEnum):
 
     READY = 1
     UNREADY = 2
-    """It is live, but may be gone at any moment. It counts for the present quorum, and not for the next loss."""
+    """The member is live, but may be gone at any moment: it counts for the present quorum, not for the next loss."""
     UNKNOWN = 3
-    """It may be live or dead."""
+    """The member may be live or dead."""
     DEAD = 4
 
 

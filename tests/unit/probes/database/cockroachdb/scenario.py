@@ -123,7 +123,7 @@ class _NoFile:
 
 
 class _Dialer:
-    """Its address of a host is the cluster itself."""
+    """Returns the cluster itself as the address of any host."""
 
     def __init__(self, cluster):
         self.cluster = cluster
