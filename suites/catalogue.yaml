@@ -207,10 +207,11 @@ commands:
   sessions:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols all"
     # An agent's status stays ready for minutes. With KVStoreMesh, it connects only to its own cluster's kvstore.
+    # Both connections can be at fault, and neither command has an exit code that tells.
     - &troubleshoot-kvstores >-
       {kubectl_cilium} -n {cilium_namespace} exec deployment/clustermesh-apiserver -c kvstoremesh
       -- /usr/bin/clustermesh-apiserver kvstoremesh-dbg troubleshoot
-      || {cilium} cilium-dbg troubleshoot clustermesh
+      ; {cilium} cilium-dbg troubleshoot clustermesh
   rib:
     - "{calico} birdcl -r -s /var/run/calico/bird.ctl show route all"
     - "{cilium} cilium-dbg node list"

@@ -96,7 +96,7 @@ def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[st
 
 def run_confirm(command: str) -> CommandOutput | None:
     """Run a report's `confirm` as a user's shell would. Return None, and run nothing, if it does not stay in a lab."""
-    parts = re.split(r"\n| \|\| | && ", command)
+    parts = re.split(r"\n| \|\| | && | ; ", command)
     if not all(part.startswith(LAB_EXEC) for part in parts):
         return None
     return run_script(command, len(parts))

@@ -1,4 +1,4 @@
-"""Do in a lab exactly what a report says: run its commands, and add the firewall rules of its remedies."""
+"""Do in a lab exactly what a report says: run its script, and add the firewall rules that it says to check."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,45 +17,50 @@ from meshproof.model.facts import SecurityRule
 from meshproof.model.setup import SetupStep
 
 _CIDRS = r"[\d.]+/\d+(?:(?:, | and )[\d.]+/\d+)*"
-_RULE = re.compile(rf"Allow (all traffic|(?:TCP|UDP|IP protocol) \d+) from ({_CIDRS}) to ({_CIDRS})")
-_COMMAND = re.compile(r"(?ms)^[^\n]*<<'EOF'\n.*?^EOF$|^[^\n]+$")
-_CREATE, _DELETE = " create -f - ", " delete --ignore-not-found -f - "
+_RULES = re.compile(rf"allow (all traffic|(?:TCP|UDP|IP protocol) \d+) ((?:from {_CIDRS} to {_CIDRS}(?:; )?)+)")
+_DIRECTION = re.compile(rf"from ({_CIDRS}) to ({_CIDRS})")
+_CREATION = re.compile(r"(?ms)^[^\n]* create -f - <<'EOF'\n.*?^EOF$")
+_CLIENT = re.compile(r"(?<![\w-])(?:kubectl|helm|cilium clustermesh) ")
+_SCRIPT_TIMEOUTS = 5
+"""A script can wait for a rollout."""
 
 
 @dataclass(frozen=True)
 class RunPrinted:
-    """Run one command of a report. Healing deletes what it created; the fault's own steps restore what it changed."""
+    """Run the script of a report. Healing deletes what it created; the fault's own steps restore what it changed."""
 
-    command: str
+    script: str
 
     def apply(self, control: Control) -> None:
         """Run it. Raises FaultError if it fails, or would leave the lab."""
-        _run(self.command)
+        _run(self.script)
 
     def heal(self, control: Control, saved: None) -> None:
-        """Delete its object, if it created one."""
-        if _CREATE in self.command:
-            _run(self.command.replace(_CREATE, _DELETE, 1))
+        """Delete the objects that it created."""
+        for command in _CREATION.findall(self.script):
+            _run(command.replace(" create -f - ", " delete --ignore-not-found -f - ", 1))
 
 
-def _run(command: str) -> None:
-    if not command.startswith(LAB_EXEC):
-        raise FaultError(f"the report's command is not for the lab: {command}")
-    if (result := run_script(command)).code:
-        raise FaultError(f"`{command}` exited with {result.code}: {result.err.strip()}")
+def _run(script: str) -> None:
+    for line in script.splitlines():
+        if _CLIENT.search(line) and LAB_EXEC not in line:
+            raise FaultError(f"the report's command is not for the lab: {line}")
+    if (result := run_script(script, _SCRIPT_TIMEOUTS)).code:
+        raise FaultError(f"`{script}` exited with {result.code}: {result.err.strip()}")
 
 
 def printed_steps(cause: Mapping[str, Any], lab: LabTopology) -> list[Step]:
-    """Return the steps that perform the remedy of a cause in compliance.json; none if it prints no object or rule."""
-    steps: list[Step] = [RunPrinted(command) for command in _COMMAND.findall(cause["apply"])]
+    """Return the steps that run the script of a cause in compliance.json, and add the rules that it says to check."""
+    steps: list[Step] = [RunPrinted(cause["apply"])] if cause["apply"] else []
     if cause["step"] not in (SetupStep.PEERINGS, SetupStep.POD_ROUTES):  # their rules are only the second guess
-        steps += _rules(cause["remedy"], lab)
+        for traffic, directions in _RULES.findall(cause["remedy"]):
+            steps += _rules(traffic, directions, lab)
     return steps
 
 
-def _rules(remedy: str, lab: LabTopology) -> Iterator[Step]:
-    for traffic, sources, targets in _RULE.findall(remedy):
-        protocol, ports = _parse_traffic(traffic)
+def _rules(traffic: str, directions: str, lab: LabTopology) -> Iterator[Step]:
+    protocol, ports = _parse_traffic(traffic)
+    for sources, targets in _DIRECTION.findall(directions):
         rule = SecurityRule("Printed", True, protocol, tuple(_networks(sources)), ports, priority=150)
         for region in lab.regions:
             if overlaps(_networks(targets), region.plan.node_cidr, region.plan.pod_cidr):

@@ -1,33 +1,29 @@
-"""Turn a pod or workload that is down into a finding, with Kubernetes' reason and the remedy for its state."""
+"""Turn a pod or workload that is down into a finding, with Kubernetes' reason and the advice for its state."""
 
 from dataclasses import replace
 
+from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import DatabasePod, Pod
 from meshproof.model.layer import Layer
 from meshproof.model.verdict import Finding
 
-_DESCRIBE = "`kubectl -n {namespace} describe {kind} {name}`"
-_LOGS = "`kubectl -n {namespace} logs {name} --all-containers"
-
-_REMEDIES = {
-    State.NODE_DOWN: "Restore node {node}, or delete it so that the pod is replaced.",
-    State.ZERO_REPLICAS: "Restore the {kind} {name} in {region}, and find out what has scaled it down.",
-    State.NO_NODES: "Restore the node selector, affinity and tolerations of {name}.",
-    State.NO_PODS: f"Remove what keeps its controller from creating pods; see {_DESCRIBE}.",
-    State.UNSCHEDULABLE: "Provide what the scheduler lacks, or correct the pod's requests, selectors or volume claims.",
-    State.REJECTED: "Free the resource that node {node} lacks.",
-    State.IMAGE_NOT_PULLED: "Correct the name of the image, or give node {node} access to its registry.",
-    State.VOLUME_MISSING: "Restore the volume, Secret or ConfigMap, or correct the reference to it.",
-    State.NO_SANDBOX: "Correct what the kubelet names: the CNI plugin, free addresses or the runtime of node {node}.",
-    State.OUT_OF_MEMORY: "Raise the container's memory limit, or reduce what it uses.",
-    State.CANNOT_START: f"Correct the container's command or what it refers to; see {_DESCRIBE}.",
-    State.CRASHING: f"Read why it exits, with {_LOGS} --previous`.",
-    State.INITIALIZING: f"Read what it waits for, with {_LOGS} --ignore-errors`.",
-    State.NOT_READY: f"Find out why its readiness probe fails, with {_DESCRIBE} and its log.",
-    State.UNINITIALIZED: "If the database is new, run `cockroach init` once, against one node. If it exists, do not: "
-    "make the node's --join list reach it.",
-    State.NO_ROUTING_DAEMON: f"Save the output of {_LOGS}`, and delete the pod to restart BIRD.",
+_NEXT_CHECKS = {
+    State.NODE_DOWN: "Check the machine, the network and the kubelet of node {node}.",
+    State.NO_NODES: "Compare its node selector, affinity and tolerations with the nodes.",
+    State.NO_PODS: "Look for a quota, an admission policy or a missing ServiceAccount in its events.",
+    State.UNSCHEDULABLE: "Compare the pod's requests, selectors and volume claims with the scheduler's reason.",
+    State.REJECTED: "Check which resource node {node} lacks.",
+    State.IMAGE_NOT_PULLED: "Check the name of the image, its pull secret, and the access of {node} to the registry.",
+    State.VOLUME_MISSING: "Check whether the volume's source is missing, or the pod refers to the wrong one.",
+    State.NO_SANDBOX: "Check what the kubelet names: the CNI plugin, free addresses or the runtime of node {node}.",
+    State.OUT_OF_MEMORY: "Compare the container's memory limit with what it needs.",
+    State.CANNOT_START: "Check the container's command, and what it refers to.",
+    State.CRASHING: "Read why it exits.",
+    State.INITIALIZING: "Read what it waits for.",
+    State.NOT_READY: "Find out why its readiness probe fails.",
+    State.UNINITIALIZED: "Check whether the database exists, and whether this node's `--join` list leads to it.",
+    State.NO_ROUTING_DAEMON: "Read why BIRD does not run.",
 }
 
 
@@ -46,14 +42,40 @@ def down_finding(subject: str, down: Down, *, symptom_of: str = "") -> Finding:
         symptom_of: as in `Finding`; it counts only in a state that can follow from the network.
     """
     problem = down.problem
-    remedy = _REMEDIES.get(problem.state, f"Read its events, with {_DESCRIBE}.")
     return Finding(
         subject,
         "to be Ready",
         str(replace(down, problem=replace(problem, message=""))),
-        cause=problem.message or None,
+        cause=problem.quotation or None,
         layer=Layer.AVAILABILITY,
         state=problem.state,
         symptom_of=symptom_of,
-        remedy=remedy.format(**vars(down)),
+        advice=_advice(down),
     )
+
+
+def restore_replicas(region: str, kind: str, name: str) -> Fix:
+    """Return the fix for a workload that has 0 replicas. Kubernetes does not record how many it had."""
+    return Fix(FixKind.REPLICAS, f"Unless it was stopped on purpose, scale the {kind} {name} in {region} up again.")
+
+
+def read_log(region: str, namespace: str, pod: str, container: str) -> Kubectl:
+    """Return the command that prints the end of the log of a container's last run.
+
+    With `--all-containers`, kubectl would fail at the first one that has not restarted.
+    """
+    return Kubectl(region, ("logs", pod, "-c", container, "--previous", "--tail=50"), namespace)
+
+
+def _advice(down: Down) -> Advice:
+    problem = down.problem
+    if problem.state is State.ZERO_REPLICAS:
+        return restore_replicas(down.region, down.kind, down.name)
+    if problem.state is State.CRASHING and problem.container:
+        command = read_log(down.region, down.namespace, down.name, problem.container)
+    elif problem.state in (State.INITIALIZING, State.NO_ROUTING_DAEMON):
+        arguments = ("logs", down.name, "--all-containers", "--ignore-errors", "--tail=50")
+        command = Kubectl(down.region, arguments, down.namespace)
+    else:
+        command = Kubectl(down.region, ("describe", down.kind.lower(), down.name), down.namespace)
+    return NextCheck(_NEXT_CHECKS.get(problem.state, "Read its events.").format(node=down.node), command)

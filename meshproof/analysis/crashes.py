@@ -1,12 +1,13 @@
 """Judge the crashes of the database's and the CNI's containers."""
 
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import Crash, Crashes, PodPurpose
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import pluralize
 from meshproof.model.subjects import PodRef
 from meshproof.model.verdict import Finding, Verdict, conclude, not_tested
 
-_REMEDY = "Read the container's log with `kubectl logs --previous`. The load of the run's probes may have contributed."
+_READ_LOG = NextCheck("Read that container's log, with `kubectl logs --previous`. The run's probes add some load.")
 
 
 def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
@@ -22,7 +23,7 @@ def check_crashes(facts: Crashes, purpose: PodPurpose) -> Verdict:
         examined=len(pods),
         what=what,
         measured="no crash during the run",
-        violations=[Finding(pod, "no crash", _describe(crash), remedy=_REMEDY) for pod, crash in during_run],
+        violations=[Finding(pod, "no crash", _describe(crash), advice=_READ_LOG) for pod, crash in during_run],
         gaps=gap_findings(facts.gaps),
         warnings=[f"{pod}: {_describe(each)}" for pod, each in crashes if not each.during_run],
     )

@@ -8,7 +8,7 @@ from meshproof.model.plan import Encapsulation, Encryption, Plan
 BGP, ALL_TRAFFIC = "TCP 179", "all traffic"
 
 MAX_RULES = 4
-"""The number of destinations that a remedy spells out."""
+"""The number of destinations that a next check spells out."""
 
 
 def tunnel_traffic(plan: Plan) -> str:
@@ -22,8 +22,8 @@ def tunnel_traffic(plan: Plan) -> str:
     return f"UDP {plan.tunnel_port}" if plan.tunnel_port else ""
 
 
-def allow_rules(plan: Plan, traffic: str, directions: Iterable[tuple[str, str]], *, cidrs: str = "node_cidrs") -> str:
-    """Return a sentence for each target, such as "Allow TCP 179 from 10.1.0.0/24 and 10.2.0.0/24 to 10.0.0.0/24.".
+def check_rules(plan: Plan, traffic: str, directions: Iterable[tuple[str, str]], *, cidrs: str = "node_cidrs") -> str:
+    """Return a sentence such as "Check that the firewalls allow TCP 179 from 10.1.0.0/24 to 10.0.0.0/24.".
 
     Args:
         plan: has the regions.
@@ -37,7 +37,7 @@ def allow_rules(plan: Plan, traffic: str, directions: Iterable[tuple[str, str]],
         return format_list(listed, limit=len(listed))
 
     sources = grouped((target, source) for source, target in directions)
-    rules = [f"Allow {traffic} from {addresses(sources[target])} to {addresses([target])}." for target in sources]
+    rules = [f"from {addresses(sources[target])} to {addresses([target])}" for target in sources]
     if others := list(sources)[MAX_RULES:]:
-        rules[MAX_RULES:] = [f"Do the same for {format_list(others)}."]
-    return " ".join(rules)
+        rules[MAX_RULES:] = [f"and likewise to {format_list(others)}"]
+    return f"Check that the firewalls allow {traffic} {'; '.join(rules)}."

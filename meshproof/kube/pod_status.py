@@ -7,17 +7,22 @@ import re
 import textwrap
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ApiError
 from meshproof.kube.objects import KubeObject, is_ready
 from meshproof.kube.redaction import redact_log
 from meshproof.logs import ignore_errors
-from meshproof.model.availability import Problem, State
+from meshproof.model.availability import MISSING_SECRET, Problem, State
 
 MAX_MESSAGE = 300
 """Characters. The output of a failed probe has no limit that suits a report."""
 
+CLOCK_TOLERANCE = timedelta(minutes=2)
+"""Between the clocks of the runner, the control plane and a kubelet. Probes also fail before a pod becomes unready."""
+
+_EPOCH = "1970-01-01T00:00:00Z"
 _PREAMBLE = re.compile(r'^(\(combined from similar events\): )?(Failed to create pod sandbox: .*? sandbox "\w+": )?')
 """What precedes the CNI's error in an event, and would fill a line of the summary."""
 
@@ -87,10 +92,32 @@ def problem_of(state: State, source: KubeObject) -> Problem:
 
 
 def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collection[str]) -> KubeObject:
-    """Return the latest event of an object that has one of the reasons, or {}. A predecessor has another UID."""
-    own = [each for each in events if each["involvedObject"].get("uid") == item["metadata"].get("uid")]
-    matching = [each for each in own if each.get("reason") in reasons]
-    return max(matching, key=lambda each: each.get("lastTimestamp") or each.get("eventTime") or "", default={})
+    """Return an object's latest event with one of the reasons, from the time since it is not Ready; {} if none.
+
+    A predecessor of the object has another UID.
+    """
+    own = [event for event in events if event["involvedObject"].get("uid") == item["metadata"].get("uid")]
+    earliest = datetime.fromisoformat(_unready_since(item) or _EPOCH) - CLOCK_TOLERANCE
+    latest = datetime.now(UTC) + CLOCK_TOLERANCE
+    current = [event for event in own if event.get("reason") in reasons and earliest <= _last_seen(event) <= latest]
+    return max(current, key=_last_seen, default={})
+
+
+def _last_seen(event: KubeObject) -> datetime:
+    repeated = (event.get("series") or {}).get("lastObservedTime")
+    return datetime.fromisoformat(repeated or event.get("lastTimestamp") or event.get("eventTime") or _EPOCH)
+
+
+def _names_other_secret(event: KubeObject, pod: KubeObject) -> bool:
+    """Return whether an event is about a missing Secret that the pod does not mount. The kubelet reports none such."""
+    match = MISSING_SECRET.search(event.get("message") or "")
+    if match is None:
+        return False
+    volumes = pod["spec"].get("volumes") or ()
+    mounted = {volume["secret"].get("secretName") for volume in volumes if "secret" in volume}
+    sources = (source for volume in volumes for source in volume.get("projected", {}).get("sources") or ())
+    mounted |= {source["secret"].get("name") for source in sources if "secret" in source}
+    return match["secret"] not in mounted
 
 
 def _unready_since(pod: KubeObject) -> str:
@@ -135,7 +162,8 @@ def _exit_problem(container: KubeObject, terminated: KubeObject) -> Problem:
         return problem_of(state, terminated)
     # The message of any other exit can be the end of the container's log, which a run may not read.
     message = f"container {container['name']} exited with code {terminated.get('exitCode')}"
-    return Problem(state, terminated.get("reason") or "", f"{message}; restarts: {container.get('restartCount', 0)}")
+    message += f"; restarts: {container.get('restartCount', 0)}"
+    return Problem(state, terminated.get("reason") or "", message, container=container["name"])
 
 
 def _waiting_problem(pod: KubeObject, events: Sequence[KubeObject]) -> Problem:
@@ -145,7 +173,7 @@ def _waiting_problem(pod: KubeObject, events: Sequence[KubeObject]) -> Problem:
     if any(map(_is_running, _statuses(pod, "initContainerStatuses"))):
         return problem_of(State.INITIALIZING, _condition(pod, "Initialized"))
     has_sandbox = _condition(pod, "PodReadyToStartContainers").get("status") == "True"
-    event = last_event(pod, events, _SETUP_EVENTS)
+    event = last_event(pod, [event for event in events if not _names_other_secret(event, pod)], _SETUP_EVENTS)
     if event and not has_sandbox:
         return problem_of(_SETUP_EVENTS[event["reason"]], event)
     waiting = ((each.get("state") or {}).get("waiting") for each in _statuses(pod, "containerStatuses"))

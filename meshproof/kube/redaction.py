@@ -23,6 +23,8 @@ _PATTERNS = tuple(
         (r"-----BEGIN [A-Z ]*PRIVATE KEY-----", r"(?:Proc-Type: [\w,]+|DEK-Info: [\w,-]+|[\w+/=\\\s])+"),
         (r"\b", r"eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*"),  # JWT, RFC 7519
         (r"://[^\s/:@\"']*:", r"[^\s/\"]+(?=@)"),  # user information of a URL, RFC 3986
+        # The same without a scheme. The port or path tells it from a digest, and from a prefixed user name.
+        (r"(?<![\w/:@.%+-])[\w.%+-]+:", r"[^\s/\"]+(?=@(?:tcp[46]?\(|unix\(|(?!sha\d+:)[\w.-]+(?::\d|/)))"),
         (r"(?i:authorization\W{1,5}(?:Bearer|Basic)) ", r"[\w.~+/=:-]+"),
         (rf"""(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}\\?["']: ?b?""", _QUOTED),  # HTTP headers in a mapping
         (rf"(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}: +", rf"""{_QUOTED}|[^\s"'\\${{][^\n"'\\,}}]*"""),

@@ -1,7 +1,14 @@
 """What is not running, with the reasons that Kubernetes gives."""
 
+import re
 from dataclasses import dataclass
 from enum import Enum
+
+MISSING_SECRET = re.compile(r'volume "(?P<volume>[^"]+)"\s*: secrets? "(?P<secret>[^"]+)" not found')
+"""In the message of the kubelet's event FailedMount."""
+
+_QUOTES = str.maketrans('`"', "''")
+"""A backtick would mark text as a command in the reports, and a quotation mark would end the quotation."""
 
 
 class State(str, Enum):
@@ -49,17 +56,25 @@ class State(str, Enum):
 class Problem:
     """A state, with the `reason` and `message` of the condition, container state or event that shows it.
 
-    `since` is a time in RFC 3339, or "" if Kubernetes records none. The text completes a sentence about the object.
+    `since` is a time in RFC 3339, or "" if Kubernetes records none. `container` is the one that has exited, if any.
+    The text completes a sentence about the object.
     """
 
     state: State
     reason: str = ""
     message: str = ""
     since: str = ""
+    container: str = ""
+
+    @property
+    def quotation(self) -> str:
+        """The message in quotation marks; "" without one. Whoever can create an Event chooses its words."""
+        text = self.message.translate(_QUOTES)
+        return f'"{text}"' if text and not self.container else text
 
     def __str__(self) -> str:
         since = f" since {self.since}" if self.since else ""
-        details = ": ".join(filter(None, (self.reason, self.message)))
+        details = ": ".join(filter(None, (self.reason.translate(_QUOTES), self.quotation)))
         return f"{self.state.value}{since}" + (f" ({details})" if details else "")
 
 

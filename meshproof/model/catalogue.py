@@ -13,13 +13,14 @@ from typing import Any, TypeVar
 
 import yaml
 
+from meshproof.model.advice import Advice, NextCheck
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, MINIMUM_TIER, Capability, Fleet
 from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 from meshproof.model.suggestions import did_you_mean
 from meshproof.model.suites import SUITES, SuiteError, added_suites
 from meshproof.model.tier import Tier
-from meshproof.model.verdict import Outcome, Verdict, met_controls, not_applicable, not_tested
+from meshproof.model.verdict import Finding, Outcome, Verdict, met_controls, not_applicable, not_tested
 from meshproof.model.yaml_nodes import duplicate_keys
 
 E = TypeVar("E", bound=Enum)
@@ -108,6 +109,7 @@ class Requirement:
     layer: Layer
     method: Method
     remedy: str
+    next_check: str = ""
     cni_remedy: Mapping[str, str] = field(default_factory=dict)
     level: Level = Level.MUST
     ground: Ground | None = None
@@ -130,12 +132,13 @@ class Requirement:
     higher_layer_effects: frozenset[str] = frozenset()
     direct_effects: frozenset[str] = frozenset()
 
-    def with_remedy(self, verdict: Verdict, cni: Cni | None) -> Verdict:
-        """Return the verdict, with this entry's remedy for that CNI if it is violated and its check gave none."""
-        if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:
-            specific = self.cni_remedy.get(_cni_name(cni), "") if cni else ""
-            return replace(verdict, remedy=f"{self.remedy} {specific}".rstrip())
-        return verdict
+    def advice_for(self, finding: Finding | None) -> Advice:
+        """Return the advice of a violation: its own, or else the next check of its setting or of this entry."""
+        if finding and finding.advice:
+            return finding.advice
+        if finding and finding.setting:
+            return NextCheck(f"Find out why the {finding.setting.kind} is set this way, and what else depends on that.")
+        return NextCheck(self.next_check or f"`meshproof explain {self.id}` lists the possible causes.")
 
     def skip_verdict(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:
         """Decide from the environment file and the flags alone whether a check of this requirement can run.
@@ -482,7 +485,7 @@ _ENTRY: _Parsers = {
     "cloud": partial(_name, known=("aws", "azure")),
     "needs": lambda names: frozenset(enum_member(Capability, name) for name in _names(names)),
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
-    **dict.fromkeys(("title", "remedy", "risk"), _text),
+    **dict.fromkeys(("title", "remedy", "next_check", "risk"), _text),
     **dict.fromkeys(
         ("two_regions", "affects_service", "per_path", "end_to_end", "refuses_outage"), partial(_typed, bool)
     ),

@@ -17,6 +17,8 @@ NodeKey: TypeAlias = tuple[str, str]
 MAX_EXCEPTIONS = 2
 """Up to this many unaffected members are listed as "all ... but X" instead of listing the affected ones."""
 
+_CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff]")
+
 Location = TypeVar("Location", bound=Hashable)
 Key = TypeVar("Key", bound=Hashable)
 Item = TypeVar("Item")
@@ -113,9 +115,17 @@ def format_megabytes(number: int) -> str:
     return f"{round(number / 1e6, 4):{'.3g' if number < 999e6 else '.0f'}} MB"
 
 
-def escape_controls(text: str) -> str:
-    r"""Show C0 and C1 control characters, except line breaks and tabs, as `\x1b`: a terminal would act on them."""
-    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", lambda match: f"\\x{ord(match[0]):02x}", text)
+def escape_controls(text: str, backslash: str = "\\") -> str:
+    r"""Show control and format characters, except line breaks and tabs, as `\x1b` or `\u202e`.
+
+    A terminal would act on the former, and the latter can hide text or reverse its order. JSON needs two backslashes.
+    """
+
+    def escape(match: re.Match[str]) -> str:
+        code = ord(match[0])
+        return f"{backslash}x{code:02x}" if code <= 0xFF else f"{backslash}u{code:04x}"
+
+    return _CONTROLS.sub(escape, text)
 
 
 def on_one_line(text: str) -> str:

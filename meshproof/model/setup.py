@@ -1,4 +1,4 @@
-"""The steps by which a mesh is built, and the correction of one that is missing or wrong (docs/guides/building.md)."""
+"""The steps by which a mesh is built, and the mark of a finding about one (docs/guides/building.md)."""
 
 from dataclasses import dataclass
 from enum import Enum
@@ -41,28 +41,12 @@ class SetupStep(str, Enum):
 
 
 @dataclass(frozen=True)
-class Kubectl:
-    """A kubectl command for a region's cluster. Reports print it; meshproof never runs it.
-
-    Attributes:
-        arguments: those after the options that select the cluster.
-        stdin: a manifest, for "-f -".
-    """
-
-    region: str
-    arguments: tuple[str, ...]
-    stdin: str = ""
-
-
-@dataclass(frozen=True)
 class Correction:
     """The step that a finding shows to be missing or wrong.
 
     Attributes:
-        commands: what performs it. They change only the fields that the finding is about.
         is_inferred: the step follows from measurements, not from an object. Another violation can then explain it.
     """
 
     step: SetupStep
-    commands: tuple[Kubectl, ...] = ()
     is_inferred: bool = False

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from meshproof.model.advice import NextCheck
 from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import Location, RegionRef, locate
@@ -48,18 +49,20 @@ class UnreachableCluster:
         return "its API server is unreachable from here, and no probe shows whether the region is up"
 
     @property
-    def remedy(self) -> str:
-        """What to do, in full sentences."""
+    def next_check(self) -> NextCheck:
+        """Where to look for the reason."""
         if self.lost:
-            return (
-                f"Restore the machines of {self.region} or its network; see your provider's status. "
-                "Until then, restart and drain nothing in the other regions."
+            return NextCheck(
+                f"Check the machines of {self.region}, its network and your provider's status. "
+                "Until it is back, no restart or drain in another region is safe."
             )
-        return f"Check the API server of {self.region}, its address in the kubeconfig, and any firewall, proxy or VPN."
+        return NextCheck(
+            f"Check the API server of {self.region}, its address in the kubeconfig, and any firewall, proxy or VPN."
+        )
 
     def as_finding(self) -> Finding:
         """Return a violation if the region is lost, and otherwise a gap."""
-        finding = Finding(RegionRef(self.region), "to respond", self.observed, remedy=self.remedy)
+        finding = Finding(RegionRef(self.region), "to respond", self.observed, advice=self.next_check)
         if self.lost:
             return replace(finding, layer=Layer.AVAILABILITY, decision=Decision(Status.FAILS, "a region is lost"))
         return replace(finding, reason=GapReason.UNOBSERVED, decision=Decision(Status.UNDECIDED, "facts are missing"))
@@ -102,8 +105,8 @@ def _as_unobserved(gap: Finding, cluster: UnreachableCluster) -> Finding:
 def _with_attributed_violations(verdict: Verdict, cluster: UnreachableCluster) -> Verdict:
     violations = [_attributed(each, cluster) for each in verdict.violations]
     verdict = with_findings(verdict, violations, verdict.gaps)
-    if all(each.remedy == cluster.remedy for each in violations):
-        return replace(verdict, cause=violations[0].cause, remedy=cluster.remedy)
+    if all(each.advice == cluster.next_check for each in violations):
+        return replace(verdict, cause=violations[0].cause)
     return verdict
 
 
@@ -112,7 +115,7 @@ def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
     if has_own_cause or not _depends_on(locate(finding.subject), cluster.region):
         return finding
     cause = f"{cluster.region} is lost"
-    return replace(finding, cause=cause, remedy=cluster.remedy, symptom_of=REQUIREMENT, effects=())
+    return replace(finding, cause=cause, advice=cluster.next_check, symptom_of=REQUIREMENT, effects=())
 
 
 def _depends_on(location: Location, region: str) -> bool:

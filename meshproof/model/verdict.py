@@ -6,6 +6,7 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Enum
 from typing import Literal, Protocol
 
+from meshproof.model.advice import Advice
 from meshproof.model.availability import State
 from meshproof.model.layer import Layer
 from meshproof.model.setup import Correction
@@ -93,7 +94,6 @@ class Setting:
         kind: such as "IPPool".
         path: of the field, such as "spec.natOutgoing".
         effect: completes a sentence about the field: "is false, so ...".
-        remedy: the correction, in full sentences.
         resources: the names under which `kubectl get` may find the kind, in the order to try.
         is_root: False if another violation can be the reason for its effect, as a stale network set is for a rule's.
     """
@@ -103,7 +103,6 @@ class Setting:
     name: str
     path: str
     effect: str = field(compare=False)
-    remedy: str = field(compare=False)
     resources: tuple[str, ...] = field(compare=False)
     namespace: str = field(default="", compare=False)
     is_root: bool = field(default=True, compare=False)
@@ -122,8 +121,8 @@ class Finding:
         cause: the likely cause, if the facts indicate one.
         layer: the layer of the fault, if the facts show one that its requirement does not imply.
         reason: that of the gap, if this finding is one.
-        setting: the known cause. It replaces `cause` and `remedy`. If it is a root, nothing else explains the finding.
-        remedy: replaces that of the verdict, if the facts leave only some of its branches.
+        setting: the known cause. It replaces `cause`. If it is a root, nothing else explains the finding.
+        advice: a fix, or a next check that is more exact than that of its requirement.
         effects: the only requirements that it can explain, if the facts rule out the catalogue's other links.
         symptom_of: a requirement. Only its violation, or one that can cause that, explains the finding.
         advisory: whether it shows only the `risk` of its requirement, and so does not fail the default gate. By
@@ -149,7 +148,7 @@ class Finding:
     advisory: bool | None = None
     controls: tuple[str, ...] | None = None
     refutes: tuple[str, ...] | None = None
-    remedy: str = ""
+    advice: Advice | None = None
     state: State | None = None
     correction: Correction | None = None
     decision: Decision | None = field(default=None, compare=False)
@@ -157,12 +156,6 @@ class Finding:
     def __post_init__(self) -> None:
         if self.setting:
             object.__setattr__(self, "cause", str(self.setting))
-
-    def remedy_or(self, default: str) -> str:
-        """Return the remedy of its setting or its own, and otherwise the default."""
-        if self.setting:
-            return self.setting.remedy
-        return self.remedy or default
 
     @property
     def status(self) -> Status:
@@ -192,7 +185,7 @@ class Verdict:
         findings: the violations, most significant first, followed by the gaps.
         examined: the number of objects examined. A verdict with none is never met.
         cause: the likely cause.
-        remedy: the corrective action, if it depends on the facts.
+        remedy: what would enable the check of a not-tested verdict. The advice for a violation is in its finding.
         warnings: remarks for the report that do not affect the outcome.
         layer: the lowest layer among the violations; None if any of them has no layer.
         gaps: the findings of a violated verdict that are missing facts rather than violations.
@@ -248,7 +241,6 @@ def conclude(
     what: str = "objects",
     measured: str = "",
     cause: str | None = None,
-    remedy: str | None = None,
     warnings: Sequence[str] = (),
 ) -> Verdict:
     """Build a verdict from a check's findings.
@@ -268,7 +260,6 @@ def conclude(
         what: a plural noun phrase for the examined objects ("node pairs").
         measured: the observed values (see `meshproof.model.measurements`), or the one closest to its limit.
         cause: the likely cause; defaults to that of the first violation.
-        remedy: the corrective action, if it depends on the facts; defaults to the remedy in the catalogue.
         warnings: remarks that do not affect the outcome.
     """
     violated = tuple(sorted(violations, key=lambda each: bool(each.advisory)))
@@ -287,7 +278,6 @@ def conclude(
             findings=violated + missing,
             examined=examined,
             cause=cause or first.cause,
-            remedy=remedy,
             warnings=tuple(warnings),
             layer=lowest_layer(violated),
             gaps=missing,
@@ -301,15 +291,12 @@ def conclude(
             if missing
             else f"there were no {what} to examine"
         )
-        # Cause and remedy apply to violations only.
         return Verdict(
             outcome=Outcome.INCONCLUSIVE,
             expected=expected,
             observed=observed,
             findings=missing,
             examined=examined,
-            cause=None,
-            remedy=None,
             warnings=tuple(warnings),
             voided=voided,
         )
@@ -320,8 +307,6 @@ def conclude(
         observed=observed,
         findings=(),
         examined=examined,
-        cause=None,
-        remedy=None,
         warnings=tuple(warnings),
     )
 
@@ -338,7 +323,6 @@ def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterabl
         violations=violations,
         gaps=gaps,
         cause=verdict.cause if has_own_cause else None,
-        remedy=verdict.remedy,
         warnings=verdict.warnings,
     )
     return replace(concluded, voided=verdict.voided)

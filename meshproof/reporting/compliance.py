@@ -15,10 +15,9 @@ from meshproof.analysis.diagnosis.contradictions import Contradiction, MeshFacts
 from meshproof.analysis.diagnosis.policy_disagreements import find_disagreements
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding, RootCause
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
-from meshproof.analysis.firewall_rules import MAX_RULES, tunnel_traffic
-from meshproof.analysis.trace import places_of
 from meshproof.kube.redaction import MASK, redact
 from meshproof.logs import ignore_errors
+from meshproof.model.advice import Command, Fix, Kubectl, NextCheck
 from meshproof.model.catalogue import FILE, Requirement
 from meshproof.model.facts import (
     Addressing,
@@ -39,15 +38,23 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.trace import TRACES, Traces
 from meshproof.model.fleet import Capability, ClusterIdentity, Fleet
-from meshproof.model.layer import Layer
-from meshproof.model.setup import Correction, Kubectl
-from meshproof.model.subjects import Location, NodeRef, PodRef
-from meshproof.model.verdict import Finding, Outcome, Setting, conclude
+from meshproof.model.formatting import escape_controls
+from meshproof.model.setup import Correction
+from meshproof.model.subjects import Location
+from meshproof.model.verdict import Outcome, Setting, conclude
 from meshproof.model.version import VERSION
+from meshproof.reporting.advice import Advisor, fixes_of
 from meshproof.reporting.aggregation import CheckResult, RequirementResult
 from meshproof.reporting.answers import Measured, answer_questions
 from meshproof.reporting.changes import describe_changes
-from meshproof.reporting.confirm import confirm_command, correction_script, list_pods_command, show_setting_command
+from meshproof.reporting.confirm import (
+    confirm_command,
+    fix_script,
+    format_command,
+    list_pods_command,
+    regions_of,
+    show_setting_command,
+)
 from meshproof.reporting.database_state import PresentState
 from meshproof.reporting.gate import Gate, describe_risk
 from meshproof.reporting.loader import FactReader, read_optional
@@ -72,13 +79,6 @@ from meshproof.storage.manifest import Manifest, Provenance
 from meshproof.storage.run_folder import Run, count_retries
 
 F = TypeVar("F")
-
-_TO_CHECK = {
-    Layer.FIB: "the routes (`ip route show table all`) and routing rules (`ip rule`)",
-    Layer.POLICY: "the packet filters (`nft list ruleset`, `iptables-save`)",
-    None: "the routes, packet filters and queues (`ip route get`, `nft list ruleset`, `tc -s qdisc`)",
-}
-"""By the layer that traces show."""
 
 
 @dataclass(frozen=True)
@@ -176,8 +176,9 @@ class Report:
 
 
 def build_compliance(report: Report) -> Compliance:
-    """Return the content of compliance.json, with credentials redacted."""
-    return Compliance.model_validate_json(redact(Compliance.model_validate(_data(report)).model_dump_json()))
+    """Return the content of compliance.json, with credentials redacted and format characters escaped."""
+    document = redact(Compliance.model_validate(_data(report)).model_dump_json())
+    return Compliance.model_validate_json(escape_controls(document, backslash="\\\\"))
 
 
 def _data(report: Report) -> dict[str, Any]:
@@ -317,7 +318,7 @@ def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord
         prerequisites=row.prerequisites,
         method=requirement.method,
         cause=deciding.cause if deciding else "",
-        remedy=row.enabling_step(report.file) or _remedy(deciding),
+        remedy=row.enabling_step(report.file) or _row_advice(row),
         confirm=report.confirm(row),
         repeat=deciding.repeat if deciding else "",
         remarks=row.remarks,
@@ -387,30 +388,12 @@ def _setting(findings: Sequence[LocatedFinding]) -> Setting | None:
     return findings[0].finding.setting if findings else None
 
 
-def _remedy(check: CheckResult | None, findings: Sequence[LocatedFinding] = (), traced: str = "") -> str:
-    """Return the most specific remedy: that of the first finding, of the traces or of the verdict."""
-    if check is None:
+def _row_advice(row: RequirementResult) -> str:
+    """Return the advice of a violated requirement. One that follows from another has none of its own."""
+    if row.verdict is not Outcome.VIOLATED or row.follows_from:
         return ""
-    findings = findings or check.violations
-    default = traced or check.remedy
-    return findings[0].finding.remedy_or(default) if findings else default
-
-
-def _traced_remedy(cause: RootCause, requirement: Requirement, tunnel: str) -> str:
-    """Return what to check at the one place that loses all traced flows; "" if the findings say more than that."""
-    if not requirement.end_to_end or any(each.finding.layer for each in cause.findings):
-        return ""
-    places = {place for each in cause.losses for place in places_of(each.flow, each.loss)}
-    if len(places) != 1:
-        return ""
-    place = places.pop()
-    # A filter on the outer packets loses all pod traffic of a path, and shows no layer.
-    may_be_tunnel = tunnel and not cause.layer and all(each.all_traffic for each in cause.losses)
-    first = f"Check that the tunnel ({tunnel}) is allowed, and then" if may_be_tunnel else "Check"
-    if place is None:
-        return f"{first} the security groups, network ACLs, route tables and links between the reported nodes."
-    where = f"in the pod {PodRef(place.region, place.pod)}" if place.pod else f"on {NodeRef(place.region, place.node)}"
-    return f"{first} {_TO_CHECK.get(cause.layer, _TO_CHECK[None])} {where}."
+    violations = row.deciding_check.violations if row.deciding_check else ()
+    return row.requirement.advice_for(violations[0].finding if violations else None).text
 
 
 def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
@@ -422,7 +405,6 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     if check and (is_step or len(findings) < len(check.violations)):
         part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
-    tunnel = tunnel_traffic(report.fleet.plan) if report.fleet else ""
     return {
         "layer": cause.layer,
         "requirement": cause.requirement,
@@ -432,35 +414,57 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "observed": observed,
         "where": list(dict.fromkeys(each.subject for each in findings if each.subject)),
         "confirm": report.confirm(row, cause.findings),
-        "remedy": _step_remedy(findings)
-        or _remedy(check, cause.findings, _traced_remedy(cause, row.requirement, tunnel)),
         "explains": list(cause.explains),
-        **_correction_data([each.correction for each in findings if each.correction], report),
+        **_step_data([each.correction for each in findings if each.correction], report),
+        **_advice_data(cause, row.requirement, report),
     }
 
 
-def _step_remedy(findings: Sequence[Finding]) -> str:
-    """Return the remedies of all findings of a step; "" if its commands say the rest, or if it is no step."""
-    if not all(each.correction and not each.correction.commands for each in findings):
-        return ""
-    return " ".join(list(dict.fromkeys(each.remedy_or("") for each in findings))[:MAX_RULES]).strip()
-
-
-def _has_credential(command: Kubectl) -> bool:
-    """A report must not print one, and the command would write the mask over it."""
-    return any(MASK in redact(text) for text in (*command.arguments, command.stdin))
-
-
-def _correction_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:
+def _step_data(corrections: Sequence[Correction], report: Report) -> dict[str, Any]:
     if not (corrections and report.fleet):
         return {}
     met = {row.requirement.id for row in report.gate.results.with_outcome(Outcome.MET)}
-    commands = [command for each in corrections for command in each.commands]
-    if any(map(_has_credential, commands)):
-        commands.clear()
     return {
         "step": corrections[0].step,
         "confirmed_steps": confirmed_steps(report.fleet.plan, corrections[0].step, met),
         "is_inferred": corrections[0].is_inferred,
-        "apply": correction_script(commands, report.fleet, report.inventory),
     }
+
+
+def _advice_data(cause: RootCause, requirement: Requirement, report: Report) -> dict[str, Any]:
+    """Return the fields of a `RootCauseEntry` that say what to do."""
+    fleet = report.fleet
+    if fleet is None:
+        return {"remedy": requirement.advice_for(None).text}
+    advisor = Advisor(fleet.plan, report.family("addressing", Addressing((), ())), report.database)
+    advice = advisor.advise(cause, requirement)
+    first = advice[0]
+    if isinstance(first, NextCheck):
+        command = {"confirm": format_command(first.command, fleet, report.inventory)} if first.command else {}
+        return {"remedy": first.text, **command}
+    fixes = fixes_of(advice)
+    kinds = dict.fromkeys(fix.kind for fix in fixes)
+    source = f" Not tried on a real database; see {first.kind.source}" if first.kind.source else ""
+    return {
+        "remedy": first.text + source,
+        "fix": first.kind,
+        "changes": list(dict.fromkeys(fix.text for fix in fixes)),
+        "impact": " ".join(dict.fromkeys(map(advisor.impact, kinds))),
+        **_script_data(fixes, fleet, report.inventory),
+    }
+
+
+def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> dict[str, Any]:
+    """Return the script for all of some fixes, and its clusters. One for only some would leave the step half done."""
+    commands = [command for fix in fixes for command in fix.commands]
+    if not all(fix.commands for fix in fixes) or any(map(_has_credential, commands)):
+        return {}
+    regions = {region for command in commands for region in regions_of(command)}
+    identities = (identity for identity in fleet.identities if identity.region in regions)
+    clusters = [f"{item.region} ({item.server})" if item.server else item.region for item in identities]
+    return {"apply": fix_script(commands, fleet, inventory), "clusters": clusters}
+
+
+def _has_credential(command: Command) -> bool:
+    """A report must not print one, and the command would write the mask over it."""
+    return isinstance(command, Kubectl) and any(MASK in redact(text) for text in (*command.arguments, command.stdin))

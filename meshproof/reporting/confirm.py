@@ -1,4 +1,4 @@
-"""Fill in the commands that confirm a violation (docs/internals/catalogue.md), and those that correct it."""
+"""Fill in the commands that confirm a violation (docs/internals/catalogue.md), and those of its advice."""
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
@@ -6,16 +6,18 @@ from contextlib import suppress
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.underlay.nodes import CONTROL_PLANE
+from meshproof.model.advice import CiliumUpgrade, Command, Kubectl, MeshConnect, Precondition
 from meshproof.model.facts import Inventory, Node, Pod
 from meshproof.model.fleet import LAB_LABEL, Fleet
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Cni, Plan
-from meshproof.model.setup import Kubectl
 from meshproof.model.subjects import Location, Place
 from meshproof.model.verdict import Setting
 
 _AGENTS = {"calico": ("calico-node", "calico-node"), "cilium": ("cilium", "cilium-agent")}
 """By placeholder, the k8s-app label and the container of the CNI's agent."""
+
+_CONTEXT_FLAGS = {"kubectl": "--context", "helm": "--kube-context"}
 
 _END = "EOF"
 """Ends a here-document. No manifest has this line: YAML indents every further line of a value."""
@@ -25,7 +27,7 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
     """Return the first template whose placeholders are all known, filled in and shell-quoted; "" if there is none.
 
     There is one line for each cluster of `location`, or for every cluster if it names none. Of a path, only the source
-    counts, because it holds the routes and the sessions.
+    counts, because it holds the routes and the sessions. A cluster that does not respond gets none.
     """
     regions = [region.name for region in fleet.plan.regions]
     places = [each for each in location.places if each.region in regions]
@@ -33,7 +35,8 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
     peer = _node(targets[0], fleet.plan, inventory) if targets else None
     lines = []
     by_region = grouped((each.region, each) for each in places or map(Place, regions))
-    for place, *_ in by_region.values():
+    unreachable = {cluster.region for cluster in inventory.unreachable}
+    for place in (first for first, *_ in by_region.values() if first.region not in unreachable):
         node = _node(place, fleet.plan, inventory)
         values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, place.region, node, peer)}
         lines.append(_fill(templates, values))
@@ -48,13 +51,89 @@ def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -
     return " || ".join(shlex.join([*kubectl, "get", each, setting.name, "-o", "yaml"]) for each in setting.resources)
 
 
-def correction_script(commands: Iterable[Kubectl], fleet: Fleet, inventory: Inventory) -> str:
-    """Return the distinct commands as lines for a POSIX shell. A manifest is a here-document without expansion."""
-    lines = []
-    for each in dict.fromkeys(commands):
-        line = shlex.join([*_kubectl(fleet, inventory, each.region), *each.arguments])
-        lines.append(f"{line} <<'{_END}'\n{each.stdin}{_END}" if each.stdin else line)
-    return "\n".join(lines)
+def format_command(command: Kubectl, fleet: Fleet, inventory: Inventory) -> str:
+    """Return a command for a POSIX shell. A manifest is a here-document without expansion."""
+    scope = ["-n", command.namespace] if command.namespace else []
+    line = shlex.join([*_kubectl(fleet, inventory, command.region), *scope, *command.arguments])
+    return f"{line} <<'{_END}'\n{command.stdin}{_END}" if command.stdin else line
+
+
+def fix_script(commands: Iterable[Command], fleet: Fleet, inventory: Inventory) -> str:
+    """Return a subshell that performs the distinct commands, and stops at its first failure.
+
+    It first tests every precondition, and that each cluster is the one that the run verified. The script is "" without
+    commands, or if the identity of one of its clusters is unknown.
+    """
+    distinct = list(dict.fromkeys(commands))
+    uids = {identity.region: identity.uid for identity in fleet.identities}
+    regions = list(dict.fromkeys(region for command in distinct for region in regions_of(command)))
+    if not (regions and all(map(uids.get, regions))):
+        return ""
+    lines = ["(", "set -eu"]
+    for region in regions:
+        read_uid = Kubectl(region, ("get", "namespace", "kube-system", "-o", "jsonpath={.metadata.uid}"))
+        lines += _test_output(
+            format_command(read_uid, fleet, inventory), str(uids[region]), f"not the cluster {region}"
+        )
+    for command in sorted(distinct, key=lambda command: not isinstance(command, Precondition)):
+        lines += _script_lines(command, fleet, inventory)
+    return "\n".join([*lines, ")"])
+
+
+def regions_of(command: Command) -> list[str]:
+    """Return the regions whose clusters a command reads or changes."""
+    if isinstance(command, Precondition):
+        return [command.command.region]
+    if isinstance(command, MeshConnect):
+        return [command.region, command.remote]
+    if isinstance(command, CiliumUpgrade) and command.values_from:
+        return [command.region, command.values_from.region]
+    return [command.region]
+
+
+def _test_output(command: str, expected: str, error: str) -> list[str]:
+    """Return lines that also stop the script if the command fails, which a substitution in `test` would not."""
+    return [
+        f"found=$({command})",
+        f'test "$found" = {shlex.quote(expected)} || {{ echo {shlex.quote(error)} >&2; exit 1; }}',
+    ]
+
+
+def _script_lines(command: Command, fleet: Fleet, inventory: Inventory) -> list[str]:
+    if isinstance(command, Precondition):
+        error = f"{command.command.region} has changed since the run; run meshproof again"
+        return _test_output(format_command(command.command, fleet, inventory), command.output, error)
+    if isinstance(command, CiliumUpgrade):
+        return _upgrade_lines(command, fleet, inventory)
+    if isinstance(command, MeshConnect):
+        return [_connect_line(command, fleet, inventory)]
+    return [format_command(command, fleet, inventory)]
+
+
+def _upgrade_lines(upgrade: CiliumUpgrade, fleet: Fleet, inventory: Inventory) -> list[str]:
+    """Return the lines for Helm. Without `--version`, it would also upgrade Cilium to the newest release."""
+    helm = shlex.join([*_client("helm", fleet, inventory, upgrade.region), "-n", upgrade.namespace])
+    lines = [f"version=$({helm} get metadata cilium -o yaml | sed -n 's/^version: //p')"]
+    words = [f'{helm} upgrade cilium cilium/cilium --version "${{version:?}}" --reuse-values']
+    words += (f"--set {shlex.quote(value)}" for value in upgrade.values)
+    if upgrade.values_from:
+        lines.append(f"values=$({format_command(upgrade.values_from, fleet, inventory)})")
+        words = ['printf %s "$values" |', *words, "-f -"]
+    return [*lines, " ".join(words)]
+
+
+def _connect_line(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> str:
+    """Return the line for Cilium's CLI, which needs both clusters in one kubeconfig."""
+    local, remote = fleet.cluster(connect.region), fleet.cluster(connect.remote)
+    contexts = [local.context or connect.region, remote.context or connect.remote]
+    words = ["cilium"]
+    if lab := _lab_name(inventory):
+        words, contexts = ["meshproof", "lab", "exec", lab, "internet", "--", *words], [connect.region, connect.remote]
+    elif local.kubeconfig != remote.kubeconfig:
+        words = ["env", f"KUBECONFIG={local.kubeconfig}:{remote.kubeconfig}", *words]
+    words += ["clustermesh", "connect", "-n", connect.namespace, "--context", contexts[0]]
+    words += ["--destination-context", contexts[1], "--connection-mode", "unicast"]
+    return shlex.join([*words, "--destination-endpoint", ",".join(connect.endpoints)])
 
 
 def list_pods_command(place: Place, fleet: Fleet, inventory: Inventory) -> str:
@@ -96,16 +175,21 @@ def _shell(inventory: Inventory, node: Node) -> list[str]:
 
 
 def _kubectl(fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
+    return _client("kubectl", fleet, inventory, region)
+
+
+def _client(program: str, fleet: Fleet, inventory: Inventory, region: str) -> list[str]:
+    """Return the words that run kubectl or helm against a region's cluster."""
     servers = [node for node in inventory.registered_nodes if node.label(CONTROL_PLANE) is not None]
     server = next((node for node in servers if node.region == region), None)
-    if server and _lab_name(inventory):  # it has kubectl and an administrator's kubeconfig
-        return [*_shell(inventory, server), "kubectl"]
-    cluster, words = fleet.cluster(region), ["kubectl"]
+    if server and _lab_name(inventory):  # it has both, and an administrator's kubeconfig
+        return [*_shell(inventory, server), program]
+    cluster, words = fleet.cluster(region), [program]
     # Name the kubeconfig if the regions have their own: their contexts can have the same name.
     kubeconfigs = {each.kubeconfig for each in fleet.clusters}
     if cluster.kubeconfig and len(kubeconfigs) > 1:
         words = ["env", f"KUBECONFIG={cluster.kubeconfig}", *words]  # unlike --kubeconfig, it can be a list
-    return [*words, "--context", cluster.context] if cluster.context else words
+    return [*words, _CONTEXT_FLAGS[program], cluster.context] if cluster.context else words
 
 
 def _placeholders(

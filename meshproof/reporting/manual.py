@@ -3,13 +3,21 @@
 from meshproof.model.catalogue import Requirement
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY
 
+_UNPROVEN = (
+    "These have not been tried, and each fits only some causes. Confirm the cause first. Before you restart a pod or a "
+    "node, see in a new run whether the database tolerates one more loss."
+)
+
 
 def requirement_page(requirement: Requirement) -> str:
     """Return the requirement's page. It has no links or tables, so it is also readable in a terminal."""
     blocks = [f"# {requirement.id}", requirement.title, _summary(requirement)]
     method = requirement.method
     conditions = {"Met": method.met, "Violated": method.violated, "Inconclusive": method.inconclusive}
-    blocks += ["## Method", method.observation, _bullets(conditions), "## Remedy", requirement.remedy]
+    blocks += ["## Method", method.observation, _bullets(conditions)]
+    if requirement.next_check:
+        blocks += ["## Next check", requirement.next_check]
+    blocks += ["## Possible remedies", _UNPROVEN, requirement.remedy]
     if by_cni := {cni.capitalize(): text for cni, text in requirement.cni_remedy.items()}:
         blocks.append(_bullets(by_cni))
     return "\n\n".join([*blocks, "## Diagnosis", _diagnosis(requirement)]) + "\n"

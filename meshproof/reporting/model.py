@@ -13,6 +13,7 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, PlainSerialize
 from meshproof.analysis.diagnosis.contradictions import Contradiction
 from meshproof.analysis.drift.model import Drift
 from meshproof.analysis.trace import FieldChange, Loss
+from meshproof.model.advice import FixKind
 from meshproof.model.catalogue import Level, Method, Severity
 from meshproof.model.facts.trace import TracedFlow
 from meshproof.model.fleet import ClusterIdentity
@@ -174,7 +175,7 @@ class RequirementEntry(_Model):
     prerequisites: tuple[str, ...] = Field(default=(), description="If not tested, what to grant, in this order.")
     method: Method | None
     cause: str
-    remedy: str
+    remedy: str = Field(description="What enables its check, or the advice for a violation that follows from no other.")
     confirm: str = Field(default="", description="A read-only command that shows the violating state, if there is one.")
     inspect: str = Field(default="", description="If inconclusive, a command that lists the pods at the first gap.")
     repeat: str = Field(description="The command that verifies only this requirement; empty if no check ended.")
@@ -252,14 +253,35 @@ class RootCauseEntry(_Model):
     title: str
     observed: str
     where: tuple[str, ...]
-    remedy: str
+    remedy: str = Field(description="The first change if there is a `fix`, and otherwise the next check.")
     explains: tuple[str, ...]
     setting: Setting | None = None
     confirm: str = Field(default="", description="A read-only command that shows the setting or the violating state.")
     step: SetupStep | None = Field(default=None, description="The step of building the mesh that is missing or wrong.")
     confirmed_steps: tuple[SetupStep, ...] = Field(default=(), description="Earlier steps that the run has confirmed.")
     is_inferred: bool = Field(default=True, description="False if an object shows that step to be missing or wrong.")
-    apply: str = Field(default="", description="Shell commands that perform the remedy. meshproof never runs them.")
+    apply: str = Field(default="", description="A shell script that makes the `changes`. meshproof never runs it.")
+    fix: FixKind | None = Field(default=None, description="The kind of change; null unless the facts prove it.")
+    changes: tuple[str, ...] = Field(default=(), description="All changes of the fix.")
+    impact: str = Field(default="", description="What the fix interrupts.")
+    clusters: tuple[str, ...] = Field(default=(), description="Those that `apply` is for, with their API servers.")
+
+    @property
+    def advice_label(self) -> str:
+        """The words that tell a change from something to look at."""
+        return "fix" if self.fix else "next check"
+
+    @property
+    def caution(self) -> str:
+        """What to know before a fix is applied; "" for a next check."""
+        if not self.fix:
+            return ""
+        ownership = "If Helm, an operator or GitOps owns an object, make the change there, or it may be reverted."
+        if not self.apply:
+            return f"{self.impact} {ownership}"
+        clusters = format_list(self.clusters, limit=len(self.clusters))
+        scope = f"The script is for an administrator of {clusters}. It stops at another cluster, or a changed object."
+        return f"{self.impact} {ownership} {scope}"
 
     @property
     def step_text(self) -> str:
@@ -415,6 +437,8 @@ class Compliance(_Model):
     def traced(self, cause: RootCauseEntry) -> str:
         """Return where the first flow that a cause can explain was lost; "" if none was traced or it `is_known`."""
         if cause.is_known:  # which is more exact than a hop
+            return ""
+        if cause.step and cause.step.shares_identities:  # without the updates, packets are lost at any hop
             return ""
         explained = {cause.requirement, *cause.explains}
         traces = [each for each in self.traces if explained.intersection(each.requirements)]

@@ -86,7 +86,7 @@ def requirement_details(row: RequirementEntry) -> list[tuple[str, str]]:
         ("Likely cause", row.cause),
         ("Follows from", ", ".join(row.follows_from)),
         *(("Confirm", f"`{line}`") for line in row.confirm.splitlines()),
-        ("Remedy", row.remedy),
+        ("Advice", row.remedy),
         *(("Remark", remark) for remark in row.remarks),
         ("Method", row.method.observation if row.method else ""),
         ("Evidence", ", ".join(record.path for record in row.evidence)),

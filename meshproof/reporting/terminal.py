@@ -307,7 +307,7 @@ def _causes(compliance: Compliance) -> Iterator[_Field]:
         priority, colour, also = _Priority.NORMAL, "yellow", "Also advisory"
     for heading, cause in others[:1]:
         yield _Field(heading, [f"{cause.requirement}: {_what_is_wrong(cause)}"], 2, priority, colour)
-        yield _Field("  remedy", [_remedy(cause)], None, _Priority.LOW)
+        yield _advice(cause, _Priority.LOW)
     if rest := [cause.requirement for _, cause in others[1:]]:
         yield _Field("Other causes", [f"{format_list(rest)}; see the report"], 1, priority, colour)
     if violated:
@@ -336,10 +336,12 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     yield _Field(f"  {cause.text_label}", [cause.text], None)
     yield _Field("  step", [cause.step_text], 2, _Priority.HIGH)
     yield _Field("  traced", [compliance.traced(cause)], 3, _Priority.HIGH)
-    yield _Field("  remedy", [_remedy(cause)], None)
+    yield _advice(cause, _Priority.ALWAYS)
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
-        yield _Field("  confirm", cause.confirm.splitlines(), 0, _Priority.NORMAL)
+        commands = cause.confirm.splitlines()
+        is_needed = not cause.fix and len(commands) == 1 and len(commands[0]) < 2 * SCREEN_COLUMNS - _INDENT
+        yield _Field("  confirm", commands, 0, _Priority.ALWAYS if is_needed else _Priority.NORMAL)
     elif row.repeat:
         yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
     if effects := compliance.consequences(cause):
@@ -347,8 +349,16 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
         yield _Field("  explains", [text], 1, _Priority.LOW)
 
 
-def _remedy(cause: RootCauseEntry) -> str:
-    return f"{cause.remedy} The report has the commands for the whole step." if cause.apply else cause.remedy
+def _advice(cause: RootCauseEntry, priority: _Priority) -> _Field:
+    """Return a fix or a next check. The impact of a script is beside it in the report, unless it concerns members."""
+    sentences = [cause.remedy]
+    if others := cause.changes[1:]:
+        sentences.append(f"The report has {pluralize(len(others), 'more change')}.")
+    if cause.apply:
+        sentences.append("See the report for the script and its impact.")
+    if cause.fix and (cause.fix.interrupts_members or not cause.apply):
+        sentences.insert(1, cause.impact)
+    return _Field(f"  {cause.advice_label}", [" ".join(sentences)], None, priority)
 
 
 def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> Iterator[_Field]:
@@ -357,7 +367,7 @@ def _advisory(compliance: Compliance, heading: str, cause: RootCauseEntry) -> It
     if row.mark == "undecided":
         yield _Field("  gate", [row.gate], 2, _Priority.HIGH)
     yield _Field("  risk", [row.risk], None, _Priority.NORMAL)
-    yield _Field("  remedy", [cause.remedy], None, _Priority.NORMAL)
+    yield _advice(cause, _Priority.NORMAL)
 
 
 def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
@@ -374,14 +384,14 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
     if clusters := _unreachable_clusters(compliance):
         yield _Field("Unreachable", [f"{each.subject}: {each.observed}" for each in clusters], 3, colour="red")
-        yield _Field("  remedy", [clusters[0].remedy], 2)
+        yield _Field("  next check", [clusters[0].advice.text if clusters[0].advice else ""], 2)
         rows = [row for row in rows if not row.unobserved]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
     if reasons and _is_undecided(compliance):
         example = compliance.requirement(next(iter(reasons.values()))[0])
-        yield _Field("  remedy", [_investigation(compliance, example)], None, priority)
+        yield _Field("  next check", [_investigation(compliance, example)], None, priority)
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
@@ -389,10 +399,10 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
 
 
 def _unreachable_clusters(compliance: Compliance) -> list[Finding]:
-    """Return the gaps for API servers that the run gave up on. No other failed request has a remedy of its own."""
+    """Return the gaps for API servers that the run gave up on. No other failed request has advice of its own."""
     checks = (check for row in compliance.requirements if row.id == REQUIREMENT for check in row.tests)
     findings = dict.fromkeys(each for check in checks for each in check.findings)
-    return [each for each in findings if each.reason is GapReason.UNOBSERVED and each.remedy]
+    return [each for each in findings if each.reason is GapReason.UNOBSERVED and each.advice]
 
 
 def _investigation(compliance: Compliance, row: RequirementEntry) -> str:
@@ -474,7 +484,7 @@ def _group(ids: Sequence[str], reason: str) -> str:
 def format_verdict(
     requirement: str, verdict: Verdict, *, environment: str, evidence: Sequence[str], repeat: str
 ) -> str:
-    """Format the failure message of a check.
+    """Format the failure message of a check. It has no advice, since the violation can be a symptom of another.
 
     Args:
         requirement: the requirement id.
@@ -487,12 +497,8 @@ def format_verdict(
     lines += _labelled("expected", verdict.expected)
     lines += _labelled("observed", verdict.observed)
     lines += _findings(verdict.findings)
-    setting, remedy = None, verdict.remedy or ""
-    if verdict.findings:
-        setting = verdict.findings[0].setting
-        remedy = verdict.findings[0].remedy_or(remedy)
+    setting = verdict.findings[0].setting if verdict.findings else None
     lines += _labelled("cause" if setting else "likely", verdict.cause)
-    lines += _labelled("remedy", remedy)
     lines += _labelled("evidence", ", ".join(evidence))
     lines += _labelled("repeat", repeat)
     return escape_controls("\n".join(lines))

@@ -40,8 +40,7 @@ def watch_gate(
     waivers = tuple(waiver for waiver in fleet.plan.waivers if waiver.requirement in verdicts)
     checks = []
     for requirement, found in verdicts.items():
-        remedied = catalogue.get(requirement).with_remedy(found, fleet.plan.cni)
-        verdict, applied = decide_verdict(remedied, Context(catalogue.get(requirement), waivers, today))
+        verdict, applied = decide_verdict(found, Context(catalogue.get(requirement), waivers, today))
         result = CheckResult.of(f"suites/survival/watch.py::{requirement}", requirement, verdict)
         checks.append(replace(result, evidence=evidence, waivers=applied))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]

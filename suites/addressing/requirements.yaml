@@ -19,6 +19,7 @@ requirements:
       met: The VPC CIDRs of different regions are disjoint.
       violated: VPC CIDRs of two regions overlap.
       inconclusive: A region's VPC could not be read or was not found.
+    next_check: Compare the CIDRs of the two VPCs.
     remedy: >-
       Move one of the regions to a VPC whose CIDR overlaps no other. A peering cannot route between overlapping CIDRs.
     layer: addressing
@@ -39,6 +40,7 @@ requirements:
         `regions[].network`. Subnets outside the node and pod CIDRs produce a remark.
       violated: A node CIDR has no subnet, a subnet lies outside the VPC's CIDRs, or a planned VPC CIDR is missing.
       inconclusive: A region's VPC could not be read or was not found.
+    next_check: Compare `regions[].network` and `node_cidr` in the environment file with the VPC's subnets.
     remedy: >-
       Check `regions[].network` and `regions[].node_cidr` in the environment file. If the file is correct, correct the
       subnets.
@@ -60,6 +62,7 @@ requirements:
         Clusters may share a node subnet and, with `cni.kind: native` and `block_size: 32`, a pod subnet.
       violated: Two CIDRs of different kinds or clusters overlap, and no exception applies.
       inconclusive: A cluster's pools, blocks or configuration could not be read, or it has no enabled pool.
+    next_check: Check which of the two CIDRs is planned, and what uses the other.
     remedy: Disable a pool that is not planned for its cluster, or migrate to CIDRs that do not overlap.
     layer: addressing
     causes: [underlay-outage, NET-ROUTE-013, pod-traffic-loss]
@@ -76,6 +79,7 @@ requirements:
       met: Every block and pod IP lies in `regions[].pod_cidr` of its cluster.
       violated: A block or pod IP lies wholly or partly outside that CIDR.
       inconclusive: A cluster's inventory, pools or blocks could not be read, or it has no pod or no block.
+    next_check: Compare `regions[].pod_cidr` in the environment file with the pool that these addresses came from.
     remedy: >-
       Check `regions[].pod_cidr` in the environment file. If the file is correct, disable the IP pool that the addresses
       came from, then recreate the affected pods.
@@ -94,11 +98,12 @@ requirements:
         `regions[].dns_address`. If there is no such Service, another one in `dns.namespace` has that address.
       violated: A ClusterIP lies outside the service CIDR, or kube-dns is missing or has another address.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no Service with a ClusterIP.
+    next_check: Compare `regions[].service_cidr` and `dns_address` in the environment file with the cluster's Services.
     remedy: >-
       Check `regions[].service_cidr` and `dns_address` in the environment file. If the file is correct, check the API
       server's `--service-cluster-ip-range` and the ClusterIP of kube-dns.
     layer: addressing
-    causes: [dns-failure, NET-ROUTE-011, NET-ROUTE-013, NET-ROUTE-016, NET-POD-008]
+    causes: [dns-failure, NET-ROUTE-011, NET-ROUTE-013, NET-ROUTE-016, NET-POD-008, NET-POL-009]
 
   NET-ADDR-008:
     title: Every node's InternalIP lies in the node subnet of its region.
@@ -110,6 +115,8 @@ requirements:
       met: Every InternalIP lies in `regions[].node_cidr` of its region.
       violated: A node has no InternalIP, one outside that CIDR, or the same as a node of another cluster.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no nodes.
+    next_check: >-
+      Compare `regions[].node_cidr` in the environment file with the node's subnet and its kubelet's `--node-ip`.
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, check the node's subnet and the
       kubelet's `--node-ip`.
@@ -129,6 +136,7 @@ requirements:
       met: The blocks of different nodes are disjoint, within and across clusters.
       violated: Two nodes own the same block or overlapping blocks.
       inconclusive: A cluster's pools or blocks could not be read, or it has no block.
+    next_check: Find out which of the nodes has pods in the block.
     remedy: Find out which node has pods in the block, and release the claim of the other.
     layer: addressing
     causes: [route-loss, NET-ROUTE-013, pod-traffic-loss]
@@ -144,6 +152,7 @@ requirements:
       met: All node names are distinct.
       violated: Two clusters have a node of the same name.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no nodes.
+    next_check: Check how these nodes get their names.
     remedy: Drain one of the nodes, and register it again under a unique name.
     layer: addressing
     causes: [underlay-outage]
@@ -171,6 +180,7 @@ requirements:
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
         database pod.
+    next_check: Compare `regions[].node_count` in the environment file with the cluster's nodes.
     remedy: >-
       Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes.
     layer: addressing

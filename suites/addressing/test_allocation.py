@@ -7,6 +7,7 @@ from ipaddress import IPv4Network
 from itertools import combinations
 
 from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
+from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -39,16 +40,14 @@ from meshproof.suites import skips
 DNS_SERVICE = ("kube-system", "kube-dns")
 """(namespace, name) of the cluster DNS Service."""
 
-NODE_REMEDIES = {
-    State.NODE_NOT_READY: "Check the node's machine, kubelet and container runtime. Restart or replace the node.",
-    State.KUBELET_SILENT: "The node is still Ready, but its kubelet does not act. Restart the kubelet or the machine.",
+NODE_CHECKS = {
+    State.NODE_NOT_READY: "Check the node's machine and network, then its kubelet and container runtime.",
+    State.KUBELET_SILENT: "Check the node's machine and network, then its kubelet and container runtime.",
     State.NO_SANDBOX: "No new pod gets a network there. Check the node's CNI agent, CNI plugin and free pod addresses.",
     State.IMAGE_NOT_PULLED: "Other nodes have `probes.image`. Check this node's access to the registry, and its disk.",
-    State.REJECTED: "Free the resource that the kubelet names on this node.",
+    State.REJECTED: "Check the resource that the kubelet names on this node.",
 }
-"""By the state of the node or of its probe pod."""
-
-RUNTIME_REMEDY = "Other nodes start the same pod. Read the logs of this node's kubelet and container runtime."
+RUNTIME_CHECK = "Other nodes start the same pod. Read the logs of this node's kubelet and container runtime."
 
 OVERLAP_EFFECTS = {
     "pod CIDR": "both clusters can allocate the same pod IP",
@@ -83,7 +82,7 @@ def test_vpc_cidrs_do_not_overlap(plan: Plan, networks: CloudNetworks) -> Verdic
                 "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
                 cause="VPC peering cannot route between overlapping CIDRs",
-                remedy=f"Move {other} from {nested} to a VPC outside {cidr}.",
+                advice=NextCheck(f"Check which of {region} and {other} can move to another VPC."),
                 correction=DISTINCT_CIDRS,
             )
             for (cidr, region), (nested, other) in find_overlaps(cidrs)
@@ -202,7 +201,7 @@ def _check_overlaps(plan: Plan, cidrs: list[_CidrUse], pools: Mapping[_CidrUse, 
                 "disjoint CIDRs",
                 f"{pools.get(outer, cidr)} and {pools.get(inner, nested)} overlap",
                 cause=OVERLAP_EFFECTS.get(kind) if kind == other_kind else None,
-                remedy=_separate(plan, outer, inner, pools),
+                advice=NextCheck(_separate(plan, outer, inner, pools)),
                 correction=DISTINCT_CIDRS,
             )
         )
@@ -226,16 +225,16 @@ def _may_overlap(plan: Plan, outer: _CidrUse, inner: _CidrUse) -> bool:
 
 
 def _separate(plan: Plan, outer: _CidrUse, inner: _CidrUse, pools: Mapping[_CidrUse, str]) -> str:
-    """Return the remedy for an overlap. Of a planned and an unplanned CIDR, the unplanned one has to change."""
+    """Return the next check for an overlap. Of a planned and an unplanned CIDR, the unplanned one has to change."""
     kept, changed = (outer, inner) if _is_planned(plan, outer) else (inner, outer)
     cidr, (region, kind) = changed
     avoided = "{}, the {} of {}".format(kept[0], *reversed(kept[1]))
     if changed in pools and not _is_planned(plan, changed):
-        remedy = f"In {region}, stop allocating from {pools[changed]}, or move that pool out of {avoided}."
+        check = f"In {region}, check which pods have addresses of {pools[changed]}, which overlaps {avoided}."
         if any(_is_planned(plan, use) for use in pools if use[1][0] == region):
-            return remedy
-        return f"Check `regions[].pod_cidr` in the environment file, since {region} has no pool in it. {remedy}"
-    return f"In {region}, replace the {kind} {cidr} with one outside {avoided}."
+            return check
+        return f"Check `regions[].pod_cidr` in the environment file, since {region} has no pool in it. {check}"
+    return f"In {region}, check what uses the {kind} {cidr}, which overlaps {avoided}."
 
 
 def _is_planned(plan: Plan, use: _CidrUse) -> bool:
@@ -255,8 +254,8 @@ def _load_balancer_overlaps(addressing: Addressing, cidrs: list[_CidrUse]) -> It
             if kind == "pod CIDR" and region != pool.region and cidr.overlaps(pool.cidr):
                 subject = pool_name + f" and the {kind} of " + RegionRef(region)
                 observed = f"{pool.cidr} and {cidr} overlap"
-                remedy = f"In {pool.region}, move the pool {pool.name} out of {cidr}, the {kind} of {region}."
-                yield Finding(subject, "disjoint CIDRs", observed, remedy=remedy, correction=DISTINCT_CIDRS)
+                advice = NextCheck(f"In {pool.region}, check which Services have addresses of the pool {pool.name}.")
+                yield Finding(subject, "disjoint CIDRs", observed, advice=advice, correction=DISTINCT_CIDRS)
 
 
 @requirement("NET-ADDR-006")
@@ -346,12 +345,18 @@ def _wrong_dns_address(plan: Plan, region: RegionPlan, services: list[Service]) 
     # RKE2, OpenShift and the CoreDNS chart give the Service other names.
     candidates = dns or [service.cluster_ip for service in services if service.namespace == plan.dns.namespace]
     if services and region.dns_address not in candidates:
-        yield Finding(
+        finding = Finding(
             f"service {'/'.join(DNS_SERVICE)} in " + RegionRef(region.name),
             f"the planned ClusterIP {region.dns_address}",
             str(dns[0]) if dns else "Service not found",
             cause="DNS servers of the other clusters forward to the planned address",
         )
+        if dns or (plan.dns.namespace, plan.dns.deployment) != (DNS_SERVICE[0], "coredns"):
+            yield finding
+        else:
+            text = f"Create the Service {'/'.join(DNS_SERVICE)} in {region.name} again, at {region.dns_address}."
+            cause = "the cluster's pods, and the DNS servers of the other clusters, send their queries to it"
+            yield replace(finding, cause=cause, layer=Layer.AVAILABILITY, advice=Fix(FixKind.MISSING_SERVICE, text))
 
 
 @requirement("NET-ADDR-008")
@@ -387,9 +392,9 @@ def _addresses_in_several_clusters(nodes: Iterable[Node]) -> list[Finding]:
         if len({node.region for node in holders}) > 1:
             subject = "nodes " + format_list(NodeRef(node.region, node.name) for node in holders)
             cause = "the clusters are in separate networks with the same CIDR"
-            remedy = f"Move the nodes of {holders[-1].region} to a subnet that does not contain {address}."
+            advice = NextCheck(f"Compare the subnets of the nodes that have {address}.")
             finding = Finding(subject, "distinct InternalIPs", f"each has {address}", cause=cause)
-            findings.append(replace(finding, remedy=remedy, correction=DISTINCT_CIDRS))
+            findings.append(replace(finding, advice=advice, correction=DISTINCT_CIDRS))
     return findings
 
 
@@ -544,7 +549,7 @@ def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
         state=problem.state if consequence and affects_other_pods else None,
         effects=None if consequence and affects_other_pods else (),
         advisory=not consequence,
-        remedy=NODE_REMEDIES.get(problem.state, RUNTIME_REMEDY),
+        advice=NextCheck(NODE_CHECKS.get(problem.state, RUNTIME_CHECK)),
     )
 
 

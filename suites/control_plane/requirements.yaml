@@ -27,6 +27,7 @@ requirements:
         clustermesh-apiserver crashes during the run; a crash in the hour before is a remark. An agent that is down
         fails the gate even while pods reach each other.
       inconclusive: A cluster, node or agent could not be read, or a component reports no status.
+    next_check: Read the events and the log of that component.
     remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.
     layer: control
     symptom_of: [session-loss]
@@ -48,6 +49,8 @@ requirements:
       met: For every ordered pair of clusters, at least one connection exists, all are up, and new ones succeed.
       violated: A connection is down, a new one fails twice, or a cluster has none to a planned cluster.
       inconclusive: A status could not be read, or Typha's log no longer mentions a connection.
+    next_check: >-
+      Read which step of the connection fails: the name, TCP or TLS.
     remedy: >-
       Verify that the remote datastore is running, its port is reachable (MESH-CP-012) and its certificate is trusted
       (MESH-CP-006), and that the cluster is configured under its planned name (MESH-CP-008).
@@ -68,6 +71,7 @@ requirements:
       met: Every datastore has entries of its own cluster and of no other.
       violated: A datastore has entries of another cluster, or none of its own.
       inconclusive: A datastore could not be read or returned no entries at all.
+    next_check: Check whether two clusters share one datastore, or have the same name or id.
     remedy: Give each cluster its own datastore, then delete the foreign entries.
     cni_remedy:
       calico: Entries are attributed by `regions[].node_cidr` in the environment file.
@@ -90,6 +94,7 @@ requirements:
       met: For every ordered pair of clusters, reading is allowed and writing is denied.
       violated: A read is denied or a write is allowed.
       inconclusive: An attempt was not made, or failed for a reason other than a denial.
+    next_check: Check which credentials the remote clusters were given, and their role.
     remedy: Replace any administrator credentials that were given to remote clusters.
     cni_remedy:
       calico: Bind the federation ServiceAccount to a read-only role.
@@ -111,6 +116,7 @@ requirements:
       met: No attempt is accepted, and each kind is rejected from at least one region whose control passed.
       violated: An unauthorized client is accepted.
       inconclusive: A probe failed to run, or one kind of attempt has no rejection with a passing control.
+    next_check: Check the datastore's client authentication, and what anonymous users may do.
     remedy: Require client authentication at the datastore.
     cni_remedy:
       calico: >-
@@ -139,6 +145,7 @@ requirements:
         A certificate is outside its validity period, is overdue for renewal as in SEC-TLS-012, lacks the SAN or is from
         an untrusted CA.
       inconclusive: No certificate was received, or the trusted CAs could not be read.
+    next_check: Compare the certificate's issuer and SANs with the CAs and the host name that the remote cluster has.
     remedy: >-
       Reissue the server certificate from a CA that the remote clusters trust, with the configured host name as a SAN.
     cni_remedy:
@@ -166,6 +173,7 @@ requirements:
         clusters.
       violated: A planned cluster is missing or lacks one of these, or an unplanned cluster is configured.
       inconclusive: A cluster's configurations could not be read, or Typha's log does not mention the connection.
+    next_check: Compare `regions[].cluster_name` in the environment file with that cluster's list of remote clusters.
     remedy: >-
       Check `regions[].cluster_name` in the environment file. If the file is correct, correct the list of remote
       clusters and restore missing credentials.
@@ -189,6 +197,7 @@ requirements:
       met: The pods stay reachable and, with Cilium, the remaining clusters stay connected.
       violated: A pod becomes unreachable, or an agent loses its connection to a remaining cluster.
       inconclusive: The baseline before the outage failed, the Deployment could not be scaled, or samples are missing.
+    next_check: Find out what withdraws routes or policy state when a remote control plane disconnects.
     remedy: >-
       Find what removes routes or policy state when a remote control plane disconnects. Nodes must keep
       their last known state during the outage.
@@ -210,6 +219,7 @@ requirements:
       inconclusive: >-
         The baseline failed, the Deployment could not be scaled, samples are missing, or three new pods in a row
         received an IP that was still in a remote ipcache.
+    next_check: Read the logs of the recovered control plane and of the remote agents, for a failed reconnection.
     remedy: >-
       Check the logs of the recovered control plane and the remote agents for failed reconnection or resynchronization.
       If they only took long, consider `budgets.convergence` in the environment file.
@@ -230,6 +240,7 @@ requirements:
       met: All connections succeed.
       violated: A connection is refused, prohibited or times out.
       inconclusive: A node has no host-network probe pod, a datastore has no known address, or a probe failed to run.
+    next_check: Check that the datastore runs at that address and port, and then that the firewalls allow it.
     remedy: >-
       Allow the datastore's port from the remote node CIDRs in security groups and host firewalls. If connections are
       refused, verify that the datastore is running and that the configured port is current.
@@ -254,6 +265,8 @@ requirements:
       violated: A node's settings differ from the most common ones, or the version skew is larger.
       inconclusive: >-
         A node's settings or a cluster's versions are unknown, or differing image tags are not version numbers.
+    next_check: >-
+      Compare the routing mode and tunnel settings of the clusters, and check whether an upgrade is unfinished.
     remedy: >-
       Configure the same routing mode and tunnel settings in all clusters and restart the agents. Complete any partial
       upgrade.
@@ -283,6 +296,7 @@ requirements:
       inconclusive: >-
         A node could not be queried or reports no sessions, the BGP configuration could not be read, or a health probe
         is pending or outdated.
+    next_check: Check the CNI agent on the peer node, then the path to it.
     remedy: Check the CNI agent on the peer node, then the path to it.
     cni_remedy:
       calico: >-
@@ -310,6 +324,7 @@ requirements:
         `--disable-network-policy`.
       violated: A node has an interface, pod or annotation of another plugin, or a k3s server lacks one of the flags.
       inconclusive: The nodes, the pods or a node's interfaces could not be read.
+    next_check: Check `cni.kind` in the environment file, then `/etc/cni/net.d` on that node.
     remedy: >-
       Check `cni.kind` in the environment file. If the file is correct, remove the other plugin, its interfaces and its
       files in `/etc/cni/net.d`, then restart the pods on the affected nodes.
@@ -339,6 +354,7 @@ requirements:
       inconclusive: >-
         Services or backends could not be read, the test Service could not be created, or no remote cluster is connected
         and reachable.
+    next_check: Check that the Service has the same name, namespace and annotations in every cluster.
     remedy: Create and share the Service under the same name and namespace in every cluster.
     cni_remedy:
       calico: Remove the federation annotation from Services in database namespaces.
@@ -362,6 +378,7 @@ requirements:
       met: Every server is a voter, and more voters are Ready than quorum requires.
       violated: A cluster has no server, a server is not a voter, or the loss of one more member would leave no quorum.
       inconclusive: The nodes could not be read, or a server has no conditions.
+    next_check: Compare `embedded_etcd` in the environment file with the cluster's servers.
     remedy: >-
       Check `embedded_etcd` in the environment file. If the file is correct, run at least three servers per cluster,
       join them to the first with `--server`, and repair those that are not Ready.

@@ -10,6 +10,7 @@ from datetime import timedelta
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.certificate_renewal import min_leaf_validity
 from meshproof.analysis.cni_state import ETCD_ROLE
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import (
     AccessKind,
     AccessTrial,
@@ -39,7 +40,7 @@ _UNTRUSTED = {
     CredentialKind.PLAINTEXT: "without TLS",
 }
 
-_RENEW_KVSTORE = "Renew the certificate in that cluster's Secret clustermesh-apiserver-server-cert."
+_CHECK_RENEWAL = NextCheck("Check the clocks, and what is to renew this certificate: Helm, a CronJob or cert-manager.")
 
 _NO_EMBEDDED_ETCD = skips.not_applicable_if(
     lambda plan: not plan.has_embedded_etcd, "the design has no k3s with embedded etcd (embedded_etcd)"
@@ -254,7 +255,7 @@ def _invalid_dates(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> 
                 problem,
                 cause="it was not renewed, or a clock is wrong; open connections hide that until a client reconnects",
                 effects=None if certificate.out_of_date else (),
-                remedy=_RENEW_KVSTORE if plan.cni is Cni.CILIUM_CLUSTERMESH else "Renew the API server's certificate.",
+                advice=_CHECK_RENEWAL if plan.cni is Cni.CILIUM_CLUSTERMESH else None,
             )
 
 

@@ -8,14 +8,15 @@ from ipaddress import IPv4Address
 from itertools import product
 
 from meshproof import Finding, NodeRef, PathRef, Plan, RegionRef, Subject, Verdict, conclude, gap_findings, requirement
-from meshproof.analysis.availability import down_by_phase, down_finding
-from meshproof.analysis.cni_state import cilium_kubectl, describe_health_age, unread_interfaces
+from meshproof.analysis.availability import down_by_phase, down_finding, restore_replicas
+from meshproof.analysis.cni_state import describe_health_age, unread_interfaces
 from meshproof.analysis.crashes import check_crashes
 from meshproof.analysis.routing.bgp import describe_state, down_cause, identity_gaps, is_local, peer_covers
 from meshproof.analysis.routing.expected import planned_nodes
-from meshproof.analysis.routing.mesh_updates import KVSTORE
+from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
+from meshproof.model.advice import Advice
 from meshproof.model.availability import Down, State
 from meshproof.model.facts import (
     BgpSession,
@@ -88,7 +89,9 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
     planned = {region.name for region in plan.regions}
     installed = _discount_absent_nodes([item for item in components.components if item.region in planned], inventory)
     observed_regions = {item.region for item in installed}
-    violations = list(_health_findings(installed, _down_on_live_nodes(components, inventory)))
+    violations = list(
+        _health_findings(installed, _down_on_live_nodes(components, inventory), MeshFixes(plan, inventory))
+    )
     violations += _missing_components(installed, observed_regions, {gap.region for gap in components.gaps})
     return conclude(
         expected="the CNI components are healthy in every cluster",
@@ -175,7 +178,7 @@ def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Do
     return [down_by_phase(pod, dict(pod.labels).get("k8s-app", "")) for pod in inventory.pods if not pod.ready]
 
 
-def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> Iterator[Finding]:
+def _health_findings(components: Sequence[Component], down: Sequence[Down], fixes: MeshFixes) -> Iterator[Finding]:
     """Yield the problems of workloads and agents, and then those that the operator reports about them."""
     forwarding = _regions_with_healthy_calico(components)
     for item in sorted(components, key=lambda item: item.name.startswith("tigerastatus/")):
@@ -183,7 +186,7 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down]) -> I
         if problem is None:
             continue
         if item.name == KVSTORE and item.is_missing:
-            problem = _without_api_server(problem, components)
+            problem = _without_api_server(problem, fixes.install_api_server(item.region))
         for finding in _down_replicas(item, down) or [problem]:
             if item.region in forwarding and finding.layer is not Layer.SESSION:
                 # Calico's other components program no route, and need the pod network themselves.
@@ -204,13 +207,12 @@ def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
     return [_down_component(item, each) for each in down if (each.region, each.workload) == (item.region, item.name)]
 
 
-def _without_api_server(finding: Finding, components: Sequence[Component]) -> Finding:
-    regions = format_list((each.region for each in components if each.name == KVSTORE and each.is_missing), limit=8)
+def _without_api_server(finding: Finding, advice: Advice) -> Finding:
     return replace(
         finding,
         observed="not installed",
         cause="Cluster Mesh is not enabled there, so no other cluster can read its nodes and identities",
-        remedy=f"In {regions}, run `cilium clustermesh enable`, or set the Helm value `clustermesh.useAPIServer=true`.",
+        advice=advice,
         correction=Correction(SetupStep.MESH_API_SERVER),
     )
 
@@ -367,9 +369,10 @@ def _health_problem(item: Component) -> Finding | None:
     message = f" ({item.message})" if item.message else ""
     if item.desired == 0 and not item.node:
         observed, cause = f"0 replicas desired{message}", "it is scaled to zero or selects no node"
-        kind = "DaemonSet" if item.name in NEWEST_RELEASES else "Deployment"
         finding = Finding(_subject(item), "at least 1 replica", observed, cause=cause, layer=Layer.AVAILABILITY)
-        return replace(finding, remedy=f"Restore the {kind} {item.name} in {item.region}.")
+        if item.name in NEWEST_RELEASES or item.is_missing:  # a DaemonSet has no replicas
+            return finding
+        return replace(finding, advice=restore_replicas(item.region, "Deployment", item.name))
     if item.desired is not None and (item.ready or 0) < item.desired:
         expected, cause = f"{item.desired} replicas ready", "its pods are missing or not Ready"
         observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"
@@ -544,7 +547,6 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
             *missing_node_gaps(nodes, results, "the agent's view of node health", federation.gaps),
             *probes.gaps,
         ],
-        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-health status --verbose",
         warnings=[
             f"{cluster}: only the nodes' own addresses count, because CiliumClusterwideNetworkPolicy {policy} denies "
             "the probes of health endpoints; allow the entity remote-node to reach reserved:health"

@@ -29,6 +29,8 @@ requirements:
         A configuration, a namespace, an import or a `rewrite` rule could not be evaluated, two regions have the same
         zone, a resolver outside the cluster resolves the zone, or `rewrite` or a plugin such as `grpc` takes the place
         of `forward`.
+    next_check: >-
+      Compare the forwarded zones with `database.namespaces` and `regions[].cluster_domain` in the environment file.
     remedy: >-
       Forward the zone of each other region, with a server block in the Corefile (with kube-dns, an entry in
       `stubDomains`), and remove the forwards of other zones. NodeLocal DNSCache needs a server block for each
@@ -55,6 +57,7 @@ requirements:
       violated: A cluster forwards its own zone without consulting the kubernetes plugin, or forwards form a loop.
       inconclusive: >-
         A configuration or an imported file could not be read, or a DNS load balancer's hostname did not resolve.
+    next_check: Compare that `forward` with the owner of its zone, by `database.namespaces` in the environment file.
     remedy: >-
       Remove the forward for the cluster's own zone, and forward each remote zone directly to the cluster that owns it.
       If the cluster domain is an alias, list it in the kubernetes plugin or `rewrite` it. If the zone is not the
@@ -77,6 +80,9 @@ requirements:
         error or loop since their last start or reload. Non-fatal problems produce remarks.
       violated: The Corefile has a fatal error, a cluster has no DNS pod, or a pod is not Ready or logs such an error.
       inconclusive: A configuration, an imported file or a log could not be read.
+    next_check: >-
+      Read that line, and the log of a DNS pod. Running servers keep their previous configuration, but new ones cannot
+      start.
     remedy: >-
       Correct the reported line before restarting CoreDNS: running servers keep their previous configuration, but new
       ones cannot start. Inspect the pods with `kubectl -n kube-system logs -l k8s-app=kube-dns`.
@@ -103,6 +109,7 @@ requirements:
         A configuration could not be read, the remote DNS addresses are unknown, an upstream is not an IPv4 address or
         was not queried, or no remote zone is forwarded. Also if the zone resolves although no upstream belongs to a
         cluster, as with a VPC resolver or a load balancer without a Service.
+    next_check: Check that the upstream's DNS pods run, then the routes and firewall rules for its address and port.
     remedy: >-
       Compare the Corefile with `kubectl -n kube-system get services` and `kubectl get nodes -o wide` in the remote
       cluster. If the upstreams are current, check the routes and firewall rules for their port.
@@ -132,11 +139,13 @@ requirements:
       inconclusive: >-
         Pods or Services could not be listed, a command in a database pod or a probe failed, or a region was not
         queried.
+    next_check: >-
+      Query that name in its own cluster. If it resolves there, check the zone's `forward`; otherwise, the Service.
     remedy: >-
       If a name fails only in other clusters, check the zone's `forward` and `cache` there. If it fails in its own,
-      check the Services' selectors and the pod's `hostname` and `subdomain` (a StatefulSet's `serviceName`). Delete or
-      relabel a pod that owns an extra address. To suppress AAAA records, answer with an empty NOERROR. If a name should
-      not exist, correct `database.service`, `public_service` or `replicas` in the environment file.
+      check the Services' selectors and the pod's `hostname` and `subdomain` (a StatefulSet's `serviceName`). An extra
+      address is that of another pod with the same labels. To suppress AAAA records, answer with an empty NOERROR. If a
+      name should not exist, correct `database.service`, `public_service` or `replicas` in the environment file.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -158,6 +167,7 @@ requirements:
         A pod has another FQDN, or a name is not found, resolves to another address, or twice exceeds CockroachDB's dial
         timeout of 4 s. Or its spec lacks the search list for short names.
       inconclusive: Pods could not be listed, or a command could not run, for example because the image lacks `getent`.
+    next_check: Compare the pod's `subdomain`, `dnsPolicy` and `dnsConfig` with the names in its join list.
     remedy: >-
       For a wrong FQDN, set the StatefulSet's `serviceName` or the pod's `subdomain` to the headless Service that
       `database.service` names. Otherwise check that the pods' `dnsPolicy` and `dnsConfig` keep `svc.cluster.local` in
@@ -181,6 +191,8 @@ requirements:
         a remark; NET-DNS-006 measures whether the names resolve.
       violated: The Service is missing or lacks that setting, or such a name returns NXDOMAIN.
       inconclusive: A cluster's Services could not be listed.
+    next_check: >-
+      Check that the Service of `database.service` exists, and has `publishNotReadyAddresses: true`.
     remedy: >-
       Make the Service that `database.service` names headless, and set `publishNotReadyAddresses: true`. Database pods
       must resolve their peers to become Ready.
@@ -202,6 +214,9 @@ requirements:
         A query returns another code, or twice times out or exceeds the budget while the control does not; or a DNS pod
         fails as in NET-DNS-012.
       inconclusive: A probe or the control failed, or a zone was not queried.
+    next_check: >-
+      Look for an unreachable upstream in the zone's `forward`, and for a wildcard or `fallthrough` in the remote
+      cluster.
     remedy: >-
       Remove unreachable upstreams from the zone's `forward`, and check for wildcard records or an unrestricted
       `fallthrough` in the remote cluster.
@@ -224,6 +239,7 @@ requirements:
         pod that keeps its IP produces a remark.
       violated: Either time exceeds the budget.
       inconclusive: A configuration could not be read, the name did not resolve before the deletion, or polling failed.
+    next_check: Compare `cache` in the forwarding server blocks, and `ttl` in the kubernetes plugin, with the budget.
     remedy: >-
       Lower `cache` in the forwarding server blocks, for example to `cache 10`, and `ttl` in the kubernetes plugin.
       Lower `denial` too, and remove `keepttl` and `serve_stale`.
@@ -249,6 +265,7 @@ requirements:
         pod have failures, together significantly more than twice `budgets.loss`, while other queries succeed; or a DNS
         pod resolves the local name, but not the new one after `budgets.convergence`.
       inconclusive: A probe or its control failed, the Service could not be created, or a node sent no query.
+    next_check: Check `kubernetes` and `forward` in the root server block, and the egress of the DNS pods.
     remedy: >-
       Check `kubernetes` and `forward` in the root server block, and egress from the DNS pods. If pods resolve the name,
       correct `dns.external_name`, `regions[].dns_address` or `service_cidr` in the environment file.
@@ -268,6 +285,7 @@ requirements:
       met: Every query returns NOERROR or NXDOMAIN.
       violated: A query gets no response or another code.
       inconclusive: A probe failed, or a region made no TCP query for a remote zone.
+    next_check: Check that the Service which exposes DNS has a TCP port, and that the firewalls allow it.
     remedy: Add a TCP port to the Service that exposes DNS to other clusters, and allow it in the firewall rules.
     layer: dns
     affects_service: false
@@ -290,6 +308,7 @@ requirements:
       inconclusive: >-
         A configuration, the DNS pods or their addresses could not be read, the zone did not resolve before the
         deletion, or polling failed.
+    next_check: Check on which nodes the DNS pods run, and how many upstreams each `forward` has.
     remedy: >-
       List at least two nodes or a load balancer in `forward`. Run at least two CoreDNS replicas on different nodes; k3s
       deploys one by default.
@@ -309,6 +328,7 @@ requirements:
       violated: Resolution fails or exceeds the budget during the outage.
       inconclusive: >-
         A DNS pod belongs to another workload, the names did not resolve before the outage, or polling failed.
+    next_check: Look for a remote cluster among the upstreams of the root server block.
     remedy: >-
       Forward only a region's own zone to its cluster. Remove remote clusters from the upstreams of the root server
       block.
@@ -332,6 +352,8 @@ requirements:
         within `budgets.dns_change`.
       violated: A controller overwrites the ConfigMap, or recovery exceeds the budget.
       inconclusive: A configuration could not be read, the zones did not resolve before the restart, or polling failed.
+    next_check: >-
+      Check which controller owns that ConfigMap. On k3s and AKS, only `coredns-custom` keeps a user's server blocks.
     remedy: >-
       On k3s and AKS, move the server blocks to ConfigMap `kube-system/coredns-custom`, under a key that ends in
       `.server`. If restarted pods fail, correct the stored Corefile (NET-DNS-004).
@@ -352,6 +374,7 @@ requirements:
         the node is reachable. For a load balancer, the control is a query from another cluster.
       violated: A query gets a DNS response with any code.
       inconclusive: A probe failed, no public address is known, or an unresponsive address has no positive control.
+    next_check: Check the security group rules for the DNS ports, and whether the load balancer is internal.
     remedy: >-
       Restrict the security group rules for the DNS ports to the node subnets. Use internal load balancers.
     layer: dns

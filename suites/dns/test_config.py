@@ -20,7 +20,7 @@ from meshproof.analysis.dns.coredns import (
     unmodeled_source,
     zone_forwards,
 )
-from meshproof.analysis.dns.corrections import forwarding_correction, forwarding_remedy, node_port_rule
+from meshproof.analysis.dns.corrections import check_node_port, forwarding_advice
 from meshproof.analysis.dns.forwarding import (
     RemoteForward,
     all_corefiles,
@@ -45,6 +45,8 @@ from meshproof.analysis.dns.zones import (
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.analysis.reachability.localization import check_samples
+from meshproof.model.advice import Kubectl, NextCheck
+from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Dns,
     DnsFrontend,
@@ -85,7 +87,7 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     for region, other in plan.ordered_pairs():
         if region.name in corefiles and not remote_forward(plan, dns, region.name, other.name):
             missing = _explain_missing_forward(plan, dns, region.name, other.name)
-            found.violations += (_with_correction(plan, dns, region.name, other.name, x) for x in missing.violations)
+            found.violations += (_with_correction(plan, dns, region.name, finding) for finding in missing.violations)
             found.gaps += missing.gaps
     for client, rule in _cluster_zone_forwards(plan, dns):
         found.add(_check_forward_is_planned(plan, dns, client, rule))
@@ -100,10 +102,10 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-def _with_correction(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
+def _with_correction(plan: Plan, dns: Dns, client: str, finding: Finding) -> Finding:
     owners = [each.name for each in plan.others(client) if _is_forwarded_wrongly(plan, dns, client, each.name)]
-    correction = forwarding_correction(plan, dns, client, owners)
-    return replace(finding, remedy=forwarding_remedy(plan, dns, client, owner), correction=correction)
+    advice = forwarding_advice(plan, dns, client, owners)
+    return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING))
 
 
 def _is_forwarded_wrongly(plan: Plan, dns: Dns, client: str, owner: str) -> bool:
@@ -116,7 +118,16 @@ def _is_forwarded_wrongly(plan: Plan, dns: Dns, client: str, owner: str) -> bool
     # With the owner's ClusterIP, what is missing may be the route to it.
     own = {(each.address, each.port) for each in dns.frontends if each.region == owner}
     targets = rule.forward.targets
-    return bool(targets) and not any(each in own or _may_be_load_balancer(dns, owner, each[0]) for each in targets)
+    if any(target in own or _may_be_load_balancer(dns, owner, target[0]) for target in targets):
+        return False
+    return bool(targets) and all(_is_cluster_address(plan, dns, address) for address, _ in targets)
+
+
+def _is_cluster_address(plan: Plan, dns: Dns, address: IPv4Address) -> bool:
+    """Return whether the facts show what an address is. Any other may be a resolver that is down at present."""
+    if address in {*(node_address for _, node_address in dns.nodes), *(frontend.address for frontend in dns.frontends)}:
+        return True
+    return any(address in region.service_cidr or covers(region.pod_cidrs, address) for region in plan.regions)
 
 
 def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> Findings:
@@ -206,10 +217,10 @@ def _unplanned_forward(plan: Plan, dns: Dns, client: str, rule: ZoneForward, nam
 def _missing_namespace(plan: Plan, subject: str, owner: str, name: str) -> Finding:
     finding = Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}")
     if plan.database:  # the zone is that of the file
-        remedy = f"Check `database.namespaces` in the environment file, or create the namespace {name} in {owner}."
-        return replace(finding, remedy=remedy)
-    remedy = f"Correct the name of the zone, or create the namespace {name} in {owner}."
-    return replace(finding, remedy=remedy, correction=Correction(SetupStep.DNS_FORWARDING))
+        advice = NextCheck(f"Compare `database.namespaces` in the environment file with the namespaces of {owner}.")
+        return replace(finding, advice=advice)
+    advice = NextCheck(f"Compare the name of the zone with the namespaces of {owner}.")
+    return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING))
 
 
 def _is_only_remote(namespace: str, client: str, namespaces: Mapping[str, Collection[str]]) -> bool:
@@ -400,8 +411,10 @@ def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
             "pods behind the DNS Service",
             "no DNS pods",
             layer=Layer.AVAILABILITY,
-            remedy=f"Restore the pods of the Deployment {plan.dns.deployment}. If they run, make the Service at "
-            "`regions[].dns_address` select them.",
+            advice=NextCheck(
+                f"Check that the Deployment {plan.dns.deployment} has pods, and that the DNS Service selects them.",
+                Kubectl(region, ("get", "deployments,services,endpointslices", "-o", "wide"), plan.dns.namespace),
+            ),
         )
 
 
@@ -465,7 +478,7 @@ def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: Remote
         address = _check_upstream_address(plan, dns, owner, path, rule.forward, target)
         found.warnings += address.warnings
         if address.violations:
-            found.violations += (_with_upstream_remedy(plan, dns, client, owner, each) for each in address.violations)
+            found.violations += (_with_upstream_advice(plan, dns, client, owner, each) for each in address.violations)
             continue
         query = _check_direct_query(path, rule.forward, direct.get((client, target), []))
         if _is_closed_node_port(dns, client, owner, rule.forward):
@@ -489,7 +502,17 @@ def _check_upstream_address(
     if _may_be_load_balancer(dns, owner, target[0]):
         return Findings()
     expected = f"a DNS address of {owner}: {format_list(map(_format_target, sorted(usable)))}"
-    return Findings(violations=[Finding(path, expected, _describe_wrong_upstream(dns, target))])
+    observed = _describe_wrong_upstream(dns, target)
+    if not _is_cluster_address(plan, dns, target[0]) and _is_silent(dns, target):
+        observed = "the upstream does not answer, and no Service describes it"
+    return Findings(violations=[Finding(path, expected, observed)])
+
+
+def _is_silent(dns: Dns, target: tuple[IPv4Address, int]) -> bool:
+    """Return whether an upstream was queried directly, and answered no cluster."""
+    direct = _direct_responses(dns)
+    responses = [response for (_, upstream), sent in direct.items() if upstream == target for response in sent]
+    return bool(responses) and not any(response.code for response in responses)
 
 
 def _is_closed_node_port(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
@@ -506,15 +529,17 @@ def _with_firewall_rule(plan: Plan, owner: str, port: int, finding: Finding) -> 
     return replace(
         finding,
         cause=f"a firewall drops the node port: the upstreams are current, but no node of {owner} answers on it",
-        remedy=node_port_rule(plan, owner, port),
+        advice=NextCheck(check_node_port(plan, owner, port)),
         correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True),
     )
 
 
-def _with_upstream_remedy(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
+def _with_upstream_advice(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
     if _is_forwarded_wrongly(plan, dns, client, owner):
-        return _with_correction(plan, dns, client, owner, finding)
-    return finding
+        return _with_correction(plan, dns, client, finding)
+    text = f"Check whether that upstream is a resolver that is down, or an address that {owner} no longer has."
+    addresses = Kubectl(owner, ("get", "services,nodes", "-o", "wide"), plan.dns.namespace)
+    return replace(finding, advice=NextCheck(text, addresses))
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:

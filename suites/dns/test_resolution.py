@@ -13,6 +13,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.localization import check_samples, describe_samples
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
+from meshproof.model.advice import Fix, FixKind
 from meshproof.model.facts import (
     DatabasePodDns,
     DatabaseService,
@@ -27,6 +28,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped, pluralize
+from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan
 from meshproof.model.subjects import locate
@@ -392,7 +394,18 @@ def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[Database
     unobserved = {gap.region for gap in dns.gaps_in("services")}
     for region in sorted(missing - unobserved):
         name = database_of(plan).service_in(region)
-        yield Finding(ClusterRef(region), f"a headless Service {name}", f"Service {name} not found")
+        finding = Finding(ClusterRef(region), f"a headless Service {name}", f"Service {name} not found")
+        if any(member.region == region for member in dns.members):
+            fix = Fix(
+                FixKind.MISSING_SERVICE, f"Create the headless Service {name} in {region} again, from its manifest."
+            )
+            finding = replace(
+                finding,
+                cause="the database's pods have DNS names only through it",
+                layer=Layer.AVAILABILITY,
+                advice=fix,
+            )
+        yield finding
 
 
 @requirement("NET-DNS-010")

@@ -23,6 +23,7 @@ requirements:
       inconclusive: >-
         A probe or a look-alike pod failed, policy may treat the look-alike unlike the real pods, or UDP gets no answer
         from anywhere.
+    next_check: Check the entry in `flows`, then the layer that the finding names. `meshproof probe` repeats one flow.
     remedy: >-
       Check the entry in `flows`. If it is correct, repair the layer that the finding names. `meshproof probe` repeats
       one flow.
@@ -48,6 +49,7 @@ requirements:
       inconclusive: >-
         A probe or a control failed, the target has no address, the port refuses every probe, or policy may treat a
         look-alike unlike the real pods.
+    next_check: Check the entry in `flows`, then which rule allows the flow.
     remedy: >-
       Check the entry in `flows`. If it is correct, remove the rule that the finding names, or add a policy or firewall
       rule that denies the flow.

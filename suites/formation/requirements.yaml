@@ -19,6 +19,7 @@ requirements:
         replaced but not decommissioned produces a remark.
       violated: A region has too few or too many live nodes, or a live node is in no planned region.
       inconclusive: The list could not be read, or a node's liveness, gossip entry or region is unknown.
+    next_check: Read the log of that region's database pods, and compare their number with `database.replicas`.
     remedy: >-
       Check that the pod is running, and search its log for errors in connecting to its peers. If the number of nodes is
       intended, correct `database.replicas` in the environment file.
@@ -39,10 +40,12 @@ requirements:
       met: All regions report the same cluster ID.
       violated: Two regions report different cluster IDs.
       inconclusive: A region's cluster ID could not be read.
+    next_check: >-
+      Check `regions[].context` and `database.namespaces`, then which of the database clusters has your data. Both may.
     remedy: >-
       Check `regions[].context` and `database.namespaces` in the environment file. If the file is correct, back up both
-      database clusters. Then wipe the volumes of the smaller one, correct its join list, and start it without running
-      `cockroach init`.
+      database clusters. They cannot be merged: export what you need from one, and replace its nodes with new ones that
+      join the other.
     layer: sql
     causes: [database-outage]
     # Each of two database clusters lacks the nodes of the other.
@@ -67,6 +70,7 @@ requirements:
         A node's `region` tier is missing or wrong, or the database has a missing or unplanned region. It is an advisory
         if no locality names a planned region and no two regions share a locality; DB-FORM-014 then decides.
       inconclusive: Nodes or regions could not be read, or a node is not in gossip.
+    next_check: Compare `regions[].name` in the environment file with the nodes' `--locality`.
     remedy: >-
       Check `regions[].name` in the environment file. If the file is correct, start the nodes with
       `--locality=region=REGION,...`, using the same tiers in the same order on all nodes.
@@ -97,6 +101,8 @@ requirements:
       inconclusive: >-
         A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
         has moved or needs a login (3xx, 4xx).
+    next_check: >-
+      Read the pod's events and log. If there is no pod, check `database.service` and `database.namespaces` in the file.
     remedy: >-
       Run `kubectl describe pod` and read the log of the database container. Then check DNS, network policy and TLS on
       the console port (SEC-TLS-002). If no pod was found, check `database.service` and `database.namespaces` in the
@@ -128,6 +134,7 @@ requirements:
       inconclusive: >-
         StatefulSets, pods or Services could not be listed, a command is missing or could not be parsed, the list is
         computed or completed when the pod starts, or an entry is an IP address or a name outside cluster DNS.
+    next_check: Compare `--join` with the database's pods in each region.
     remedy: >-
       List at least two pods, or a Service, of every region in `--join`. If a reported entry is right, correct
       `database.replicas`, `ports`, `namespaces` or `service` in the environment file.
@@ -148,6 +155,7 @@ requirements:
         region's DNS search list completes.
       violated: A node advertises another host or port, or two live nodes advertise the same address.
       inconclusive: The list could not be read, a node is not in gossip, or it advertises a name outside cluster DNS.
+    next_check: Compare `--advertise-host` with the pod's FQDN under the headless Service.
     remedy: >-
       Set `--advertise-host` to the pod's FQDN under the headless Service. If the advertised address is right, correct
       `database.ports`, `namespaces`, `service` or `regions[].cluster_domain` in the environment file.
@@ -174,6 +182,7 @@ requirements:
       violated: >-
         Versions or images differ, an image is not pinned, or a `cockroachdb/cockroach` tag lacks its leading `v`.
       inconclusive: Nodes, StatefulSets or pods could not be read, or a node that is not dead reports no version.
+    next_check: Check whether a rolling upgrade is unfinished.
     remedy: Use the same image tag or digest in every region, and complete any rolling upgrade.
     layer: sql
     causes: [database-outage]
@@ -199,6 +208,7 @@ requirements:
       inconclusive: >-
         The status could not be read, a connection is not reported, a dead node may account for the gauge, or
         Patroni does not have exactly one primary.
+    next_check: Check the routes, network policy and certificates between these two pods, in that direction.
     remedy: >-
       Check routes, network policy and certificates between the two pods, in the direction of the finding. With
       `tier: node-access` and `probes.workload_access`, a run probes that path itself.
@@ -225,6 +235,9 @@ requirements:
       inconclusive: >-
         The table could not be created, a single write or read failed or was not attempted, or the server refused them:
         a login, a privilege, a guardrail or licence throttling. Also if it does not know a canary's table or syntax.
+    next_check: >-
+      Check that a quorum is live and reachable from that region, and that no proxy or asynchronous replica serves the
+      reads.
     remedy: >-
       If statements fail, check that enough nodes are live for a quorum and are reachable from the client's region. If a
       row is missing, check that all regions reach the same database cluster (DB-FORM-002), and that no proxy, cache or
@@ -256,6 +269,7 @@ requirements:
       inconclusive: >-
         A live node's metrics are missing, a node is dead and the placement is unknown, or ranges are under-replicated
         during rebalancing.
+    next_check: Check for dead nodes and full disks, then see the Problem Ranges report of the DB Console.
     remedy: >-
       Restore the dead nodes, check free disk space, and wait for up-replication to finish. If all nodes are live, see
       the Problem Ranges report of the DB Console.
@@ -284,6 +298,7 @@ requirements:
       inconclusive: >-
         The placement could not be read, or a range that depends on one region has learner replicas or is not visible to
         the SQL user.
+    next_check: Check the nodes' `region` locality, and `num_replicas` and `constraints` in the zone configurations.
     remedy: >-
       Give every node a `region` locality tier, check `num_replicas` and `constraints` in the zone configurations, and
       wait for rebalancing. With Patroni, enable `synchronous_mode` and `synchronous_mode_strict`.
@@ -304,6 +319,7 @@ requirements:
       met: Every node runs at most one database pod. A StatefulSet that does not spread its pods produces a remark.
       violated: A node runs several database pods.
       inconclusive: A region's pods could not be listed or do not exist, or no pod is scheduled.
+    next_check: Check the pods' anti-affinity, and whether there are as many nodes as database pods.
     remedy: Add pod anti-affinity on `kubernetes.io/hostname`, and provide at least as many nodes as database pods.
     layer: hygiene  # matters only when a node fails
 
@@ -322,6 +338,7 @@ requirements:
         `database.replicas` pods fit in every region, possibly several per node. Pods without requests produce a remark.
       violated: Fewer pods fit in a region.
       inconclusive: Pods or nodes could not be listed, or a region has no eligible node.
+    next_check: Compare the nodes' allocatable CPU and memory with the requests in the StatefulSet.
     remedy: Add nodes, use a larger instance type, or lower the requests in the StatefulSet.
     layer: sql
     causes: [database-outage]
@@ -342,6 +359,8 @@ requirements:
       inconclusive: >-
         A region was not probed, its tunnel failed, or the server refused the login, is throttled or knows none of the
         queries.
+    next_check: >-
+      Check the Service's EndpointSlices, and `database.public_service` and `database.access` in the environment file.
     remedy: >-
       Inspect the Service's EndpointSlices and the log of a backend pod. If clients use another Service or login,
       correct `database.public_service` or `database.access` in the environment file.
@@ -368,6 +387,7 @@ requirements:
         remark, and so do several regions that each allow one, because no budget spans clusters.
       violated: A pod has no budget or several, or a region's budgets together allow more than one disruption.
       inconclusive: Budgets or pods could not be listed, or a region has no database pod.
+    next_check: Check which PodDisruptionBudgets select the database's pods, and how many evictions they allow.
     remedy: >-
       Apply one PodDisruptionBudget (`policy/v1`) with `maxUnavailable: 1` that selects only the database's pods.
     layer: hygiene
@@ -387,6 +407,7 @@ requirements:
       violated: An offset reaches the limit.
       inconclusive: >-
         `--max-offset` or the offset of a node that is not dead is unknown.
+    next_check: Run `chronyc tracking` or `timedatectl` on that node.
     remedy: Run chrony or another NTP client on the node, with the same time source as the other nodes.
     layer: sql
     causes: [database-outage]
@@ -411,5 +432,6 @@ requirements:
       met: Every such pod may be a member.
       violated: A pod has only the labels. No other requirement treats it as a database pod.
       inconclusive: A region's pods or Services could not be listed, or it has no database pod.
+    next_check: Find out what has created that pod, and why it has the labels of the database.
     remedy: Give the pod, or the template of its Job or Deployment, other labels, or narrow the selectors.
     layer: hygiene

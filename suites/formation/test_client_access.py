@@ -8,6 +8,7 @@ from meshproof.analysis.formation.connections import stand_in_remark
 from meshproof.analysis.formation.members import database_of, database_region_gaps, host_of
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.service.health import check_canaries
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import (
     CrossRegionRead,
     Database,
@@ -58,8 +59,8 @@ def _check_sql_connection(plan: Plan, gateway: Gateway) -> Findings:
         return Findings(gaps=[Finding(subject, expected, refusal)])
     observed = gateway.detail or "no response"
     if gateway.code:
-        remedy = "Read the log of a database pod in this region."
-        return Findings(violations=[Finding(subject, expected, observed, cause=_NO_SESSION, remedy=remedy)])
+        advice = NextCheck("Read the log of a database pod in this region.")
+        return Findings(violations=[Finding(subject, expected, observed, cause=_NO_SESSION, advice=advice)])
     return Findings(violations=[_unanswered(plan, Finding(subject, expected, observed), gateway)])
 
 
@@ -77,8 +78,10 @@ def _unanswered(plan: Plan, finding: Finding, gateway: Gateway) -> Finding:
     return replace(
         finding,
         cause=f"{_NO_ANSWER}: kube-proxy masquerades pods outside its `clusterCIDR`, which policy then denies",
-        remedy=f"If the Service has a Ready endpoint, make kube-proxy's `clusterCIDR` cover {format_list(cidrs)}, or "
-        "choose a `detectLocalMode` that does not depend on it.",
+        advice=NextCheck(
+            f"Check that the Service has a Ready endpoint, and that kube-proxy's `clusterCIDR` covers "
+            f"{format_list(cidrs)}."
+        ),
     )
 
 

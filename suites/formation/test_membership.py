@@ -38,6 +38,7 @@ from meshproof.analysis.formation.members import (
 )
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
 from meshproof.analysis.service.health import check_links, missing_nodes
+from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
 from meshproof.model.formatting import format_list, grouped, pluralize
@@ -373,15 +374,14 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdi
         violations=[*violations, *_check_cluster_names(starts)],
         gaps=gaps or database_region_gaps(plan, (source.region for source in sources.values()), "its start command"),
         reference_gaps=gap_findings(workloads.gaps, "pods", "services"),
-        remedy=f"Set {join_flag(plan, workloads)} and the same {CLUSTER_NAME}, if any, in every region.",
     )
 
 
 def _with_join_list(plan: Plan, workloads: Workloads, source: StatefulSet | DatabasePod, finding: Finding) -> Finding:
     if finding.advisory:
         return finding
-    remedy = f"In {source.region}, start {source.namespace}/{source.name} with {join_flag(plan, workloads)}."
-    return replace(finding, remedy=remedy, correction=Correction(SetupStep.JOIN_LIST))
+    text = f"In {source.region}, start {source.namespace}/{source.name} with {join_flag(plan, workloads)}."
+    return replace(finding, advice=Fix(FixKind.JOIN_LIST, text), correction=Correction(SetupStep.JOIN_LIST))
 
 
 def _check_join_list(
@@ -491,8 +491,8 @@ def _check_cluster_names(starts: Mapping[str, StartCommand]) -> Iterator[Finding
             if name != usual:
                 cause = "nodes with different cluster names reject each other"
                 finding = Finding(subject, f"{CLUSTER_NAME} {usual!r}", f"{CLUSTER_NAME} {name!r}", cause=cause)
-                remedy = f"Start the nodes of all regions with the same {CLUSTER_NAME}, or all without one."
-                yield replace(finding, remedy=remedy, correction=Correction(SetupStep.JOIN_LIST))
+                advice = NextCheck(f"Check with which {CLUSTER_NAME} the database was initialized.")
+                yield replace(finding, advice=advice, correction=Correction(SetupStep.JOIN_LIST))
 
 
 def _abbreviate_command(source: StatefulSet | DatabasePod) -> str:

@@ -16,7 +16,7 @@ from meshproof.analysis.formation.placement import (
     is_declared,
     placement_cause,
     replica_layout,
-    survival_remedy,
+    with_survival_advice,
 )
 from meshproof.analysis.service.headroom import MIN_FREE_DISK
 from meshproof.analysis.service.health import check_ranges, node_subject
@@ -84,10 +84,9 @@ def test_replicas_are_spread_over_the_regions(plan: Plan, database: Database) ->
         measured=format_counts(
             (replica.region for unit in stable for replica in unit.replicas * unit.count), "replicas in"
         ),
-        violations=found.violations,
+        violations=with_survival_advice(plan, database, found.violations),
         gaps=found.gaps,
         warnings=[*_exemption_warnings(plan), *_unused_exemptions(plan, database)],
-        remedy=None if has_primary(database) else survival_remedy(plan, database),
     )
 
 

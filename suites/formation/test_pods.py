@@ -25,6 +25,7 @@ from meshproof.analysis.formation.members import (
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
 from meshproof.analysis.service.health import check_readiness
+from meshproof.model.advice import NextCheck
 from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import (
     COCKROACHDB,
@@ -51,8 +52,8 @@ LENIENT_S = 5
 DRAIN_S = 60
 """The shortest grace period that produces no remark: what CockroachDB's manual has allowed a node to shut down."""
 
-STORE_REMEDY = (
-    "put every store on a PersistentVolumeClaim; replace one pod at a time, and wait for full replication after each"
+_CHECK_STORES = NextCheck(
+    "Compare the paths of `--store` with the pod's volumes. Until then, a restart loses its data."
 )
 
 AWAITS_INIT = "waiting for cluster initialization"
@@ -82,8 +83,7 @@ def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, databa
         examined=len(regions),
         what="regions",
         measured=f"Ready pods: {describe_replicas(plan)}" + (f"; {statuses}" if database.health else ""),
-        violations=[*unhealthy, *_ephemeral_stores(workloads)],
-        remedy=None if unhealthy else STORE_REMEDY,
+        violations=[*unhealthy, *(replace(finding, advice=_CHECK_STORES) for finding in _ephemeral_stores(workloads))],
         gaps=gap_findings(workloads.gaps, "stateful_sets", "pods") + endpoints.gaps + _health_gaps(plan, database),
         warnings=warnings,
     )
@@ -194,7 +194,9 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
             f"has {pluralize(desired, 'replica')}, and the file says {planned}",
             cause="the StatefulSet was scaled",
             layer=Layer.AVAILABILITY if desired < planned else None,
-            remedy="Restore its replicas. If the change is intended, correct `database.replicas`.",
+            advice=NextCheck(
+                "Find out why it was scaled. If that is intended, `database.replicas` in the file is out of date."
+            ),
         )
 
 
@@ -241,7 +243,9 @@ def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
         str(down),
         cause="the health endpoints respond to other pods: a host firewall blocks the kubelet",
         layer=Layer.POLICY,
-        remedy="Allow the kubelet to reach the pod's console port, in the node's firewall and in host policy.",
+        advice=NextCheck(
+            "Check that the node's firewall and host policy let the kubelet reach the pod's console port."
+        ),
     )
 
 

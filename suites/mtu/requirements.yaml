@@ -25,6 +25,8 @@ requirements:
       inconclusive: >-
         A probe failed, a pair of regions was not probed, a pod's MTU is unknown, or no packet passed between the nodes
         of two regions.
+    next_check: >-
+      Compare the MTU of the nodes' interfaces (`ip link`) with the CNI's MTU, and with `underlay.path_mtu` in the file.
     remedy: >-
       Check `underlay.path_mtu` and `cni.encapsulation` in the environment file. If the file is correct, restore the
       interface MTU of a node that the finding names. Otherwise correct the CNI's MTU and restart the pods.
@@ -66,6 +68,8 @@ requirements:
       inconclusive: >-
         A probe failed, a pair of regions was not probed, or no packet size got a reply. With cloud facts, also if an
         instance or security group is missing.
+    next_check: >-
+      Find the hop with the lowest MTU (`tracepath`), and check that ICMP type 3 code 4 passes on the way back.
     remedy: >-
       Lower the CNI's MTU and restart the pods, or raise the MTU of the limiting hop. Allow ICMP type 3 code 4 along the
       path.
@@ -93,6 +97,7 @@ requirements:
       met: Every transfer completes, with no interval between acknowledgements longer than `budgets.stall`.
       violated: A transfer stalls for longer, does not complete in time, does not close, or arrives with a changed byte.
       inconclusive: A transfer was not attempted or failed to start, or its receiver did not report.
+    next_check: Look for a PMTU black hole (NET-MTU-001, NET-MTU-002), a policer, or a filter that counts bytes.
     remedy: >-
       Check NET-MTU-001 and NET-MTU-002 for a PMTU black hole. If they are met, check the path for policers and for
       filters that count bytes.
@@ -129,6 +134,9 @@ requirements:
         A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
         between two regions. Also if nodes, pools or tunnel devices could not be read. Without a capture, it is not
         tested if other evidence is lacking.
+    next_check: >-
+      Compare `cni.encapsulation` in the environment file with the CNI's, and look for a route or NAT that bypasses the
+      tunnel.
     remedy: >-
       Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, remove routes
       that bypass the tunnel and any NAT between nodes, configure the same tunnel port and VNI in all clusters, and
@@ -155,6 +163,7 @@ requirements:
         A node or pool uses another encapsulation, a pool's mode differs from the majority, two nodes differ in one of
         those settings, or IP-in-IP is planned and `underlay.cloud` is `azure`, which drops it.
       inconclusive: A cluster's pools or some of the datapaths could not be read, or a cluster has neither.
+    next_check: Compare `cni.encapsulation` in the environment file with the settings of each cluster.
     remedy: >-
       Check `cni.encapsulation` in the environment file. If the file is correct, configure the same encapsulation in all
       clusters. On Azure, use VXLAN.
@@ -177,6 +186,7 @@ requirements:
       met: All probe pods have the same MTU.
       violated: The MTU on some node differs from the most common value.
       inconclusive: A probe failed, or the pod MTU of a node or region is unknown.
+    next_check: Compare the CNI's MTU in each cluster.
     remedy: Configure the same MTU in the CNI of every cluster, then restart the pods on the reported nodes.
     layer: mtu
     affects_service: false
@@ -198,6 +208,7 @@ requirements:
         the administrator.
       violated: A pod receives an external packet.
       inconclusive: A sender or pod failed, a pod received no control packet, or a node has no confirmed public address.
+    next_check: Check from which sources the security groups and host firewalls admit the tunnel's protocol.
     remedy: Restrict the tunnel protocol to the node CIDRs in security groups and host firewalls.
     layer: encapsulation
     affects_service: false
@@ -217,6 +228,7 @@ requirements:
       violated: A large row is missing or altered, or fails twice, although small rows arrive.
       inconclusive: >-
         A region was not tested, the small rows failed too, or the runner's own connection to the pods is too slow.
+    next_check: See NET-MTU-001 to NET-MTU-003 for the path between these regions.
     remedy: Check NET-MTU-001 to NET-MTU-003 for the path between the reported regions.
     layer: mtu
     end_to_end: true
@@ -241,6 +253,7 @@ requirements:
       inconclusive: >-
         A node was not probed, a capture failed or overflowed, a probe got no reply, no encrypted packet was captured,
         or node addresses are themselves routed through the WireGuard device.
+    next_check: Compare `cni.encryption` in the environment file with the CNI's setting in each cluster.
     remedy: Check `cni.encryption` in the environment file. If the file is correct, enable encryption in every cluster.
     cni_remedy:
       calico: Set `wireguardEnabled` in FelixConfiguration.

@@ -10,6 +10,7 @@ from meshproof.analysis.cni_state import unread_interfaces
 from meshproof.analysis.formation.refusals import explain_rejection
 from meshproof.analysis.reachability.integrity import corruption_finding, describe_compared
 from meshproof.analysis.underlay.tunnel_port import differing_settings
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -575,7 +576,9 @@ def _transfer_failures(transfer: BulkTransfer, budget: float) -> Iterable[Findin
             f"all {format_megabytes(transfer.requested)} arrived{exception}, but the connection did not close "
             f"within {transfer.longest_stall:.1f} s",
             cause="a packet filter or a middlebox drops segments with the flag FIN",
-            remedy="Look for rules that match TCP flags or the conntrack state, on both nodes and between them.",
+            advice=NextCheck(
+                "Look for rules that match TCP flags or the conntrack state, on both nodes and between them."
+            ),
         )
     elif has_stalled:
         yield Finding(
@@ -590,7 +593,7 @@ def _transfer_failures(transfer: BulkTransfer, budget: float) -> Iterable[Findin
             f"{format_megabytes(transfer.requested)} to arrive",
             f"{progress}{retransmits}",
             cause="throughput is too low",
-            remedy="Check the path for packet loss and bandwidth limits (`tc -s qdisc`).",
+            advice=NextCheck("Check the path for packet loss and bandwidth limits (`tc -s qdisc`)."),
         )
 
 

@@ -18,6 +18,7 @@ requirements:
         A probe is blocked, and either a policy rule denies it or other traffic passes between the same nodes.
       inconclusive: >-
         A region pair has no result, no traffic at all passes between two nodes, or a default deny isolates a test pod.
+    next_check: Find the policy that selects pods without a role.
     remedy: Narrow the policy that denies the reported traffic, so that it selects only the pods that it is meant for.
     layer: policy
     end_to_end: true
@@ -39,6 +40,9 @@ requirements:
         Every pod and template has the database role's label, and the region label with the region's name as its value.
       violated: One of these labels is missing or has another value.
       inconclusive: Pods or a template could not be read, or a region has no database pod.
+    next_check: >-
+      Compare `policy.region_label` and `policy.roles` in the environment file with the labels of the pods and their
+      template.
     remedy: >-
       Check `policy.region_label` and `policy.roles` in the environment file. If the file is correct, add the labels to
       `spec.template.metadata.labels` of each region's StatefulSet and recreate the pods.
@@ -62,6 +66,7 @@ requirements:
         remark.
       violated: No label set can satisfy a policy or rule, for example because it requires two values for one label.
       inconclusive: Policies could not be read or evaluated, or there are none.
+    next_check: Check whether that selector has `&&` where `||` or a set is meant.
     remedy: >-
       To match any of several values, use a set, as in `geography in {"us-east-2", "us-west-1"}`, or `||` instead of
       `&&`.
@@ -87,6 +92,7 @@ requirements:
       violated: A satisfiable policy or rule matches nothing.
       inconclusive: >-
         There are no policies, one cannot be evaluated, or policies or the objects that they select could not be read.
+    next_check: Compare that selector with the labels of the intended pods.
     remedy: >-
       Compare the selector with the labels of the intended pods (`kubectl get pods -A --show-labels`). Correct it, or
       delete the rule.
@@ -113,6 +119,9 @@ requirements:
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
         Also after any other reset from a real pod.
+    next_check: >-
+      Check the ingress and egress rules for these ports in both clusters, and that policy knows the remote pods
+      (NET-POL-016).
     remedy: >-
       Allow the reported ports in every cluster, for ingress and egress, between the database pods of all regions,
       including the local one, and to the database's dependencies. The policy engine must be able to identify remote
@@ -140,6 +149,8 @@ requirements:
         A required probe is missing, a positive control failed, pods use undeclared IPv6, a relevant object is unread or
         not modelled, or policy treats the test pods differently from the database pods. The same applies to an
         incomplete scan.
+    next_check: >-
+      Check whether the flow is intended, and only missing from `policy.allow`; otherwise, which rule allows it.
     remedy: >-
       If the flow is intended, declare it in `policy.allow`. Otherwise, list protocol and ports in each rule of a policy
       that covers ingress and egress, and check that no earlier tier or policy allows all traffic.
@@ -163,6 +174,7 @@ requirements:
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
+    next_check: Check that the DNS Service has endpoints, and that egress policy allows UDP and TCP 53 to its pods.
     remedy: >-
       Allow egress on UDP and TCP 53 to the kube-dns pods in kube-system, since policy is evaluated after DNAT. With
       NodeLocal DNSCache, also allow the Service's cluster IP and 169.254.20.10.
@@ -191,6 +203,8 @@ requirements:
         A required probe is missing, a positive control failed, pods use undeclared IPv6, a relevant object is unread or
         not modelled, or policy treats the test pods differently from the database pods. The same applies if an
         enabled scan, NodePort test or spoofing test could not be completed.
+    next_check: >-
+      Check whether the flow is intended, and only missing from `policy.allow`; otherwise, which ingress rule allows it.
     remedy: >-
       If the flow is intended, declare it in `policy.allow`. Otherwise, select the database pods with an Ingress policy
       and narrow its rules to the roles' labels and ports.
@@ -216,6 +230,8 @@ requirements:
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
         Also after any other reset from a real pod.
+    next_check: >-
+      Compare the ingress rules with `policy.roles` in the environment file, from which the test pods get their labels.
     remedy: >-
       Allow ingress from the role in every cluster that has database pods. Test pods have a role's label; those of
       `client` also have its namespace and ServiceAccount, if the file names them. If your clients differ from these,
@@ -241,6 +257,8 @@ requirements:
       inconclusive: >-
         A required probe is missing, a positive control failed, pods use undeclared IPv6, a relevant object is unread or
         not modelled, or policy treats the test pods differently from the database pods.
+    next_check: >-
+      Check whether the flow is intended, and only missing from `policy.allow`; otherwise, which egress rule allows it.
     remedy: >-
       If the flow is intended, declare it in `policy.allow`. Otherwise, add Egress to the types of the database's policy
       and allow destinations by label and port.
@@ -263,6 +281,7 @@ requirements:
       met: Every database pod is selected for ingress and, unless `policy.ingress_only` is set, egress.
       violated: No policy selects a pod in one of the directions.
       inconclusive: Policies or namespaces could not be read, or only an invalid or unmodelled policy may select the pod.
+    next_check: Compare the selectors of that cluster's policies with the labels of its database pods.
     remedy: >-
       Apply each region's policy in its own cluster. Its selector must match that region's database pods, and its peers
       those of all regions.
@@ -290,6 +309,7 @@ requirements:
       inconclusive: >-
         A test could not run, a positive control failed, or policy treats the test pods differently from the database
         pods.
+    next_check: Check in the log of the node's CNI agent that it receives pod and label updates.
     remedy: Check in the log of the node's CNI agent that it receives pod and label updates.
     layer: policy
     affects_service: false
@@ -314,6 +334,8 @@ requirements:
         as a /32.
       inconclusive: >-
         A source or the pods could not be read, or federation is the only source and has no status in Typha's log.
+    next_check: >-
+      Check how that cluster learns of remote pods: Cluster Mesh, Calico's federation, or labelled GlobalNetworkSets.
     remedy: Make the database pods of the other clusters known to each cluster's policies.
     cni_remedy:
       calico: Federate the endpoints with RemoteClusterConfigurations, or maintain labelled GlobalNetworkSets of them.
@@ -338,6 +360,7 @@ requirements:
       inconclusive: >-
         A control failed, the temporary policy did not deny a connection, another policy may deny it, or a region pair
         was not probed.
+    next_check: Look for host firewall rules, and for stale rules or BPF maps of the CNI agent, on both nodes.
     remedy: Check both nodes for host firewall rules, and for stale rules or BPF maps of the CNI agent.
     layer: policy
     end_to_end: true
@@ -364,6 +387,7 @@ requirements:
         A selector for remote pods defaults to the local cluster, a clusterwide policy allows pods of every namespace,
         or a selector names an unknown cluster or namespace.
       inconclusive: There are no policies, or they, the namespaces or the settings that decide could not be read.
+    next_check: Check which clusters and namespaces that selector is meant to admit.
     remedy: >-
       Add `io.cilium.k8s.policy.cluster` with the intended clusters, and `k8s:io.kubernetes.pod.namespace` with the
       peers' namespaces, to the selector's `matchExpressions`.
@@ -383,6 +407,7 @@ requirements:
       met: The API server accepts every object and returns all non-empty fields of its spec.
       violated: The API server rejects an object with status 400 or 422, or prunes a field.
       inconclusive: Policies could not be read, there are none, or a dry run failed for another reason, such as RBAC.
+    next_check: Find the field with `kubectl apply --dry-run=server --validate=strict -f FILE`.
     remedy: >-
       Run `kubectl apply --dry-run=server --validate=strict -f FILE` to find the field. Correct it to match the
       installed CRD, or remove it.

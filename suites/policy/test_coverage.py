@@ -23,6 +23,7 @@ from meshproof.analysis.policy.remainder.search import restricted_directions
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.sets import address_number, dual_stack_set
 from meshproof.analysis.routing.settings import calico_setting
+from meshproof.model.advice import Fix, FixKind
 from meshproof.model.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
 from meshproof.model.facts.findings import gap_findings
 from meshproof.model.formatting import format_list, grouped
@@ -145,11 +146,12 @@ def _with_policy_step(
     elsewhere = _selecting_policies_elsewhere(plan, policies, snapshot, region)
     names = {name for name, _ in elsewhere}
     local = {policy.name for policy in snapshot.policies if policy.cluster == region}
-    remedy = f"In {region}, apply {_directions(plan)} policy that selects the database pods in {pod.namespace}"
-    if elsewhere:
-        remedy += f", like {format_list(sorted(names))} in {format_list(sorted({each for _, each in elsewhere}))}"
-    is_absent = bool(names) and names.isdisjoint(local)
-    return replace(violation, remedy=f"{remedy}.", correction=Correction(SetupStep.POLICY, is_inferred=not is_absent))
+    if not (names and names.isdisjoint(local)):
+        return replace(violation, correction=Correction(SetupStep.POLICY, is_inferred=True))
+    policy = f"{_directions(plan)} policy that selects the database pods in {pod.namespace}"
+    examples = f"{format_list(sorted(names))} in {format_list(sorted({other for _, other in elsewhere}))}"
+    fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {policy}, like {examples}.")
+    return replace(violation, advice=fix, correction=Correction(SetupStep.POLICY))
 
 
 def _selecting_policies_elsewhere(
@@ -182,7 +184,6 @@ def _staged_policy(
                     item.name,
                     path="kind",
                     effect="is staged, so the policy selects the database pods but is not enforced",
-                    remedy=f"Review the policy {item.name}, and apply it as a {kind}.",
                 )
                 return replace(setting, namespace=item.namespace)
     return None

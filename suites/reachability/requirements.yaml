@@ -23,6 +23,8 @@ requirements:
       inconclusive: >-
         Nodes could not be listed, a node has no probe pod, an agent or its positive control failed, or a pair was not
         probed.
+    next_check: >-
+      Check the routes (`ip route get`) and packet filters of the nodes at both ends, then the firewalls between them.
     remedy: >-
       Check the routes to the reported pods (`ip route get`), the tunnel device and the packet filters on the nodes at
       both ends, and then the firewalls between them.
@@ -54,6 +56,7 @@ requirements:
       inconclusive: >-
         A probe pod is missing, an agent failed, or a probe yielded no source address. With SNAT, also if the policies
         could not be read or evaluated.
+    next_check: Look for the rule that masquerades traffic to the remote pod CIDR on that node (`iptables-save -t nat`).
     remedy: >-
       Exclude the remote pod CIDRs from masquerading. The ip-masq-agent lists them in `nonMasqueradeCIDRs`, and the
       Amazon VPC CNI in `AWS_VPC_K8S_CNI_EXCLUDE_SNAT_CIDRS`.
@@ -83,6 +86,9 @@ requirements:
       inconclusive: >-
         A probe pod did not start, an agent or its positive control failed, a cluster with several nodes has no probes,
         or a sample omits a node pair.
+    next_check: >-
+      On both nodes, check `sysctl net.ipv4.ip_forward`, the routes and the packet filters, then the firewall between
+      them.
     remedy: >-
       Check the CNI agent and routes on the reported nodes, the security group rules within the cluster, and network
       policies that select the probe pods.
@@ -112,6 +118,7 @@ requirements:
       inconclusive: >-
         A probe or its control failed, the Service could not be created, a region sent no query or, without routed
         services, the responding cluster is unknown.
+    next_check: Check the routes to the service CIDR, kube-proxy or its replacement, and the endpoints of kube-dns.
     remedy: >-
       Check the routes to the service CIDRs, kube-proxy or its replacement, and the endpoints of kube-dns. If Services
       are not routed by design, correct `cni.services_routed` in the environment file.
@@ -135,6 +142,8 @@ requirements:
       met: Every connection succeeds. Its source is the IP of the pod's node, or that of a NAT gateway or similar.
       violated: A connection fails, or its source is a pod address or the IP of another node.
       inconclusive: Nodes could not be listed, a probe is missing or inconclusive, or the target returned no address.
+    next_check: >-
+      Check `egress` in the environment file, then the node's default route, its egress rules and its masquerading.
     remedy: >-
       Check `egress` in the environment file. If the file is correct, check the default route and egress rules, and
       enable masquerading.
@@ -159,6 +168,7 @@ requirements:
       met: Every observer reaches the new pod within `budgets.pod_ready` after it is running.
       violated: An observer reaches it later or not at all.
       inconclusive: The control pod is unreachable, or polling failed.
+    next_check: Read the log of the CNI agent on the pod's node, and check when the other clusters learned its address.
     remedy: Check the CNI agent on the pod's node, and the propagation of new routes or endpoints to the other clusters.
     layer: fib  # existing pods are reachable, so the new one was not programmed
     end_to_end: true
@@ -180,6 +190,7 @@ requirements:
         within `budgets.pod_ready`. If the IP is not reused, the last step is skipped with a remark.
       violated: A step exceeds the budget.
       inconclusive: The control pod is unreachable, or polling failed.
+    next_check: Look for a stale interface, route or CNI endpoint with that address on the node.
     remedy: >-
       Check the node for a stale interface, route or CNI endpoint with that IP, and the CNI logs for a failed pod
       teardown.
@@ -201,6 +212,7 @@ requirements:
       met: The lowest pod RTT exceeds the 90th percentile of the node RTT by at most `budgets.rtt_overhead`.
       violated: The overhead of a pair exceeds the budget.
       inconclusive: The pod or node RTT of a pair could not be measured.
+    next_check: Check the next hop, the queue of the tunnel device (`tc -s qdisc`) and the CPU load of the nodes.
     remedy: Check for a wrong next hop (NET-ROUTE-008), queuing on the tunnel device and CPU saturation on the nodes.
     layer: encapsulation  # measured relative to the underlay
     end_to_end: true
@@ -221,6 +233,8 @@ requirements:
       met: Pod throughput divided by node throughput is at least `budgets.throughput_ratio`.
       violated: The ratio of a pair is lower.
       inconclusive: The pod or node throughput of a pair could not be measured, or the receiving pod read too slowly.
+    next_check: >-
+      Check the pod MTU, the NIC's tunnel offloads (`ethtool -k`), and bandwidth limits on the pods or the tunnel.
     remedy: >-
       Check the pod MTU for fragmentation, the NIC's tunnel offloads, and bandwidth limits on pods or the tunnel device.
     layer: encapsulation  # measured relative to the underlay
@@ -252,6 +266,8 @@ requirements:
       inconclusive: >-
         A pair has no TCP connectivity, an agent failed, a region pair is above the budget but not significantly, or
         flows in a UDP tunnel were delayed on Linux before 5.18.
+    next_check: >-
+      Read the drop counters there (`ip -s link`, `tc -s qdisc`, `conntrack -S`), and the cloud's packet allowances.
     remedy: >-
       Check the error and drop counters of the reported node or link (`ip -s link`, `tc -s qdisc`, `conntrack -S`), and
       the cloud's packet and connection allowances.
@@ -277,6 +293,8 @@ requirements:
         At 99.9% confidence, the 99th percentile of a place exceeds `budgets.rtt`, or its median exceeds the reference
         by more than `budgets.rtt_spread` and by more than a quarter.
       inconclusive: A pair has no TCP connectivity, or an agent failed.
+    next_check: >-
+      Compare `budgets.rtt` in the environment file with the distance, then look for a detour or a standing queue.
     remedy: Check `budgets.rtt` in the environment file, then the reported node or link for a detour or a standing queue.
     layer: encapsulation  # underlay if the nodes are slow too
     end_to_end: true
@@ -296,6 +314,7 @@ requirements:
       met: No place is significantly over the budget. The verdict gives p90 and the sample size for each region pair.
       violated: At 99.9% confidence, the 90th percentile of a node or link exceeds `budgets.jitter`.
       inconclusive: A pair has no TCP connectivity, or an agent failed.
+    next_check: Look for competing traffic and oversized queues there (`tc -s qdisc`).
     remedy: Check the reported node or link for competing traffic and oversized queues (`tc -s qdisc`).
     layer: encapsulation  # underlay if the delay between the nodes varies too
     end_to_end: true
@@ -322,6 +341,7 @@ requirements:
         At least two further transfers of a pair are slower, even without the time spent waiting for the receiver; a
         rewritten window scale keeps a pair below its limit; or a byte arrives changed.
       inconclusive: A transfer failed, the receiver read too slowly, or `traffic_limit` allowed no repetition.
+    next_check: Check the traffic shaping (`tc qdisc`), link speed and bandwidth allowance there.
     remedy: >-
       Check the reported node or link for traffic shaping (`tc qdisc`), its link speed and its bandwidth allowance. For
       changed bytes or options, check its middleboxes, filters (`nft list ruleset`) and offloads (`ethtool -k`).
@@ -344,6 +364,8 @@ requirements:
       met: A connection of every pair is acknowledged. The verdict gives the idle time; longer timeouts are not tested.
       violated: Both connections of a pair are reset or unanswered, while a new one works.
       inconclusive: Two pods could not connect, or an agent failed.
+    next_check: >-
+      Compare the idle timeout of conntrack, the NAT gateway or the firewall there with the keepalive interval.
     remedy: >-
       Raise the idle timeout of conntrack, the NAT gateway or the firewall at the reported place, or lower the keepalive
       interval of the database and its clients below it.
@@ -366,6 +388,7 @@ requirements:
       met: The timeout exceeds `budgets.keepalive` and the table is at most 80% full, or the node has no conntrack.
       violated: A node has a shorter timeout or a fuller table.
       inconclusive: A node's sysctls or Cilium's maps could not be read.
+    next_check: Compare the node's conntrack timeout with `budgets.keepalive`, and the size of its table with its load.
     remedy: >-
       Check `budgets.keepalive` in the environment file. Then raise `conntrack.tcpEstablishedTimeout` or
       `conntrack.maxPerCore` of kube-proxy, or the sysctls on the node.
@@ -403,6 +426,9 @@ requirements:
         A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
         a full-size segment; a TLS handshake or a second measurement of the RTT did not complete; or an agent failed. A
         port that closes because it has no TLS is not tested.
+    next_check: >-
+      Look for a filter, a policer or an MTU for the database's port or pod there (`nft list ruleset`, `tc filter
+      show`).
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
       pod (`nft list ruleset`, `tc filter show`, `ip link`).
@@ -429,6 +455,7 @@ requirements:
       met: Every lookup forwards, to the same next hop as for the probe pod on the database pod's node.
       violated: A lookup ends in a blackhole, unreachable or prohibit rule or route, or has another next hop.
       inconclusive: The database pods could not be listed, or an agent failed.
+    next_check: Find out what has added that rule or route to the node.
     remedy: Remove the rule or route from the reported node (`ip rule`, `ip route show table all`), and find what added it.
     layer: fib
     symptom_of: [route-loss]

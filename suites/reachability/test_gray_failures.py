@@ -23,6 +23,7 @@ from meshproof.analysis.reachability.performance import (
     to_microseconds,
     unanswered,
 )
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import (
     Conntrack,
     ConntrackTable,
@@ -188,8 +189,10 @@ def _failing_ecmp_paths(loss: PacketLoss, samples: Sequence[LossSample], dead: s
             _describe_stuck_flows(place, samples),
             cause="one member of an ECMP group or link aggregation drops its flows",
             layer=path_layer(in_underlay(place, hosts, 0)),
-            remedy="Run `traceroute --sport=PORT` between the nodes with many ports to find the hop, and take that "
-            "member out of its group. A reported port selects the same path only without a UDP tunnel.",
+            advice=NextCheck(
+                "Run `traceroute --sport=PORT` between the nodes with many ports to find the hop. "
+                "A reported port selects the same path only without a UDP tunnel."
+            ),
         )
 
 
@@ -267,7 +270,7 @@ def _blocked_source_ports(samples: Sequence[LossSample]) -> Iterator[Finding]:
             f"connections from the source ports {ports} fail ({share:.0%} of those tried); other ports work",
             cause="a stateless filter, such as a network ACL, allows only a part of the ephemeral ports",
             layer=path_layer(in_underlay(place, cells, 0)),
-            remedy="Allow all of `net.ipv4.ip_local_port_range` in the stateless filters of both directions.",
+            advice=NextCheck("Compare `net.ipv4.ip_local_port_range` with the stateless filters of both directions."),
         )
 
 
@@ -548,7 +551,7 @@ def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Findin
             cause="a CNI that supports the annotation also applies it to replication and recovery",
             effects=(),
             advisory=True,
-            remedy="Remove the annotation from the pod template, unless its limit suffices for the recovery of a node.",
+            advice=NextCheck("Check whether that limit suffices for the recovery of a node."),
         )
 
 

@@ -16,7 +16,6 @@ from meshproof import (
     gap_findings,
     requirement,
 )
-from meshproof.analysis.firewall_rules import tunnel_traffic
 from meshproof.analysis.reachability.matrix import MatrixView, check_source_preserved
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
@@ -116,7 +115,6 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
         measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
         violations=view.violations(tallies),
         gaps=dict.fromkeys(gaps),
-        remedy=_tunnel_remedy(plan),
         warnings=view.ping_warnings(tallies) + view.retry_warnings() + view.sampling_warnings(),
     )
 
@@ -127,15 +125,6 @@ def _nodes_without_probe_pod(plan: Plan, inventory: Inventory, matrix: Reachabil
         node = each.region, each.name
         if node not in with_pods:
             yield Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
-
-
-def _tunnel_remedy(plan: Plan) -> str | None:
-    if not (traffic := tunnel_traffic(plan)):
-        return None
-    return (
-        f"Allow the tunnel ({traffic}) between the reported nodes, in firewalls and on the nodes. If it is allowed, "
-        "check their routes to the pods (`ip route get`) and their packet filters."
-    )
 
 
 def _has_node_pairs(region: RegionPlan, matrix: ReachabilityMatrix) -> bool:

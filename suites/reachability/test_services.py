@@ -7,6 +7,7 @@ from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, conclude, gap_
 from meshproof.analysis.availability import down_finding
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.routing.settings import pool_without_snat
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers, find_overlaps
 from meshproof.model.facts import Addressing, EgressProbe, Inventory, Paths, ProbeOutcome, ServiceProbe
 from meshproof.model.facts.findings import OUTCOME_TEXT, describe_endpoint
@@ -135,8 +136,9 @@ def _untranslated_reply(probe: ServiceProbe) -> Finding:
         "a DNS response",
         f"the reply came from {probe.other_sender}, so the client discards it",
         cause="the reply bypasses the node that translated the ClusterIP, because the backend is on another node",
-        remedy=f"Forward to the DNS of {probe.target_region} through a load balancer or a NodePort. Or run its DNS "
-        "pods on one node, and advertise the service CIDR only from that node.",
+        advice=NextCheck(
+            f"Check which nodes of {probe.target_region} advertise its service CIDR, and which run its DNS pods."
+        ),
     )
 
 

@@ -22,6 +22,9 @@ requirements:
         A value differs from the plan or is shared against it, a node overrides the ASN, or Cilium's
         `max-connected-clusters` differs between clusters.
       inconclusive: A cluster's CNI configuration could not be read.
+    next_check: >-
+      Compare `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file with the cluster's
+      settings.
     remedy: >-
       Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct,
       correct the cluster's settings.
@@ -46,6 +49,9 @@ requirements:
       met: The setting is `false` in every cluster, and no session name starts with `Mesh_`.
       violated: The setting is `true` or unset, or a node has a mesh session in any state.
       inconclusive: A cluster's configuration could not be read, or a query to BIRD failed.
+    next_check: >-
+      Check whether the node-to-node mesh is intended (`cni.bgp` in the environment file), or sessions still depend on
+      it.
     remedy: >-
       Set `nodeToNodeMeshEnabled: false` in BGPConfiguration/default once the route reflector sessions are Established.
       If Calico has no route reflectors by design, set `cni.bgp` in the environment file.
@@ -68,6 +74,9 @@ requirements:
       violated: >-
         A cluster has no selected node, or a cluster id is missing, differs from the plan or is shared within an AS.
       inconclusive: A cluster's inventory or configuration could not be read.
+    next_check: >-
+      Compare `regions[].route_reflectors` and `cluster_id` in the environment file with the nodes' labels and
+      annotations.
     remedy: >-
       Check `regions[].route_reflectors` and `cluster_id` in the environment file. If the file is correct, label the
       route reflector nodes and annotate them with the cluster id. If Calico has no route reflectors by design, set
@@ -89,6 +98,7 @@ requirements:
       violated: >-
         A cluster has fewer. A waiver for a single route reflector or replica does not cover a cluster that has none.
       inconclusive: A cluster's inventory or component status (Cilium) could not be read.
+    next_check: Check whether another node can run a second instance.
     remedy: Add a second instance on another node, or accept the risk with a waiver.
     cni_remedy:
       calico: A new route reflector needs its BGPPeers in the other clusters.
@@ -118,6 +128,8 @@ requirements:
       inconclusive: >-
         The inventory or a node's status could not be read, or a Calico cluster has no route reflector. One end is not
         sufficient, because it stays Established until its hold timer expires (240 s by default).
+    next_check: >-
+      Read why the session is down, at both ends: the peer's agent, its configuration, or the port between the nodes.
     remedy: Find out why the session is down or restarts.
     cni_remedy:
       calico: Check calico-node on the peer, the BGPPeer selectors, and TCP 179 between the nodes.
@@ -149,6 +161,8 @@ requirements:
       inconclusive: >-
         The inventory or the status of a route reflector, agent or KVStoreMesh could not be read, or a Calico cluster
         has no route reflector.
+    next_check: >-
+      Read why the connection is down, at both ends: the address, the port between the clusters, or the credentials.
     remedy: Restore the connection between the clusters.
     cni_remedy:
       calico: Check the BGPPeers of both, and TCP 179 between the route reflectors.
@@ -181,9 +195,10 @@ requirements:
       inconclusive: >-
         The inventory or peer configuration could not be read, a Calico cluster has no route reflector, or the addresses
         of a connected Cilium endpoint are known only to DNS.
+    next_check: Compare that address and port with the present nodes of the remote cluster.
     remedy: Point the peering at the current address of the remote cluster.
     cni_remedy:
-      calico: Set `peerIP` to the InternalIP of a remote route reflector, or delete a BGPPeer that is no longer needed.
+      calico: Set `peerIP` to the InternalIP of a remote route reflector.
       cilium: Update the Helm values `clustermesh.config.clusters[].ips` and `port`.
     layer: control
     causes: [session-loss]
@@ -215,6 +230,8 @@ requirements:
       inconclusive: >-
         A node's routes, or a cluster's inventory, IPAM blocks or VPC, could not be read; or a device, next hop or owner
         is unknown.
+    next_check: >-
+      Compare that node's route with the owner of the block, and look for a static route or another encapsulation.
     remedy: >-
       Check the routes of the reported node (`ip route show table all`), and remove any that is static or stale.
     cni_remedy:
@@ -246,6 +263,8 @@ requirements:
         specific routes count too.
       inconclusive: >-
         A node's routes, or a cluster's inventory or configuration, could not be read, or a next hop is unknown.
+    next_check: >-
+      Compare `regions[].service_cidr` and `cni.services_routed` in the environment file with the node's routes.
     remedy: >-
       Check `regions[].service_cidr` and `cni.services_routed` in the environment file. If the file is correct, check
       the static routes on the nodes.
@@ -277,6 +296,8 @@ requirements:
       violated: >-
         Such a pool is missing or has other settings, or an encapsulated disabled pool overlaps a node subnet.
       inconclusive: A cluster's pools or blocks could not be read, or it has no pool.
+    next_check: >-
+      Compare `regions[].pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file with the IPPools.
     remedy: >-
       Check `regions[].pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the file is
       correct, create or fix the IPPool for each remote CIDR and delete obsolete disabled pools.
@@ -304,6 +325,7 @@ requirements:
         A non-local pool masquerades, a remote pod CIDR is not exempt, or a listener sees a translated address. These
         are advisories: NET-POD-004 decides whether SNAT does harm.
       inconclusive: Pools or agent settings could not be read, or required probes reported no source address.
+    next_check: Compare `regions[].pod_cidr` in the environment file with the CIDRs that the CNI exempts from SNAT.
     remedy: >-
       Check `regions[].pod_cidr` in the environment file. If the file is correct, exempt each remote pod CIDR from SNAT,
       in the CNI or in the nodes' masquerading rules.
@@ -333,6 +355,7 @@ requirements:
         listed node (Cilium). Calico may instead list a /32 for every node of a region without autoscaling limits.
       violated: A remote node subnet is not covered, or an entry extends beyond the planned node subnets.
       inconclusive: The inventory, the configuration, a node list or an IP set could not be read.
+    next_check: Compare `regions[].node_cidr` in the environment file with the tunnel peers that the CNI accepts.
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, make the remote nodes known to the
       CNI.
@@ -362,6 +385,7 @@ requirements:
       violated: >-
         A path has another origin AS or any other prefix, such as a default route, a VPC CIDR or an unowned block.
       inconclusive: A node's RIB, or a cluster's inventory, IPAM blocks or BGPConfiguration, could not be read.
+    next_check: Find the origin of that prefix, and compare it with the CIDRs and AS numbers in the environment file.
     remedy: >-
       Check `regions[].as_number`, `pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the
       file is correct, withdraw the prefix at its origin and restrict the peering with a BGPFilter.
@@ -388,6 +412,7 @@ requirements:
       inconclusive: >-
         The control before the change failed, sampling failed, RBAC forbids the drain, the requested address was not
         assigned, or Calico retained the empty block (`leakGracePeriod`).
+    next_check: Find the late observers in `timeline.md` in the evidence, and read the logs of their CNI agents.
     remedy: >-
       Check `budgets.convergence` in the environment file. If the file is correct, find the late observers in
       `timeline.md` in the evidence, and check their CNI agents.
@@ -415,6 +440,7 @@ requirements:
       violated: An AS path has another length.
       inconclusive: >-
         A node's RIB, or a cluster's inventory or IPAM blocks, could not be read, or there is no path to examine.
+    next_check: Look for a filter, a local preference or AS path prepending that penalizes the direct route.
     remedy: >-
       Compare the paths with `birdcl show route all` on the route reflector. Remove the filter, local preference or AS
       path prepending that penalizes the direct route.
@@ -438,6 +464,7 @@ requirements:
       violated: >-
         A node or pod CIDR is missing, an address differs, or an entry refers to a deleted node or an unplanned cluster.
       inconclusive: An agent's node list, or a cluster's inventory or pod CIDRs, could not be read.
+    next_check: Compare the agent's list of nodes with the CiliumNodes of the remote cluster.
     remedy: >-
       Check `regions[].cluster_name` in the environment file. If the file is correct, compare `cilium-dbg node list` on
       the affected node with the remote CiliumNodes, and check the logs of the remote clustermesh-apiserver.
@@ -467,6 +494,7 @@ requirements:
       inconclusive: >-
         The inventory, an agent's identities or the namespace of a missing one could not be read, or an agent lists
         fewer than another and no second reading confirms it.
+    next_check: Compare the agent's list of identities with that of an agent in the remote cluster.
     remedy: >-
       Check `regions[].cluster_name` and `cluster_id` in the environment file. If the file is correct, compare
       `cilium-dbg identity list` on the affected node and in the remote cluster, and restart an agent that missed
@@ -493,6 +521,8 @@ requirements:
       inconclusive: >-
         Sessions or routes were missing before the restart, the pod was not replaced within the budget, or sampling
         failed.
+    next_check: >-
+      Read the log of the new agent pod, for rejected connections and for changed configuration or credentials.
     remedy: >-
       Check `budgets.convergence` in the environment file. If the file is correct, check the logs of the new agent pod
       for rejected connections and for configuration or credentials that changed since its previous start.

@@ -28,6 +28,7 @@ from meshproof.analysis.routing.expected import (
 from meshproof.analysis.routing.peerings import Peerings
 from meshproof.analysis.routing.stability import FLAPPING_RESTARTS, RECENT, changed_within
 from meshproof.analysis.routing.transit import RegionPair, refuted_questions, transit_only
+from meshproof.model.advice import Advice, Fix, FixKind, NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     BgpPeering,
@@ -49,7 +50,8 @@ from meshproof.suites import skips
 
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
 
-_WRONG_AS_REMEDY = "Check `regions[].as_number` in the environment file. Then give both ends the planned ASNs."
+_REFLECTORS = Correction(SetupStep.ROUTE_REFLECTORS)
+_COMPARE_AS = NextCheck("Compare `regions[].as_number` in the environment file with the ASNs of both ends.")
 
 
 @requirement("NET-ROUTE-002", skip_if=[_FULL_MESH], refutes_without=["routing"])
@@ -136,10 +138,9 @@ def _no_reflector(region: RegionPlan, nodes: int, peerings: Peerings) -> Finding
         observed=f"none of its {pluralize(nodes, 'node')} is a route reflector",
         cause="without a reflector the cluster exchanges no routes",
     )
-    if not (names := format_list(node.name for node in peerings.speakers(region))):
+    if not peerings.speakers(region):
         return finding
-    remedy = f"In {region.name}, give {names} the label {selector} and a route reflector cluster id."
-    return replace(finding, remedy=remedy, correction=peerings.set_up_reflectors(region))
+    return replace(finding, advice=peerings.set_up_reflectors(region), correction=_REFLECTORS)
 
 
 def _wrong_cluster_id(node: Node, cluster_id: str | None, region: RegionPlan, peerings: Peerings) -> Iterator[Finding]:
@@ -151,16 +152,13 @@ def _wrong_cluster_id(node: Node, cluster_id: str | None, region: RegionPlan, pe
 
 
 def _no_cluster_id(subject: str, region: RegionPlan, peerings: Peerings) -> Finding:
-    remedy = f"Annotate the route reflectors of {region.name} with a cluster id."
-    if peerings.has_other_reflectors(region):
-        remedy = f"Check `regions[].route_reflectors` in the environment file, since other nodes have an id. {remedy}"
     return Finding(
         subject,
         expected="a route reflector cluster id",
         observed="no cluster id",
         cause="a node without a cluster id does not reflect routes",
-        remedy=remedy,
-        correction=peerings.set_up_reflectors(region),
+        advice=peerings.set_up_reflectors(region),
+        correction=_REFLECTORS,
     )
 
 
@@ -341,7 +339,7 @@ def _connection_findings(
             f"learns the routes to its pods only from {format_list(via)}",
             cause="a filter at one end of the direct session rejects them",
             layer=Layer.RIB,
-            remedy=f"Check the BGPFilters of the BGPPeers between {local} and {remote}, in both clusters.",
+            advice=NextCheck(f"Check the BGPFilters of the BGPPeers between {local} and {remote}, in both clusters."),
             refutes=refutes[local, remote],
         )
 
@@ -382,6 +380,8 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
     topology = Peerings(plan, inventory, configuration)
     border = {node for region in plan.regions for node in _possible_peers(topology, region)}
+    unverified = (excluded.node for excluded in inventory.excluded_nodes if not excluded.is_down)
+    border |= {node for node in unverified if is_reflector(plan.region(node.region), node)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
     peerings = _cross_cluster_peerings(plan, configuration, owners)
     peered, wrong_peer_ips = _check_peer_ips(inventory, peerings, owners, border, role)
@@ -460,14 +460,13 @@ def _missing_peerings(
     for region, other in peerings.plan.ordered_pairs():
         if not {region.name, other.name} <= observed or (region.name, other.name) in peered:
             continue
-        addresses = format_list(node.internal_ip for node in peerings.speakers(other))
         yield Finding(
             ClusterRef(region.name),
             expected=f"a peering with {other.name}",
             observed=f"no BGPPeer names a {role} of {other.name}",
             refutes=refuted_questions(peerings.plan, (region.name, other.name), disconnected),
-            remedy=f"Give {region.name} a BGPPeer for {addresses}, with AS {other.as_number} and keepOriginalNextHop.",
-            correction=peerings.peer_with(region, other),
+            advice=peerings.peer_with(region, other),
+            correction=Correction(SetupStep.BGP_PEERS),
         )
 
 
@@ -481,7 +480,7 @@ class _SessionFault:
     observed: str
     cause: str | None
     misconfigured: bool = False
-    remedy: str = ""
+    advice: Advice | None = None
     refutes: tuple[str, ...] | None = None
     correction: Correction | None = None
 
@@ -556,21 +555,21 @@ class _SessionIndex:
     def _with_wrong_as(
         self, fault: _SessionFault, node: Node, peer: Node, configured: int | None, planned: int
     ) -> _SessionFault:
-        """Add the cause and the remedy to a fault, given the end that has the wrong ASN for its peer."""
+        """Add the cause and the advice to a fault, given the end that has the wrong ASN for its peer."""
         cause = f"the peer ASN is {configured}, but {planned} is planned"
         wrong = [each for each in self._peerings if each.as_number == configured and peer_covers(each, node, peer)]
         where = f"the BGPPeer {format_list(each.name for each in wrong)} in {node.region}"
         if wrong:
             cause += f": see spec.asNumber of {where}"
         remote = self._topology.configuration.identity(peer.region)
-        if not wrong or (remote and remote.as_number != planned):  # the BGPPeer may be right, and the plan wrong
-            return replace(fault, cause=cause, remedy=_WRONG_AS_REMEDY)
+        if not (wrong and remote and remote.as_number == planned):  # the BGPPeer may be right, and the plan wrong
+            return replace(fault, cause=cause, advice=_COMPARE_AS)
         commands = chain.from_iterable(self._topology.patch_command(each, {"asNumber": planned}) for each in wrong)
         return replace(
             fault,
             cause=cause,
-            remedy=f"Set `asNumber: {planned}` in {where}.",
-            correction=Correction(SetupStep.AS_NUMBERS, tuple(commands)),
+            advice=Fix(FixKind.PEER_AS_NUMBER, f"Set `asNumber: {planned}` in {where}.", tuple(commands)),
+            correction=Correction(SetupStep.AS_NUMBERS),
         )
 
     def _missing(self, node: Node, peer: Node, expected: str) -> _SessionFault:
@@ -585,14 +584,13 @@ class _SessionIndex:
         return _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
 
     def _without_peering(self, node: Node, peer: Node, expected: str, observed: str) -> _SessionFault:
-        """NET-ROUTE-007 has the correction between clusters."""
+        """NET-ROUTE-007 has the fix between clusters."""
         cause = f"no BGPPeer of {node.region} selects these two nodes"
         fault = _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
         if node.region != peer.region or self._plan.bgp is BgpTopology.FULL_MESH:
             return fault
-        correction = self._topology.set_up_reflectors(self._plan.region(node.region))
-        remedy = f"Give {node.region} a BGPPeer that connects all nodes to its route reflectors."
-        return replace(fault, remedy=remedy, correction=correction if correction.commands else None)
+        advice = self._topology.set_up_reflectors(self._plan.region(node.region))
+        return replace(fault, advice=advice, correction=_REFLECTORS if isinstance(advice, Fix) else None)
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
         """Return the ASN in the BGPPeers for the peer's address, if they agree."""
@@ -614,7 +612,7 @@ def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> li
             fault.observed,
             cause=fault.cause,
             layer=Layer.SESSION,
-            remedy=fault.remedy,
+            advice=fault.advice,
             refutes=fault.refutes,
             correction=fault.correction,
         )

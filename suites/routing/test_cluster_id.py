@@ -5,7 +5,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
-from meshproof.analysis.routing.calico_objects import correct_as_number
+from meshproof.analysis.routing.calico_objects import as_number_advice
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import (
     MeshConfiguration,
     MeshIdentity,
@@ -63,7 +64,7 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity, configuration: Me
                 ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
             )
             if kind == AS:
-                yield _with_as_remedy(finding, plan, identity, configuration)
+                yield _with_as_advice(finding, plan, identity, configuration)
             elif (kind, actual.get(kind)) in _UNSET:
                 cause = "that is Cilium's default, with which a cluster cannot join a mesh"
                 yield replace(finding, cause=cause, refutes=None, correction=Correction(SetupStep.CLUSTER_IDS))
@@ -71,40 +72,37 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity, configuration: Me
                 yield finding
 
 
-def _with_as_remedy(finding: Finding, plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Finding:
-    planned = plan.region(identity.region).as_number
-    verb = "Patch" if identity.has_bgp_configuration else "Create"
-    remedy = (
-        f"{verb} the BGPConfiguration default of {identity.region} with `asNumber: {planned}`; its sessions restart."
-    )
+def _with_as_advice(finding: Finding, plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Finding:
     if identity.has_default_as:
         cause = "no BGPConfiguration sets an ASN, so the cluster has Calico's default"
     else:
-        cause = f"its BGPConfiguration differs from the planned AS {planned}"
-        remedy = f"Check `regions[].as_number` in the environment file. {remedy}"
-    return replace(
-        finding, cause=cause, remedy=remedy, correction=correct_as_number(plan, identity, configuration.peerings)
-    )
+        cause = f"its BGPConfiguration differs from the planned AS {plan.region(identity.region).as_number}"
+    advice = as_number_advice(plan, identity, configuration)
+    return replace(finding, cause=cause, advice=advice, correction=Correction(SetupStep.AS_NUMBERS))
 
 
 def _with_helm_values(plan: Plan, identities: Sequence[MeshIdentity], findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Give the findings about Cilium's names and ids one remedy for all clusters."""
-    remedy = " ".join(dict.fromkeys(filter(None, (_set_identity(plan, each) for each in identities))))
+    """Give the findings about Cilium's names and ids one next check for all clusters."""
+    planned = "; ".join(dict.fromkeys(filter(None, (_planned_values(plan, identity) for identity in identities))))
+    advice = NextCheck(
+        f"Compare Cilium's Helm values with the environment file, which has {planned}. "
+        "Another name or id takes effect only when every pod of that cluster has restarted."
+    )
     for finding in findings:
-        if finding.correction and finding.correction.step is SetupStep.CLUSTER_IDS:
-            yield replace(finding, remedy=f"{remedy} Then restart Cilium and all pods there.")
+        if planned and finding.correction and finding.correction.step is SetupStep.CLUSTER_IDS:
+            yield replace(finding, advice=advice)
         else:
             yield finding
 
 
-def _set_identity(plan: Plan, identity: MeshIdentity) -> str:
+def _planned_values(plan: Plan, identity: MeshIdentity) -> str:
     planned, actual = _planned_identity(plan, plan.region(identity.region)), _observed_identity(identity)
     values = [
         f"`{key}={planned[kind]}`"
         for kind, key in ((NAME, "cluster.name"), (ID, "cluster.id"))
         if planned.get(kind) != actual.get(kind)
     ]
-    return f"In {identity.region}, set {format_list(values)} in Cilium's Helm values." if values else ""
+    return f"{format_list(values)} for {identity.region}" if values else ""
 
 
 def _overridden_asns(planned: Mapping[str, RegionPlan], configuration: MeshConfiguration) -> Iterator[Finding]:
@@ -143,7 +141,9 @@ def _differing_max_connected_clusters(identities: list[MeshIdentity]) -> Iterato
             "the same max-connected-clusters in all clusters",
             f"max-connected-clusters {limit}",
             cause="Cilium does not connect to a cluster that has another value",
-            remedy="Install all clusters with the same Helm value `clustermesh.maxConnectedClusters`.",
+            advice=NextCheck(
+                "Compare the Helm value `clustermesh.maxConnectedClusters`, which is fixed at installation."
+            ),
         )
 
 

@@ -9,13 +9,14 @@ from itertools import chain
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.calico_objects import (
     Spec,
-    correct_tunnel_sources,
     create_calico_object,
     patch_calico_object,
     remote_pool_spec,
+    tunnel_sources_fix,
 )
 from meshproof.analysis.routing.expected import effective_mode, planned_nodes
 from meshproof.analysis.routing.settings import calico_setting, pool_without_tunnel
+from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import covers, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -139,33 +140,40 @@ def _missing_pool(
     subject: str, name: str, spec: Spec, local: Sequence[AddressPool], matching: Sequence[AddressPool]
 ) -> Finding:
     """Calico rejects a pool that overlaps another, and a change of a pool's CIDR."""
-    observed, remedy = "IPPool not found", f"Create a disabled IPPool for {spec['cidr']} in {local[0].region}."
-    commands = [create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})]
-    if matching:
-        observed = f"IPPools for only {format_list(pool.cidr for pool in matching)}"
-        remedy += f" First delete {format_list(pool.name for pool in matching)}, which it replaces."
-        commands.clear()
-    return Finding(
+    create = create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})
+    finding = Finding(
         subject,
         expected="a disabled pool",
-        observed=observed,
+        observed="IPPool not found",
         cause="routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
-        remedy=remedy,
-        correction=Correction(SetupStep.IP_POOLS, tuple(commands)),
+        advice=Fix(
+            FixKind.REMOTE_POOL, f"Create a disabled IPPool for {spec['cidr']} in {local[0].region}.", (create,)
+        ),
+        correction=Correction(SetupStep.IP_POOLS),
     )
+    if not matching:
+        return finding
+    names = format_list(pool.name for pool in matching)
+    advice = NextCheck(f"Compare the CIDR of the IPPool {names} with {spec['cidr']}, which the environment file has.")
+    return replace(finding, observed=f"IPPools for only {format_list(pool.cidr for pool in matching)}", advice=advice)
 
 
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
-    fields = {"vxlanMode": "Never"} | {key: value for key, value in spec.items() if key != "cidr"}
-    correction = Correction(SetupStep.IP_POOLS, (patch_calico_object(pool, "IPPool", pool.name, fields),))
-    remedy = f"The IPPool {pool.name} in {pool.region} needs {finding.expected}."
-    return replace(finding, remedy=remedy, correction=correction)
+    """A pool that still allocates addresses may be in use, and the environment file wrong."""
+    if not pool.disabled:
+        advice = NextCheck(f"Check whether pods of {pool.region} have addresses of the IPPool {pool.name}.")
+        return replace(finding, advice=advice, correction=Correction(SetupStep.IP_POOLS))
+    fields = {"vxlanMode": "Never"} | {key: value for key, value in spec.items() if key not in ("cidr", "disabled")}
+    values = format_list((f"`{key}: {str(value).replace('False', 'false')}`" for key, value in fields.items()))
+    commands = patch_calico_object(pool, "IPPool", pool.name, fields, pool.resource_version)
+    fix = Fix(FixKind.REMOTE_POOL_SETTINGS, f"Give the IPPool {pool.name} in {pool.region} {values}.", commands)
+    return replace(finding, advice=fix, correction=Correction(SetupStep.IP_POOLS))
 
 
 def _suspect_file(finding: Finding, key: str) -> Finding:
     """Where the cluster has another CIDR in place of a planned one, either of the two can be mistyped."""
-    check = f"Check `regions[].{key}` in the environment file, since the cluster has an unplanned CIDR instead."
-    return replace(finding, remedy=f"{check} {finding.remedy}")
+    text = f"Compare `regions[].{key}` in the environment file with the CIDR that the cluster has instead."
+    return replace(finding, advice=NextCheck(text))
 
 
 def _unplanned_pools(
@@ -407,9 +415,8 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
         return findings
-    correction = correct_tunnel_sources(identity, missing)
-    remedy = f"Add {format_list(missing)} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
-    corrected = [replace(each, remedy=remedy, correction=correction) for each in findings[: len(missing)]]
+    fix, correction = tunnel_sources_fix(identity, list(missing)), Correction(SetupStep.TUNNEL_FIREWALL)
+    corrected = [replace(each, advice=fix, correction=correction) for each in findings[: len(missing)]]
     excess = findings[len(missing) :]
     return [_suspect_file(each, "node_cidr") if excess else each for each in corrected] + excess
 
@@ -429,8 +436,6 @@ def _node_setting_deviations(
                 f"node.{node}",
                 path="spec.externalNodesList",
                 effect="replaces the list of FelixConfiguration default on that node",
-                remedy=f"Remove `externalNodesList` from the FelixConfiguration node.{node}, or set it to the remote "
-                "node subnets.",
             )
             if found := _source_deviations(NodeRef(identity.region, node), accepted, plan, inventory, identity.region):
                 yield (identity.region, node), [replace(each, setting=setting) for each in found]
@@ -447,8 +452,8 @@ def _packet_filter_deviations(
                 by_deviation[finding.expected, finding.observed, finding.cause] += nodes
     for (expected, observed, cause), affected in by_deviation.items():
         subject = "the packet filter of " + format_list(sorted(map(qualify_name, affected)))
-        remedy = "Read the log of calico-node there, and look for other settings of Felix that apply to these nodes."
-        yield Finding(subject, expected, observed, cause=cause, remedy=remedy)
+        advice = NextCheck("Read the log of calico-node there, and look for other settings of Felix for these nodes.")
+        yield Finding(subject, expected, observed, cause=cause, advice=advice)
 
 
 def _pool_deviations(

@@ -4,21 +4,22 @@ With that access, `test_routes.py` verifies the same requirements on the kernels
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof import NodeRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.probed_routes import ProbedAddresses, probe_gaps, probed_addresses
-from meshproof.analysis.routing.calico_objects import correct_service_cidrs
+from meshproof.analysis.routing.calico_objects import service_cidr_advice
 from meshproof.analysis.routing.expected import RemoteBlock, planned_nodes, prefix_table, remote_blocks, remote_filter
 from meshproof.analysis.routing.settings import (
-    MISSING_ROUTE_REMEDY,
-    STATIC_ROUTE_REMEDY,
+    FIND_ROUTE_OWNER,
+    FOLLOW_ROUTE,
     RouteSettings,
     not_learned_cause,
     unadvertised_services,
 )
 from meshproof.model.cidr import PrefixTable, covers
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import Addressing, Inventory, MeshConfiguration, ReachabilityMatrix, RibRoute, Routing
 from meshproof.model.facts.findings import describe_nodes, gap_findings, missing_node_gaps
 from meshproof.model.facts.shared_rows import distinct_rows, node_tables
@@ -27,6 +28,7 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, GapReason, Setting, Verdict, conclude
 from meshproof.suites import skips
@@ -43,7 +45,7 @@ class _Problem:
     text: str
     layer: Layer
     cause: str | None = None
-    remedy: str = MISSING_ROUTE_REMEDY
+    advice: NextCheck = FOLLOW_ROUTE
 
 
 _NO_ROUTE = _Problem("no route", Layer.RIB)
@@ -144,7 +146,7 @@ def _left_to_felix(plan: Plan, settings: RouteSettings) -> dict[str, Setting]:
         if route.from_kernel and route.gateway and route.device != _VXLAN_DEVICE
         if covers(plan.region(route.region).pod_cidrs, route.prefix)
     }
-    return {region: setting for region in regions if (setting := settings.left_to_felix(region, regions))}
+    return {region: setting for region in regions if (setting := settings.left_to_felix(region))}
 
 
 def _by_block(probed: ProbedAddresses, blocks: PrefixTable[RemoteBlock]) -> dict[RemoteBlock, ProbedAddresses]:
@@ -162,12 +164,12 @@ def _find_problem(block: RemoteBlock, probed: ProbedAddresses, rib: _Rib) -> _Pr
         cause = "the route was added to the node's kernel, and overrides the one from BGP"
         if route.kind != "unicast":
             return _Problem(
-                f"the kernel has the route `{route.kind} {route.prefix}`", Layer.FIB, cause, STATIC_ROUTE_REMEDY
+                f"the kernel has the route `{route.kind} {route.prefix}`", Layer.FIB, cause, FIND_ROUTE_OWNER
             )
         if _has_any(route.prefix, probed.failed):
             path = f"via {route.gateway} dev {route.device}" if route.gateway else f"dev {route.device}"
             return _Problem(
-                f"probes fail on the kernel route `{route.prefix} {path}`", Layer.FIB, cause, STATIC_ROUTE_REMEDY
+                f"probes fail on the kernel route `{route.prefix} {path}`", Layer.FIB, cause, FIND_ROUTE_OWNER
             )
     if probed.reached or rib.covers(block.cidr):
         return None
@@ -199,7 +201,7 @@ def _wrong_routes(routes: _BlockRoutes, settings: RouteSettings) -> Iterator[Fin
                 cause=cause,
                 layer=problem.layer,
                 setting=setting,
-                remedy=problem.remedy,
+                advice=None if setting else problem.advice,
             )
 
 
@@ -257,10 +259,12 @@ def _unlearned_service_cidrs(
     for nodes, names in group_by_location(missing):
         for region in map(plan.region, names):
             setting = settings.withholding(nodes, region.service_cidr, region.name)
-            identity, correction = configuration.identity(region.name), None
-            if identity and region.service_cidr not in identity.advertised_service_cidrs:
-                setting, correction = unadvertised_services(region, identity), correct_service_cidrs(plan, identity)
             target = f"{region.service_cidr}, service CIDR of " + RegionRef(region.name)
             subject = PathRef(describe_nodes(nodes, inventory), target)
             expected = f"a route to a node of {region.name}"
-            yield Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting, correction=correction)
+            finding = Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting)
+            identity = configuration.identity(region.name)
+            if identity and region.service_cidr not in identity.advertised_service_cidrs:
+                advice, correction = service_cidr_advice(plan, identity), Correction(SetupStep.SERVICE_CIDRS)
+                finding = replace(finding, setting=unadvertised_services(region), advice=advice, correction=correction)
+            yield finding

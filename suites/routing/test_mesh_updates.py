@@ -22,7 +22,7 @@ from meshproof.suites import skips
 
 _PROBES_FAILED = "needs the tier node-access, because the probes failed"
 _NOT_SHARED = "needs the tier node-access, because no cluster used the remote backends of a global Service"
-_EFFECT = "new pods of that cluster cannot reach a database behind policy here"
+_EFFECT = "policy here does not learn of that cluster's new labels"
 
 
 @requirement("NET-ROUTE-006", needs=["cilium"], skip_if=[skips.agents_are_queried])
@@ -69,12 +69,10 @@ def _check_updates(
     mesh: MeshUpdates,
 ) -> Findings:
     """Report the nodes that lack a cluster's backends, with the likely cause."""
-    paths = list(_paths(plan, inventory, lacking))
-    explanations = mesh.explain([(local, remote) for _, local, remote in paths])
     reached = {(trial.region, region) for trial in trials for region in trial.direct}
     found = Findings()
-    for path, local, remote in paths:
-        why = explanations[local, remote]
+    for path, local, remote in _paths(plan, inventory, lacking):
+        why = mesh.explain(local, remote)
         if why.needs_control and not mesh.working and (local, remote) in reached:  # only global Services may be broken
             found.gaps.append(_unsupported(path, _NOT_SHARED))
         else:
@@ -91,7 +89,7 @@ def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:
         f"{observed}; {_EFFECT}",
         cause=why.cause,
         layer=why.layer,
-        remedy=" ".join(why.remedy),
+        advice=why.advice,
         refutes=("routes",),
         correction=Correction(why.step, is_inferred=True) if why.step else None,
     )

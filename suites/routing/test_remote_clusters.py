@@ -6,8 +6,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
-from meshproof.analysis.cni_state import CANNOT_RECONNECT, cilium_kubectl, disconnection_cause, slow_reconnect_gaps
+from meshproof.analysis.cni_state import CANNOT_RECONNECT, disconnection_cause, slow_reconnect_gaps
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import (
     Component,
     Components,
@@ -64,8 +65,43 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
             *missing_region_gaps(plan, known, f"its {CLUSTERMESH_APISERVER}"),
             *deployed.gaps,
         ],
-        remedy=f"{cilium_kubectl(plan)} scale deployment/{CLUSTERMESH_APISERVER} --replicas={RECOMMENDED_REPLICAS}, "
-        "and spread the replicas with the Helm value clustermesh.apiserver.topologySpreadConstraints",
+    )
+
+
+@requirement("NET-ROUTE-004", needs=["cilium"])
+def test_clusters_have_several_addresses_of_a_node_port(
+    plan: Plan, inventory: Inventory, federation: Federation
+) -> Verdict:
+    """Verify that no cluster reaches another's clustermesh-apiserver through only one of its nodes (NET-ROUTE-004).
+
+    `cilium clustermesh connect` configures only the first node's address, unless it is given several.
+    """
+    regions = regions_by_mesh_name(plan)
+    configured = [
+        *federation.alias_addresses,
+        *((item.region, item.remote, item.addresses) for item in federation.settings),
+    ]
+    violations = []
+    for region, name, addresses in dict.fromkeys(configured):
+        nodes = [node for node in inventory.nodes if name in regions and node.region == regions[name].name]
+        used = [node for node in nodes if node.internal_ip in addresses]
+        if len(set(addresses)) == len(used) == 1 < len(nodes):
+            violations.append(
+                Finding(
+                    f"the address of {name} in " + RegionRef(region),
+                    f"the addresses of {RECOMMENDED_REPLICAS} nodes, or of a load balancer",
+                    f"only {addresses[0]}, that of {used[0].name}",
+                    cause=f"{region} receives no updates from {used[0].region} while that node is down",
+                    effects=(),
+                    advice=NextCheck(f"Look at `ips` in the Helm value `clustermesh.config.clusters` of {region}."),
+                )
+            )
+    return conclude(
+        expected="no cluster depends on one node of another for its updates",
+        examined=len(plan.regions),
+        what="clusters",
+        violations=violations,
+        gaps=(),  # NET-ROUTE-006 and NET-ROUTE-007 report addresses that could not be read
     )
 
 
@@ -142,7 +178,6 @@ def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Compon
         measured=format_counts((region for (region, _), agent in agents.items() if agent.healthy), "healthy in"),
         violations=_unhealthy_agents(inventory, known, agents),
         gaps=[*gap_findings(inventory.gaps), *_agent_status_gaps(nodes, agents, components)],
-        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg status --verbose",
     )
 
 
@@ -302,7 +337,6 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
         violations=(replace(each, refutes=()) for each in found.violations),  # another address may still work
         gaps=found.gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
         reference_gaps=inventory.in_listed_regions(inventory.gaps),
-        remedy="set clustermesh.config.clusters[].ips and .port to those of the other cluster",
     )
 
 

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, Subject, requirement
-from meshproof.analysis.routing.calico_objects import correct_service_cidrs
+from meshproof.analysis.routing.calico_objects import service_cidr_advice
 from meshproof.analysis.routing.expected import (
     RemoteBlock,
     address_hosts,
@@ -19,14 +19,15 @@ from meshproof.analysis.routing.expected import (
     remote_filter,
 )
 from meshproof.analysis.routing.settings import (
-    MISSING_ROUTE_REMEDY,
-    STATIC_ROUTE_REMEDY,
+    FIND_ROUTE_OWNER,
+    FOLLOW_ROUTE,
     RouteSettings,
     not_learned_cause,
     pool_without_tunnel,
     unadvertised_services,
 )
 from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import ADDRESS_BITS, PrefixTable, covers, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -56,6 +57,7 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 from meshproof.suites import skips
@@ -115,7 +117,7 @@ def _check_block_routes(fib: "_Fib") -> "_BlockRoutes":
         routes.examined += len(nodes)
         if covering is None and not block.vacated:
             setting = fib.missing_route_setting(nodes, block.cidr, block.region)
-            problem = _Problem("no route", setting=setting, remedy=MISSING_ROUTE_REMEDY)
+            problem = _Problem("no route", setting=setting, advice=FOLLOW_ROUTE)
             routes.missing += product(nodes, [(block, problem)])
         for route in filter(None, (covering, *more_specific)):
             routes.check_route(fib, nodes, block, route, is_covering=route is covering)
@@ -197,8 +199,9 @@ def _unadvertised_service_cidrs(
                 f"to advertise {region.service_cidr}",
                 f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
                 layer=Layer.RIB,
-                setting=unadvertised_services(region, identity) if is_calico else None,
-                correction=correct_service_cidrs(plan, identity) if is_calico else None,
+                setting=unadvertised_services(region) if is_calico else None,
+                advice=service_cidr_advice(plan, identity) if is_calico else None,
+                correction=Correction(SetupStep.SERVICE_CIDRS) if is_calico else None,
             )
             yield region.name, finding
 
@@ -491,7 +494,7 @@ class _Problem:
     hops: tuple[IPv4Address, ...] = field(default=(), compare=False)
     more_specific: bool = False
     setting: Setting | None = None
-    remedy: str = ""
+    advice: NextCheck | None = None
 
 
 _Deviation = tuple[NodeKey, tuple[RemoteBlock, _Problem]]
@@ -676,7 +679,7 @@ class _Fib:
                 route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
                 if text := self._unrouted_address(nodes[0], each, route):
                     setting = self.settings.withholding(nodes, each.cidr, each.region)
-                    yield from product(nodes, [(each, _Problem(text, setting=setting, remedy=MISSING_ROUTE_REMEDY))])
+                    yield from product(nodes, [(each, _Problem(text, setting=setting, advice=FOLLOW_ROUTE))])
 
     def _borrowed_addresses(self) -> defaultdict[str, list[RemoteBlock]]:
         """Return, by local region, the remote addresses that are hosted outside their block's node."""
@@ -720,7 +723,7 @@ class _Fib:
             return  # a pod keeps its address when the block loses its affinity
         block = RemoteBlock(region, route.prefix, ("no node",), frozenset())
         names = format_list(map(self.describe_host, hops)) or "unknown"
-        yield from product(nodes, [(block, _Problem(f"next hop {names}", remedy=STATIC_ROUTE_REMEDY))])
+        yield from product(nodes, [(block, _Problem(f"next hop {names}", advice=FIND_ROUTE_OWNER))])
 
     @property
     def gaps(self) -> list[Finding]:
@@ -773,7 +776,7 @@ class _Fib:
                         cause=cause(nodes, blocks, problem) if callable(cause) else cause,
                         layer=layer,
                         setting=problem.setting,
-                        remedy=problem.remedy,
+                        advice=None if problem.setting else problem.advice,
                     )
                 )
         return findings
@@ -815,7 +818,7 @@ class _Fib:
 
     @cached_property
     def _felix_settings(self) -> dict[str, Setting | None]:
-        return {region: self.settings.left_to_felix(region, self._routed_by_felix) for region in self._routed_by_felix}
+        return {region: self.settings.left_to_felix(region) for region in self._routed_by_felix}
 
     def next_hop_setting(self, node: NodeKey, block: RemoteBlock, hop: IPv4Address) -> Setting | None:
         """Return the setting because of which a node has learned this wrong next hop over BGP."""

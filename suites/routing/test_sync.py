@@ -64,7 +64,6 @@ def test_remote_nodes_are_synchronized(
             *gap_findings([*inventory.gaps, *addressing.gaps]),
             *missing_node_gaps(nodes, lists, "the agent's node list", federation.gaps),
         ],
-        remedy="compare `cilium-dbg node list` on that node with the CiliumNode objects of the other cluster",
     )
 
 

@@ -25,6 +25,7 @@ requirements:
         for data that is not in `database.single_region`,
         the server refused statements, the metrics or pods were not read, a phase has fewer than
         5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
+    next_check: See where the time went, in the timeline in `survival/` and the pod logs in `histories/`.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the surviving regions hold a quorum (DB-FORM-014) and
       that automatic failover is enabled. The timeline in `survival/` and the pod logs in `histories/` show where the
@@ -50,6 +51,9 @@ requirements:
         An outage could not be run or its record is incomplete, the partition was not seen to cut both new and
         established connections, a phase has fewer than 5 acknowledgements, or the fault was healed before service
         resumed and before the budget expired.
+    next_check: >-
+      See the timeline in `survival/`, and check whether the routes or DNS of the other regions depend on the isolated
+      one.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the other regions hold a quorum, and that their routes
       and DNS do not depend on the isolated region. A partition sends no TCP resets, so lease and heartbeat timeouts
@@ -73,6 +77,7 @@ requirements:
         An outage could not be run or its record is incomplete, the partition was not seen to cut both new and
         established connections, or fewer than 3 writes reached its nodes. Also if fewer than 5 writes were acknowledged
         beforehand, or a pod was not ready beforehand or stopped responding while isolated.
+    next_check: Check whether that region has a quorum of voting replicas, or of Patroni's DCS members, on its own.
     remedy: >-
       Distribute the voting replicas and, with Patroni, the DCS members so that no region has a quorum alone. With
       Patroni, also enable `synchronous_mode_strict` and verify that the cluster is not paused.
@@ -97,6 +102,8 @@ requirements:
       inconclusive: >-
         An outage could not be run or its record is incomplete, observation ended before the budget expired, a final
         read is missing, or a restored region has no acknowledged read or write after recovery.
+    next_check: >-
+      See in the timeline in `survival/` when routes and DNS returned, then read the region's pod logs in `histories/`.
     remedy: >-
       Check `budgets.rejoin` in the environment file. Read the restored region's pod logs in `histories/`, and verify
       that its pods can resolve and reach their peers. After a power loss, the CNI may take most of that time: the
@@ -121,6 +128,7 @@ requirements:
       inconclusive: >-
         An outage could not be run or its record is incomplete, an outage has fewer than 5 acknowledged writes, final
         reads are missing or differ only by indeterminate writes, or a checker reached its search limit.
+    next_check: Keep the run's folder, and look up these operations in `survival/OUTAGE.csv`.
     remedy: >-
       Look up the reported operations in `survival/OUTAGE.csv` and keep the run directory. Verify that commits wait for
       a replica in another region, that fsync is enabled, and that the data is on persistent volumes.
@@ -146,6 +154,8 @@ requirements:
       inconclusive: >-
         An outage could not be run or its record is incomplete, there are too few writes, observation ended before the
         budget expired, a history check is undecided, or the replica placement across four regions is unknown.
+    next_check: >-
+      Check whether one region has a quorum on its own. If writes resumed late, read the pod logs in `histories/`.
     remedy: >-
       If writes were acknowledged, distribute the voting replicas so that no region has a quorum alone. If they resumed
       late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`.
@@ -174,6 +184,7 @@ requirements:
         An outage could not be run or its record is incomplete, replica placement is unknown, a phase has fewer than 5
         acknowledgements, observation ended before the budget expired, or a history check is undecided. Also if downtime
         is between the two budgets and only system ranges lost their quorum.
+    next_check: Check when the replacement pods were scheduled, had their volumes, and had DNS records.
     remedy: >-
       Check `budgets.rto` and `budgets.rejoin` in the environment file. Verify that replacement pods are scheduled,
       reattach their volumes, and have DNS records before they are ready (`publishNotReadyAddresses`).
@@ -196,6 +207,7 @@ requirements:
         An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
         were idle for longer than `budgets.stall`, a phase has fewer than 5 acknowledgements, or the failure coincides
         with a delay of the probe agents or of their streams to the runner.
+    next_check: Look for a liveness probe or a leader election that calls the API server.
     remedy: >-
       Check `budgets.stall` in the environment file. Remove dependencies of the data path on the API server, such as
       liveness probes or database leader election that call it.
@@ -219,6 +231,7 @@ requirements:
         An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
         were idle for longer than `budgets.stall`, a phase has fewer than 5 acknowledgements, or the failure coincides
         with a delay of the probe agents or of their streams to the runner.
+    next_check: Check whether the nodes keep their remote routes while the routing control plane restarts.
     remedy: Check `budgets.stall` in the environment file.
     cni_remedy:
       calico: Use BGP graceful restart and two route reflectors per cluster.
@@ -240,6 +253,7 @@ requirements:
       violated: A pod was deleted or recreated, or its container restarted.
       inconclusive: >-
         An outage could not be run or its record is incomplete, or no database pod was listed in a healthy region.
+    next_check: Check whether the pods' liveness probe depends on a quorum, or on another region.
     remedy: >-
       Remove the liveness probe, or make it test only the local process. It must not depend on quorum or on another
       region.
@@ -267,6 +281,8 @@ requirements:
         An outage could not be run or its record is incomplete, the primary region, a goal or the
         replication mode is unknown, a phase has fewer than 5 acknowledgements, or the fault was healed before service
         resumed and before the budget expired.
+    next_check: >-
+      Check the survival goal of that database, and `database.single_region` and `budgets.rto` in the environment file.
     remedy: >-
       Check `database.single_region` and `budgets.rto` in the environment file. Run `ALTER DATABASE ... SURVIVE REGION
       FAILURE`, which needs three regions. With Patroni, enable `synchronous_mode` and automatic failover.
@@ -287,6 +303,7 @@ requirements:
       inconclusive: >-
         The goals or the placement could not be read, or a range that depends on one region is moving or is not visible
         to the SQL user.
+    next_check: Read the zone configurations of these ranges. System ranges cannot be exempted.
     remedy: >-
       Run `ALTER DATABASE ... SURVIVE REGION FAILURE`, or list the database in `database.single_region`. System ranges
       cannot be exempted: correct their zone configuration. With Patroni, enable strict synchronous replication to
@@ -307,6 +324,8 @@ requirements:
       met: The database container exits with code 0 within `terminationGracePeriodSeconds`.
       violated: The exit code is not 0, the grace period is exceeded, or the grace period is 0.
       inconclusive: The outage could not be run, or the termination or exit code was not observed.
+    next_check: >-
+      Compare `terminationGracePeriodSeconds` with the time to drain, and check that the database receives SIGTERM.
     remedy: >-
       Set `terminationGracePeriodSeconds` above the time that a node needs to drain. If a shell starts the database, use
       `exec` so that the database receives SIGTERM.
@@ -330,6 +349,8 @@ requirements:
       inconclusive: >-
         An outage could not be run or its record is incomplete, or the operations are too few or the outage too short
         for either verdict.
+    next_check: >-
+      Check that the other regions' names resolve there, are SANs of the node certificates, and are allowed by policy.
     remedy: >-
       Verify that the other regions' database names resolve in the affected region and are SANs of the node
       certificates, and that network policy allows remote clients on the SQL port.

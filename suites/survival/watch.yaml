@@ -12,6 +12,7 @@ requirements:
       met: No interruption is longer than `budgets.stall`, apart from an expected loss.
       violated: An interruption is longer.
       inconclusive: &unknown A region was not observed for over 10 s, or the watch ended during an interruption.
+    next_check: &next-check Compare the timeline in `survival/` with the steps of your change.
     remedy: &remedy >-
       Compare the timeline in `survival/` with the steps of your change. If the failure persists, `meshproof run`
       finds its cause.
@@ -26,6 +27,7 @@ requirements:
       met: No interruption is longer than `budgets.stall`, apart from an expected loss.
       violated: An interruption is longer.
       inconclusive: *unknown
+    next_check: *next-check
     remedy: *remedy
     layer: dns
 
@@ -45,6 +47,7 @@ requirements:
       inconclusive: >-
         As for OPS-WATCH-001, the server refused statements, the metrics or pods were not read, or the watch was
         interrupted before the database was healthy.
+    next_check: *next-check
     remedy: *remedy
     layer: service
 
@@ -57,5 +60,6 @@ requirements:
       met: Requests failed for at least 10 s, none succeeded meanwhile, and the region answered again.
       violated: Never.
       inconclusive: The loss or the return was not observed.
+    next_check: Check that all database nodes of that region were stopped or isolated while the watch ran.
     remedy: Stop or isolate all of the region's database nodes while the watch runs, and restore them.
     layer: service

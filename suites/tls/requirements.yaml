@@ -17,6 +17,8 @@ requirements:
       violated: A pod accepts a plaintext login or requests a password without TLS.
       inconclusive: >-
         A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    next_check: >-
+      Look for `--insecure` or `--accept-sql-without-tls` in the start command, or for `host` rules in `pg_hba.conf`.
     remedy: >-
       Start CockroachDB with `--certs-dir` and without `--insecure` or `--accept-sql-without-tls`. For PostgreSQL, allow
       only `hostssl` connections in `pg_hba.conf`.
@@ -45,6 +47,8 @@ requirements:
       inconclusive: >-
         A TCP connection failed, a handshake timed out, a plain request got no response, a region was not probed, or a
         CA file is unreadable.
+    next_check: >-
+      Check which certificate the console port serves: the node's, or `ui.crt`.
     remedy: Enable TLS on the console port, with the node certificate or a `ui.crt` from the CA declared for it.
     layer: tls
     symptom_of: [database-listener-down]
@@ -64,6 +68,8 @@ requirements:
       met: Every `ca.crt` has exactly the certificates of the reference, apart from intermediate CAs under them.
       violated: A `ca.crt` lacks a planned certificate or has an additional one, or such a chain leads to another CA.
       inconclusive: Secrets or files could not be read, or a region has no `ca.crt` or presented no chain.
+    next_check: >-
+      Compare `database.access.ca_file` with the CAs in that Secret. During a rotation, every bundle needs both.
     remedy: >-
       Check `database.access.ca_file` and `database.node_secret` in the environment file. If the file is correct, issue
       the certificates of all regions from one CA. During a CA rotation, put both CA certificates in every bundle.
@@ -91,6 +97,7 @@ requirements:
         or key usage, which other requirements cover. Or Go rejects the chain of a SQL port: for a negative serial
         number, a hash weaker than SHA-256, or a key other than RSA of 1024 to 8192 bits, Ed25519 or P-256 to P-521.
       inconclusive: Secrets or workloads could not be read, a region has no node certificate, or a port presented none.
+    next_check: Compare the certificate's SANs with the names that peers and clients dial.
     remedy: >-
       Reissue the certificate with all SANs, using `cockroach cert create-node`. If nothing dials a reported name,
       correct `database.namespaces`, `service` or `public_service` in the environment file.
@@ -116,6 +123,7 @@ requirements:
       inconclusive: >-
         Secrets could not be read, a region has no node certificate, or a handshake was not attempted or yielded no
         certificate.
+    next_check: Check how the node certificates of these regions are issued.
     remedy: >-
       Issue a separate key and certificate for each region, with only that region's SANs.
     layer: tls
@@ -137,6 +145,8 @@ requirements:
       inconclusive: >-
         Secrets could not be read, a region has no node certificate, or a name is missing and the principal map is
         unknown.
+    next_check: >-
+      Check `database.node_secret` and `client_secret` in the environment file, then how these certificates are issued.
     remedy: >-
       Check `database.node_secret` and `database.client_secret` in the environment file. If the file is correct, reissue
       the certificates with `cockroach cert create-node` and `cockroach cert create-client root`.
@@ -160,6 +170,7 @@ requirements:
       inconclusive: >-
         A Secret, file or key could not be read, a region has no mounted key or none in any Secret, or there is no root
         certificate to compare an unidentified key with.
+    next_check: Find out what needs that key there, and who can read it. It lets them impersonate a node or a user.
     remedy: >-
       Keep the CA's key outside the database's namespaces, for example behind a cert-manager ClusterIssuer, and rotate
       the CA: anyone who has read the key can impersonate any node or user. Remove `client.root.key` from the Secrets
@@ -181,6 +192,8 @@ requirements:
         has `ca.crt` too, unless the pods have one.
       violated: A Secret or entry is missing, or the key does not match the leaf certificate.
       inconclusive: A region's Secrets could not be listed or parsed.
+    next_check: >-
+      Compare `database.node_secret` and `client_secret` in the environment file with the Secrets of that namespace.
     remedy: >-
       Check `database.node_secret` and `database.client_secret` in the environment file. If the file is correct, create
       the Secret from the CA certificate and the key pair with `kubectl create secret generic`.
@@ -202,6 +215,7 @@ requirements:
         and CockroachDB accepts it.
       violated: A key file has any other such bit.
       inconclusive: A pod's files could not be read, or no key was found in a region.
+    next_check: Check `defaultMode` of the Secret's volume.
     remedy: >-
       Set `defaultMode: 0400` (decimal 256) on the Secret volume, or copy the keys with an init container.
     layer: hygiene
@@ -221,6 +235,7 @@ requirements:
         renews needs 1 %. If the Secrets are not read, every leaf gets this allowance, with a remark.
       violated: A certificate is not yet valid, has expired, or expires within that period.
       inconclusive: Secrets could not be read, handshakes were not attempted, or a region's Secrets have no certificate.
+    next_check: Check what is to renew that certificate, and whether the database has loaded the present one.
     remedy: Renew the certificate, update its Secret, and send SIGHUP to the database processes to reload it.
     layer: tls
     causes: [database-outage]
@@ -242,6 +257,7 @@ requirements:
       violated: A pod accepts one of them.
       inconclusive: >-
         A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    next_check: Look for `trust` rules in `server.host_based_authentication.configuration` or `pg_hba.conf`.
     remedy: >-
       Remove `trust` rules from `server.host_based_authentication.configuration` or `pg_hba.conf`, so that every user
       needs a certificate or password from every address.
@@ -264,6 +280,7 @@ requirements:
       inconclusive: >-
         The users could not be read, a control login failed, an attempt failed for a reason unrelated to authentication,
         or a region was not probed.
+    next_check: Find out whether any client logs in as that user. Its password is public.
     remedy: Remove the user with `DROP USER`, or change its password.
     layer: hygiene
     depends_on: [DB-FORM-001]
@@ -282,6 +299,7 @@ requirements:
       violated: A pod responds with HTTP/2 SETTINGS or status 200, or accepts the replication login.
       inconclusive: >-
         A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    next_check: Check which CAs the nodes trust, and that they require a client certificate.
     remedy: Require client certificates on inter-node connections, and trust only the planned CA.
     layer: tls
     affects_service: false

@@ -13,6 +13,7 @@ from meshproof.analysis.formation.corrections import create_node_command
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
+from meshproof.model.advice import Fix, FixKind
 from meshproof.model.facts import (
     COCKROACHDB,
     Certificate,
@@ -112,8 +113,12 @@ def _foreign_issuer(
     finding = Finding(PodRef(*pod), trusted, f"certificate issued by another CA ({chain[-1].issuer})")
     if not is_trusted_elsewhere:
         return finding
-    remedy = f"Issue the node certificate of {pod[0]} from the CA {trusted}, as for the other pods"
-    return replace(finding, remedy=f"{remedy}: {create_node_command(plan, pod[0])}.", correction=_REISSUE)
+    text = f"Issue the node certificate of {pod[0]} from the CA {trusted}, as for the other pods"
+    return replace(
+        finding,
+        advice=Fix(FixKind.NODE_CERTIFICATE, f"{text}: {create_node_command(plan, pod[0])}."),
+        correction=_REISSUE,
+    )
 
 
 def _left_out(tls: Tls) -> list[str]:
@@ -207,8 +212,8 @@ def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate
     if missing:
         observed = f"{format_list(missing, limit=8)} missing"
         finding = Finding(location, "a SAN for each name that peers and clients dial", observed)
-        remedy = f"Reissue the node certificate of {region}: {create_node_command(plan, region, missing)}."
-        return Findings(violations=[replace(finding, remedy=remedy, correction=_REISSUE)])
+        text = f"Reissue the node certificate of {region}: {create_node_command(plan, region, missing)}."
+        return Findings(violations=[replace(finding, advice=Fix(FixKind.NODE_CERTIFICATE, text), correction=_REISSUE)])
     return Findings(warnings=list(_usual_san_remarks(plan, location, region, certificate)))
 
 

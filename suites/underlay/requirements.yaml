@@ -24,6 +24,7 @@ requirements:
       inconclusive: >-
         A region's route tables, gateways or instances could not be read. Also if the default route targets an
         appliance, or a VPN, transit, private NAT or regional NAT gateway.
+    next_check: Check whether the nodes lack internet access by design, or their route table lacks 0.0.0.0/0.
     remedy: >-
       Route 0.0.0.0/0 to a NAT gateway in a public subnet, or to the internet gateway and assign public addresses. Waive
       this requirement if the nodes have no internet access by design.
@@ -53,6 +54,8 @@ requirements:
       inconclusive: >-
         A region's VPC, peerings or peering options could not be read. Also if the path uses an appliance or VPN instead
         of a peering, or a transit gateway that could not be read.
+    next_check: >-
+      Check the state of that peering or attachment, and that it leads to `regions[].network` of the environment file.
     remedy: >-
       Create or accept the reported peering or attachment. On Azure, enable both options with `az network vnet peering
       update`. If it connects another network, check `regions[].network` and `node_cidr` in the environment file.
@@ -84,6 +87,7 @@ requirements:
       inconclusive: >-
         A region's route tables or peerings could not be read. Also if the path uses an appliance or VPN instead of a
         peering, or a transit gateway that could not be read.
+    next_check: Check that route table. Identify a peering by its remote VPC, because its name may be misleading.
     remedy: >-
       Route the reported CIDR over the peering with its region, in the reported route table. Identify a peering by its
       remote VPC, because its name may be misleading.
@@ -108,6 +112,7 @@ requirements:
       inconclusive: >-
         Nodes could not be listed, a pair was not probed, or the agent that sent a failed ping was unhealthy. With cloud
         facts, also if an instance or security group is missing.
+    next_check: Check that the node runs, then the peering, route tables and firewalls between the two regions.
     remedy: >-
       Check that the node is running, then compare the peerings (NET-UNDR-003), route tables (NET-UNDR-004) and security
       groups of the two regions, and the firewall or host policy of the node.
@@ -130,6 +135,7 @@ requirements:
         loopback address.
       violated: A hop has any other address, even if the target was not reached.
       inconclusive: A node's probe failed, or no traceroute reached its target for an ordered pair of regions.
+    next_check: Check whether the route to the remote VPC leads to an internet or NAT gateway.
     remedy: Route the remote VPC CIDR through the peering instead of an internet or NAT gateway.
     layer: underlay
     symptom_of: [underlay-outage]
@@ -147,6 +153,7 @@ requirements:
       met: Pings between the two regions fail while the peering is absent. All other pings succeed.
       violated: The two regions stay connected, another pair is disconnected, or a pair does not recover.
       inconclusive: A ping failed before the removal, was not sent or was inconclusive.
+    next_check: Look for routes that send traffic between regions through a gateway or a third region.
     remedy: >-
       Give each pair of regions its own peering, and remove routes that send inter-region traffic through a gateway or a
       third region.
@@ -176,6 +183,7 @@ requirements:
         A pair was not probed, the two rounds disagree, or no packet arrived on any node. With cloud facts, also if an
         instance or security group is missing. With Calico, also if policies could not be read, or a HostEndpoint that
         denies the tunnel has a named interface and no `expectedIPs`.
+    next_check: Check that the security groups and host firewalls allow the tunnel's protocol from all node CIDRs.
     remedy: >-
       Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. Declare a port that is not
       the default as `cni.tunnel_port` or `cni.wireguard_port`.
@@ -212,6 +220,7 @@ requirements:
         A probe is missing or inconclusive, a cluster has no route reflector, a timeout cannot be distinguished from TCP
         MD5, or `clustermesh-apiserver` has neither a NodePort nor a load balancer. With cloud facts, also if an
         instance or security group is missing.
+    next_check: Check that the security groups and host firewalls allow this port from the source's node CIDR.
     remedy: Allow the reported port from the node CIDR of the source in security groups and host firewalls.
     layer: underlay
     symptom_of: [underlay-outage]
@@ -229,6 +238,7 @@ requirements:
       met: The planned services accept a connection in every region, and no connection to them fails.
       violated: A connection is refused, times out or is prohibited.
       inconclusive: A region has no conclusive probe of SSH or of the Kubernetes API.
+    next_check: Check that the service listens, and that the security groups allow the administrator's address.
     remedy: >-
       Check that the service is listening, that the security groups allow the administrator's source address, and that
       the node subnet has a return route. If the nodes have no SSH access by design, remove 22 from
@@ -251,6 +261,7 @@ requirements:
         A planned port is denied, or a custom rule allows another source, protocol or port, even if a deny rule
         overrides it.
       inconclusive: An instance or security group is missing, or `underlay.administrators` is not set.
+    next_check: Compare that rule with `underlay.administrators` and `underlay.open_ports` in the environment file.
     remedy: >-
       Check `underlay.administrators` and `underlay.open_ports` in the environment file. If the file is correct, delete
       or restrict the extra rule, or add the missing one.
@@ -274,6 +285,7 @@ requirements:
       inconclusive: >-
         The external probes did not run, an address did not respond to the administrator's control probe, or a capture
         has no control packet. With cloud facts, also if an instance or security group is missing.
+    next_check: Find out why that rule admits the internet, and who uses it.
     remedy: Restrict the source of the security group rule to the node CIDRs, or delete the rule.
     layer: underlay
     affects_service: false
@@ -297,6 +309,7 @@ requirements:
       inconclusive: >-
         An instance or security group is missing, or a rule allows a source outside the mesh and
         `underlay.administrators` is not set.
+    next_check: Compare that rule's source with `underlay.administrators` in the environment file.
     remedy: >-
       Check `underlay.administrators` in the environment file. If the file is correct, restrict the rule's source to
       those CIDRs.
@@ -322,6 +335,7 @@ requirements:
       violated: >-
         An instance has the check on, and a pool of its cluster sends unencapsulated packets that the VPC would drop.
       inconclusive: A region's instances, the state of the check or the IP pools could not be read.
+    next_check: Compare the instances' source/destination check with the pools' encapsulation mode.
     remedy: Set the pool's encapsulation mode to `Always`, or disable the source/destination check on every instance.
     layer: underlay
     causes: [pod-traffic-loss, wrong-path, NET-ROUTE-008, NET-ROUTE-013, NET-MTU-006]
@@ -340,6 +354,7 @@ requirements:
         Cilium enable `ip_forward` when they start, so with them it is a remark if no file sets it.
       violated: Either setting is disabled now or at boot, or nothing enables `ip_forward` at boot.
       inconclusive: A node's settings or files could not be read. Reading the files needs the `ssh` section.
+    next_check: Compare `sysctl` on that node with its files in `/etc/sysctl.d`.
     remedy: Set the sysctl to 1 in a file in `/etc/sysctl.d`, and run `sysctl --system`.
     layer: underlay
     causes: [pod-traffic-loss, wrong-path]
@@ -356,6 +371,7 @@ requirements:
       met: For every pair of nodes, the difference plus both uncertainties is below `budgets.clock_offset`.
       violated: For some pair, the difference minus both uncertainties reaches the budget.
       inconclusive: A node's clock could not be read, or the budget lies within the uncertainty.
+    next_check: Run `chronyc tracking` or `timedatectl` on that node.
     remedy: >-
       Check time synchronization on the reported node with `chronyc tracking` or `timedatectl`. Use the same time source
       in all regions.

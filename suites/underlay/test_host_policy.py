@@ -83,7 +83,7 @@ def _check_hosts(plan: Plan, inventory: Inventory, snapshot: PolicySnapshot, unr
             if uncertainty:
                 found.gaps.append(Finding(path, expected, f"rule {rule} may deny {packets}; {uncertainty}"))
             else:
-                observed, setting = f"rule {rule} denies {packets}", _setting(plan, region, rule)
+                observed, setting = f"rule {rule} denies {packets}", _setting(region, rule)
                 found.violations.append(Finding(path, expected, observed, setting=setting))
     return found
 
@@ -134,14 +134,12 @@ def _uncertainty(host: HostEndpoint, decision: DirectionDecision) -> str:
     return decision.unresolved and f"that depends on {decision.unresolved}"
 
 
-def _setting(plan: Plan, region: str, rule: str) -> Setting:
+def _setting(region: str, rule: str) -> Setting:
     _kind, name, direction, index = rule.split("/")
-    traffic = f"UDP {plan.tunnel_port}" if plan.tunnel_port else "protocol 4"
     return calico_setting(
         region,
         "GlobalNetworkPolicy",
         name,
         path=f"spec.{direction}[{index}]",
         effect="denies the tunnel; pod traffic that still passes depends on a conntrack entry for the two nodes",
-        remedy=f"Before that rule, allow {traffic} for the node CIDRs of all regions.",
     )

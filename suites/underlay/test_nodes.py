@@ -26,6 +26,7 @@ from meshproof.analysis.underlay.nodes import (
     plan_port_probes,
     skip_port_checks,
 )
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     ClockOffset,
@@ -261,7 +262,7 @@ def _undecided_pairs(results: Mapping["_Connection", PairResult]) -> dict[NodePa
 
 
 _PATH_DOWN = "pod traffic between these nodes is lost too, so the fault is probably not limited to this port"
-_PATH_DOWN_REMEDY = "Check the route tables and the peering between the two networks, then their firewalls."
+_CHECK_PATH = NextCheck("Check the route tables and the peering between the two networks, then their firewalls.")
 
 
 def _needs_no_probes_from_pods(plan: Plan, fleet: Fleet) -> Verdict | None:
@@ -315,7 +316,7 @@ def _blame_dead_paths(
         return [_as_symptom_of_pod_traffic(each) for each in violations]
     failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
     if failed.issubset(dead):
-        return [replace(each, cause=_PATH_DOWN, remedy=_PATH_DOWN_REMEDY) for each in violations]
+        return [replace(each, cause=_PATH_DOWN, advice=_CHECK_PATH) for each in violations]
     return violations
 
 

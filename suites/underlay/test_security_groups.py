@@ -163,7 +163,6 @@ def _check_ingress(
         measured=format_values((each.rule.name for each in decisions if each.rule), "allowed by"),
         violations=blocked_flows(attachments, required),
         gaps=[*gaps, *extra_gaps],
-        remedy="add a security group rule that allows the denied sources, protocol and ports",
     )
 
 

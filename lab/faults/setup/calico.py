@@ -30,7 +30,7 @@ def _sessions(lab: LabTopology) -> Iterator[Fault]:
     is_down = session_is_down(first.nodes[0], third.nodes[0])
     # A stateful rule that is missing at one end is not enough: that end opens the session itself.
     closed = [edit_security_group(lab, each, with_sources("bgp", str(each.plan.node_cidr))) for each in (first, third)]
-    rule = f"Allow TCP 179 from {third.plan.node_cidr} to {first.plan.node_cidr}"
+    rule = f"allow TCP 179 .*from {third.plan.node_cidr} to {first.plan.node_cidr}"
     steps: tuple[Step, ...] = (*closed, *restart_sessions(first, third))
     yield left_out("bgp-firewall", SetupStep.BGP_FIREWALL, steps, rule, confirm=is_down)
 

@@ -23,6 +23,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         fault,
         name="setup-cidrs",
         database=True,
-        names=(re.escape(f"In {region.name}, stop allocating from {pool}"),),
+        names=(re.escape(f"In {region.name}, check which pods have addresses of {pool}"),),
         left_out=SetupStep.CIDRS,
     )

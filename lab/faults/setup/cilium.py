@@ -45,7 +45,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-ROUTE-001",
         steps=(CleanUpIdentities(second.name), reconfigure_agents(second, "cluster-id", first.plan.cluster_id)),
         database=True,
-        names=(f"share cluster id {first.plan.cluster_id}", rf"In {second.name}, set `cluster\.id=\d+`"),
+        names=(f"share cluster id {first.plan.cluster_id}", rf"`cluster\.id=\d+` for {second.name}"),
         left_out=SetupStep.CLUSTER_IDS,
     )
     yield Fault(
@@ -55,7 +55,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-ROUTE-006",
         steps=(WithRestart(WithRestart(UseOwnCa(third), third.name, KVSTORE), third.name),),
         database=True,
-        names=("different CAs", rf"Copy the Secret cilium-ca from \S+ to {third.name}"),
+        names=("different CAs", f"In {third.name}, set the Helm values `tls.ca.cert`"),
         left_out=SetupStep.MESH_CA,
     )
     yield Fault(
@@ -66,7 +66,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=(Delete(third.name, f"{DEPLOYMENTS}/{KVSTORE}"), Delete(third.name, f"{SYSTEM}/services/{KVSTORE}")),
         confirm=kvstores_run_on(third, []),
         database=True,
-        names=(f"In {third.name}, run `cilium clustermesh enable`",),
+        names=(f"In {third.name}, set the Helm values `clustermesh.useAPIServer=true`",),
         left_out=SetupStep.MESH_API_SERVER,
     )
     yield Fault(
@@ -77,7 +77,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=(_close_kvstore(lab, first),),
         confirm=cannot_connect(second.nodes[0], first.nodes[0].address, first.kvstore_port),
         database=True,
-        names=(rf"Allow TCP {first.kvstore_port} from [\d./]+ and [\d./]+ to [\d./]+\.",),
+        names=(rf"allow TCP {first.kvstore_port} from [\d./]+ and [\d./]+ to [\d./]+\.",),
         left_out=SetupStep.MESH_FIREWALL,
     )
     yield Fault(
@@ -90,7 +90,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         database=True,
         names=(
             re.escape(f"{second.name} is not connected to {first.name}"),
-            r"cilium clustermesh connect --context \S+ --destination-context \S+",
+            f"In {second.name}, add `{{name: {first.plan.cluster_name}, ",
         ),
         left_out=SetupStep.MESH_CONNECTIONS,
     )

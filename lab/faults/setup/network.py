@@ -23,20 +23,20 @@ def _natively_routed(lab: LabTopology) -> Iterator[Fault]:
     unrouted = ChangeVpcRoute(first, str(third.plan.pod_cidr), None)
     yield left_out("pod-routes", SetupStep.POD_ROUTES, (unrouted,), f"{third.plan.pod_cidr} to {third.name}")
     closed = edit_security_group(lab, third, with_sources("pods", str(third.plan.pod_cidr)))
-    yield left_out("pod-firewall", SetupStep.POD_FIREWALL, (closed,), f"Allow all traffic .* to {third.plan.pod_cidr}")
+    yield left_out("pod-firewall", SetupStep.POD_FIREWALL, (closed,), f"allow all traffic .* to {third.plan.pod_cidr}")
 
 
 def _tunnelled(lab: LabTopology) -> Iterator[Fault]:
     first, _, third = lab.regions
     sessions = restart_sessions(first, third) if lab.cni is Cni.CALICO_BGP else ()
-    pair = f"Peer the networks of {first.name} with {third.name}"
+    pair = f"Check the peering of {first.name} with {third.name}"
     yield left_out("peering", SetupStep.PEERINGS, (SetLinkDown(first, third.name), *sessions), pair)
     unrouted = ChangeVpcRoute(first, str(third.plan.network), None)
     yield left_out("peering-route", SetupStep.PEERINGS, (unrouted, *sessions), pair)
 
     tunnel = tunnel_of(lab)
     traffic = f"UDP {tunnel.port}" if tunnel.port else f"IP protocol {tunnel.protocol}"
-    yield left_out("tunnel-firewall", SetupStep.TUNNEL_FIREWALL, (_close_tunnel(lab, third),), f"Allow {traffic} from")
+    yield left_out("tunnel-firewall", SetupStep.TUNNEL_FIREWALL, (_close_tunnel(lab, third),), f"allow {traffic} from")
 
 
 def _close_tunnel(lab: LabTopology, region: LabRegion) -> Step:

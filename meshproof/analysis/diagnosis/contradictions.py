@@ -146,7 +146,7 @@ def _traffic_without_control_plane(subject: str, control: _ControlState, results
         f"pods are still reachable: {results.passed}/{results.probed} probes passed",
         "traffic uses stale forwarding state (graceful restart, or entries that outlive their agent): "
         "new pods, blocks and nodes will be unreachable, and deleted ones will not be withdrawn",
-        "restore the control plane before making changes: sessions, then the kvstore or route reflector",
+        "check the sessions, then the kvstore or route reflector; until they work, a restart can end this traffic",
     )
 
 

@@ -12,10 +12,11 @@ from itertools import combinations
 from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.diagnosis.root_cause import LocatedFinding
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
-from meshproof.analysis.firewall_rules import ALL_TRAFFIC, BGP, allow_rules, tunnel_traffic
+from meshproof.analysis.firewall_rules import ALL_TRAFFIC, BGP, check_rules, tunnel_traffic
 from meshproof.analysis.routing.bgp import is_unanswered
 from meshproof.analysis.trace import Hop
 from meshproof.analysis.underlay.nodes import UNFILTERED
+from meshproof.model.advice import Fix, NextCheck
 from meshproof.model.facts import (
     BgpSession,
     Inventory,
@@ -49,21 +50,22 @@ class InferredStep:
     pairs: frozenset[Pair]
     requirements: tuple[str, ...]
     cause: str
-    remedy: str
+    next_check: str
 
 
 def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterable[InferredStep]) -> LocatedFinding:
     """Return a finding with the first of the steps that accounts for it. What an object shows is not replaced."""
     finding, location = located.finding, located.location
-    if finding.setting or finding.state or (finding.correction and not finding.correction.is_inferred):
+    if finding.setting or finding.state or isinstance(finding.advice, Fix):
+        return located
+    if finding.correction and not finding.correction.is_inferred:
         return located
     ends = {frozenset((a.region, b.region)) for a in location.places for b in location.targets}
     for each in steps:
         if requirement in each.requirements and ends and ends <= each.pairs:
             correction = Correction(each.step, is_inferred=True)
-            return replace(
-                located, finding=replace(finding, cause=each.cause, remedy=each.remedy, correction=correction)
-            )
+            inferred = replace(finding, cause=each.cause, advice=NextCheck(each.next_check), correction=correction)
+            return replace(located, finding=inferred)
     return located
 
 
@@ -91,21 +93,21 @@ class RegionTraffic:
 
     def _peerings(self) -> InferredStep:
         pairs = (self._without_bgp | self._without_ports) - self._connected
-        remedy = self._connect(pairs, "node_cidrs")
+        check = self._connect(pairs, "node_cidrs")
         if self.plan.cni is Cni.CALICO_BGP and pairs & self._without_bgp:
-            remedy += f" If that is done: {allow_rules(self.plan, BGP, self._directions(pairs))}"
+            check += f" {check_rules(self.plan, BGP, self._directions(pairs))}"
         elif ports := self._mesh_ports(pairs):
-            remedy += f" If that is done, allow TCP {format_list(ports)} between them."
+            check += f" Check that the firewalls allow TCP {format_list(ports)} between them."
         cause = "nothing passes between the nodes of these regions: a peering, one of its routes, or a firewall"
-        return InferredStep(SetupStep.PEERINGS, pairs, (_PINGS, _PORTS, _SESSIONS), cause, remedy)
+        return InferredStep(SetupStep.PEERINGS, pairs, (_PINGS, _PORTS, _SESSIONS), cause, check)
 
     def _bgp_firewall(self) -> InferredStep:
         pairs = self._without_bgp & self._connected
         cause = (
             f"a firewall drops {BGP}: both ends have a BGPPeer and other traffic passes. A wrong password looks alike"
         )
-        remedy = allow_rules(self.plan, BGP, self._directions(pairs))
-        return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, remedy)
+        check = check_rules(self.plan, BGP, self._directions(pairs))
+        return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, check)
 
     def _mesh_firewall(self) -> InferredStep:
         probes = grouped((_direction(each), each) for each in self._mesh_probes)
@@ -113,8 +115,8 @@ class RegionTraffic:
         closed = [each for each in closed if frozenset(each) in self._connected]
         by_port = grouped((probes[each][0].port, each) for each in closed)
         cause = "a firewall drops the port of clustermesh-apiserver: other traffic passes between these regions"
-        remedy = " ".join(allow_rules(self.plan, f"TCP {port}", sorted(each)) for port, each in by_port.items())
-        return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, remedy)
+        check = " ".join(check_rules(self.plan, f"TCP {port}", sorted(each)) for port, each in by_port.items())
+        return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, check)
 
     def _tunnel_firewall(self) -> InferredStep:
         """Replies use the tunnel too, so a rule that is missing at one end cuts both directions."""
@@ -122,31 +124,31 @@ class RegionTraffic:
         within = sorted(region for region in self._without_local_traffic if any(region in pair for pair in pairs))
         traffic = tunnel_traffic(self.plan)
         cause = f"a firewall drops the tunnel ({traffic}): the nodes of these regions reach each other, but no pods do"
-        remedy = allow_rules(self.plan, traffic, [*((each, each) for each in within), *self._directions(pairs)])
+        check = check_rules(self.plan, traffic, [*((each, each) for each in within), *self._directions(pairs)])
         pairs |= {frozenset([each]) for each in within}
-        return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, remedy)
+        return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 
     def _pod_routes(self) -> InferredStep:
         """A route that is missing at one end also loses the replies, unlike a stateful firewall."""
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut))
-        rules = allow_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
+        rules = check_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
         cause = "no pod of these regions reaches the other: a peering or a route is missing, or both firewalls drop it"
-        remedy = f"{self._connect(pairs, 'pod_cidrs')} If that is done: {rules}"
-        return InferredStep(SetupStep.POD_ROUTES, pairs, (_PODS,), cause, remedy)
+        check = f"{self._connect(pairs, 'pod_cidrs')} {rules}"
+        return InferredStep(SetupStep.POD_ROUTES, pairs, (_PODS,), cause, check)
 
     def _pod_firewall(self) -> InferredStep:
         blocked = [each for each in self._blocked if each[::-1] in self._open]
         cause = "a stateful firewall admits no new connection: the reverse direction works, so the routes exist"
-        remedy = allow_rules(self.plan, ALL_TRAFFIC, sorted(blocked), cidrs="pod_cidrs")
-        return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, remedy)
+        check = check_rules(self.plan, ALL_TRAFFIC, sorted(blocked), cidrs="pod_cidrs")
+        return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, check)
 
     def _connect(self, pairs: Collection[Pair], cidrs: str) -> str:
-        """Return the remedy for networks that are not connected. `cidrs` names an attribute of a region."""
+        """Return the next check for networks that are not connected. `cidrs` names an attribute of a region."""
         links = [(a, b) for a, b in combinations(self.plan.regions, 2) if {a.name, b.name} in pairs]
         regions = dict.fromkeys(region for link in links for region in link)
         peerings = format_list(f"{a.name} with {b.name}" for a, b in links)
         routes = format_list((f"{format_list(getattr(each, cidrs))} to {each.name}" for each in regions), len(regions))
-        return f"Peer the networks of {peerings}, and at the far end of each peering, route {routes}."
+        return f"Check the peering of {peerings}, and that its far end routes {routes}."
 
     def _directions(self, pairs: Collection[Pair]) -> list[Direction]:
         return [(a.name, b.name) for a, b in self.plan.ordered_pairs() if {a.name, b.name} in pairs]

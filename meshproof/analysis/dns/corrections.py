@@ -1,11 +1,10 @@
 """Build the commands that make a cluster forward the zones of the others.
 
-One correction covers all zones of a cluster: a patch replaces a whole file, so a second one would undo the first.
+One fix covers all zones of a cluster: a patch replaces a whole file, so a second one would undo the first.
 """
 
 import re
 from collections.abc import Collection, Iterator
-from dataclasses import replace
 
 from meshproof.analysis.dns.coredns import MAX_UPSTREAMS, Forward, ZoneForward, zone_forwards
 from meshproof.analysis.dns.forwarding import (
@@ -23,13 +22,13 @@ from meshproof.analysis.dns.stub_zones import (
     server_block,
 )
 from meshproof.analysis.dns.zones import domain_owner, zone_namespace
-from meshproof.analysis.firewall_rules import allow_rules
+from meshproof.analysis.firewall_rules import check_rules
 from meshproof.analysis.kubectl import create_object, patch_object
 from meshproof.analysis.parsers.corefile import Position
+from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.facts import Dns, DnsConfiguration, DnsFrontend, ProbeProtocol
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.plan import CLUSTER_DOMAIN, Plan
-from meshproof.model.setup import Correction, Kubectl, SetupStep
 from meshproof.model.suggestions import closest_match
 
 Files = dict[str, str]
@@ -47,36 +46,35 @@ def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
     return [f"{address}:{port}" for address, port in targets[:MAX_UPSTREAMS]]
 
 
-def forwarding_remedy(plan: Plan, dns: Dns, client: str, owner: str) -> str:
-    """Describe the step by which one cluster forwards the zone of another."""
-    upstreams = format_list(upstreams_of(plan, dns, owner)) or f"the DNS servers of {owner}"
-    zone = _zone_to_forward(plan, dns, client, owner) or f"the zone of {owner}"
-    step = f"In {client}, forward {zone} to {upstreams}."
-    if _needs_service(plan, dns, owner):
-        return f"Expose the DNS pods of {owner} on a node port. {node_port_rule(plan, owner, NODE_PORT)} {step}"
-    return step
-
-
-def node_port_rule(plan: Plan, owner: str, port: int) -> str:
-    """Return the firewall rule that admits the other clusters' queries, which leave with their nodes' addresses."""
+def check_node_port(plan: Plan, owner: str, port: int) -> str:
+    """Name the firewall rule that admits the other clusters' queries, which leave with their nodes' addresses."""
     directions = ((other.name, owner) for other in plan.others(owner))
-    return allow_rules(plan, f"UDP and TCP {port}", directions)
+    return check_rules(plan, f"UDP and TCP {port}", directions)
 
 
-def forwarding_correction(plan: Plan, dns: Dns, client: str, owners: Collection[str]) -> Correction:
-    """Return the correction of a cluster that forwards the zones of `owners` wrongly, or not at all.
+def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]) -> Advice:
+    """Return the advice for a cluster that provably forwards the zones of `owners` wrongly, or not at all.
 
-    It has no commands unless they correct all of these zones, in files that no controller overwrites.
+    The fix has no commands unless they correct all of these zones, in files that no controller overwrites.
     """
+    zones = {owner: _zone_to_forward(plan, dns, client, owner) for owner in owners}
+    upstreams = {owner: format_list(upstreams_of(plan, dns, owner), limit=MAX_UPSTREAMS) for owner in owners}
+    if not (all(zones.values()) and all(upstreams.values())):
+        return NextCheck(f"Check which zone {client} is to forward to {format_list(owners)}, and to which DNS servers.")
+    unexposed = [owner for owner in owners if _needs_service(plan, dns, owner)]
+    sentences = [f"Expose the DNS pods of {owner} on the node port {NODE_PORT}." for owner in unexposed]
+    forwards = "; and ".join(f"{zones[owner]} to {upstreams[owner]}" for owner in owners)
+    text = " ".join((*sentences, f"In {client}, forward {forwards}, and restart the DNS pods."))
     config = next(each for each in dns.configurations if each.region == client)
     files = dict(config.files)
     is_complete = all(_correct_zone(plan, dns, config, owner, files) for owner in owners)
-    changed = {name: text for name, text in files.items() if (name, text) not in config.files}
-    if not is_complete or not _can_be_edited(config, changed):
-        return Correction(SetupStep.DNS_FORWARDING)
-    services = (_create_service(plan, dns, owner) for owner in owners if _needs_service(plan, dns, owner))
-    commands = (*services, *_write_files(plan, config, changed), *_restart_servers(plan, client))
-    return Correction(SetupStep.DNS_FORWARDING, commands)
+    changed = {name: content for name, content in files.items() if (name, content) not in config.files}
+    if not (is_complete and _can_be_edited(config, changed)):
+        return Fix(FixKind.DNS_FORWARD, text)
+    services = (_create_service(plan, dns, owner) for owner in unexposed)
+    return Fix(
+        FixKind.DNS_FORWARD, text, (*services, *_write_files(plan, config, changed), *_restart_servers(plan, client))
+    )
 
 
 def _exposed_frontends(dns: Dns, region: str) -> list[DnsFrontend]:
@@ -157,26 +155,31 @@ def _add_block(files: Files, config: DnsConfiguration, zone: str, block: str) ->
 
 
 def _can_be_edited(config: DnsConfiguration, changed: Files) -> bool:
-    """A controller reverts the ConfigMaps that it owns."""
+    """A controller reverts the ConfigMaps that it owns. Without its version, a patch could undo a later change."""
     main = config.files[0][0].partition("/")[0] if config.files else ""
     config_maps = {name.partition("/")[0] for name in changed}
+    if not dict(config.resource_versions).get(main):
+        return False
     return not any(config.reconciler if name == main else config.custom_reconciler for name in config_maps)
 
 
 def _write_files(plan: Plan, config: DnsConfiguration, changed: Files) -> Iterator[Kubectl]:
-    namespace, existing = plan.dns.namespace, {name.partition("/")[0] for name, _ in config.files}
+    namespace, versions = plan.dns.namespace, dict(config.resource_versions)
     entries = grouped((name.partition("/")[0], (name.partition("/")[2], text)) for name, text in changed.items())
     for name, data in entries.items():
-        if name in existing:
-            yield patch_object(config.region, "configmap", name, {"data": dict(data)}, namespace)
-            continue
-        # It is absent on k3s and empty on AKS. A server-side apply serves both, and keeps any other key.
-        metadata = {"name": name, "namespace": namespace}
-        manifest = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": dict(data)}
-        yield replace(create_object(config.region, manifest), arguments=("apply", "--server-side", "-f", "-"))
+        content = {"data": dict(data)}
+        if name in versions:
+            yield from patch_object(
+                config.region, "configmap", name, content, resource_version=versions[name], namespace=namespace
+            )
+        else:
+            metadata = {"name": name, "namespace": namespace}
+            yield create_object(
+                config.region, {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, **content}
+            )
 
 
 def _restart_servers(plan: Plan, region: str) -> Iterator[Kubectl]:
     """Even with `reload`, the new file takes minutes to arrive, and cached denials outlast that."""
     for verb in ("restart", "status"):
-        yield Kubectl(region, ("-n", plan.dns.namespace, "rollout", verb, f"deployment/{plan.dns.deployment}"))
+        yield Kubectl(region, ("rollout", verb, f"deployment/{plan.dns.deployment}"), plan.dns.namespace)

@@ -8,14 +8,15 @@ from dataclasses import replace
 from meshproof.analysis.formation.certificate_names import planned_sans
 from meshproof.analysis.formation.members import database_of, expected_members
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, PROGRAM, expanded_start
-from meshproof.model.availability import Down, State
+from meshproof.model.advice import Fix, FixKind, Kubectl, NextCheck
+from meshproof.model.availability import MISSING_SECRET, Down, State
 from meshproof.model.facts import DatabasePod, Workloads
 from meshproof.model.plan import Plan
-from meshproof.model.setup import Correction, Kubectl, SetupStep
+from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Finding
 
-_MISSING_SECRET = re.compile(r'volume "(?P<volume>[^"]+)"\s*: secrets? "(?P<secret>[^"]+)" not found')
-"""In the kubelet's event FailedMount."""
+_SECRET_NAME = re.compile(r"[a-z0-9]([-.a-z0-9]*[a-z0-9])?")
+"""A DNS subdomain name (RFC 1123). The name comes from an Event, which other users can write."""
 
 
 def join_flag(plan: Plan, workloads: Workloads) -> str:
@@ -48,25 +49,29 @@ def with_setup_step(plan: Plan, workloads: Workloads, down: Down, finding: Findi
     if is_new:
         return _with_init(plan, workloads.pods[0], finding)
     if any(pod.ready for pod in workloads.pods):
-        remedy = f"The database exists, so do not initialize it again. Make {down.name} in {down.region} reach it"
+        check = f"The database exists, so it needs no `cockroach init`. Check that {down.name} in {down.region} reaches"
+        advice = NextCheck(f"{check} the other members, and has {join_flag(plan, workloads)}.")
         correction = Correction(SetupStep.JOIN_LIST, is_inferred=True)
-        return replace(finding, remedy=f"{remedy}, with {join_flag(plan, workloads)}.", correction=correction)
+        return replace(finding, advice=advice, correction=correction)
     return finding
 
 
 def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
     """`init` reads no Secret, so the file may not have its name."""
-    match = _MISSING_SECRET.search(down.problem.message)
-    if match is None:
+    match = MISSING_SECRET.search(down.problem.message)
+    if match is None or not _SECRET_NAME.fullmatch(match["secret"]):
         return finding
     is_planned = match["secret"] == database_of(plan).node_secret
     if not is_planned and not re.search("cert|tls", f"{match['volume']} {match['secret']}"):
         return finding
-    remedy = f"Create the Secret {down.namespace}/{match['secret']} in {down.region}"
-    if is_planned:
-        remedy += f", with ca.crt and the key pair from {create_node_command(plan, down.region)}"
-    correction = Correction(SetupStep.CERTIFICATES, is_inferred=not is_planned)
-    return replace(finding, remedy=f"{remedy}.", correction=correction)
+    if not is_planned:
+        return replace(finding, correction=Correction(SetupStep.CERTIFICATES, is_inferred=True))
+    secret = f"Create the Secret {down.namespace}/{match['secret']} in {down.region}"
+    fix = Fix(
+        FixKind.NODE_CERTIFICATE,
+        f"{secret}, with ca.crt and the key pair from {create_node_command(plan, down.region)}.",
+    )
+    return replace(finding, advice=fix, correction=Correction(SetupStep.CERTIFICATES))
 
 
 def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
@@ -74,12 +79,13 @@ def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
     database = database_of(plan)
     host = f"--host={database.pod_fqdn(pod.region, pod.name)}:{database.rpc_port}"
     init = (PROGRAM, "init", host, *_init_flags(pod, database.certificate_folder))
-    command = Kubectl(pod.region, ("-n", pod.namespace, "exec", pod.name, "--", *init))
-    remedy = (
+    command = Kubectl(pod.region, ("exec", pod.name, "--", *init), pod.namespace)
+    text = (
         f"If the database is new, run `{shlex.join(init)}` once, in the pod {pod.namespace}/{pod.name} of {pod.region} "
         "or in another that has the client certificate of root."
     )
-    return replace(finding, remedy=remedy, correction=Correction(SetupStep.CLUSTER_INIT, (command,), is_inferred=True))
+    fix = Fix(FixKind.CLUSTER_INIT, text, (command,))
+    return replace(finding, advice=fix, correction=Correction(SetupStep.CLUSTER_INIT, is_inferred=True))
 
 
 def _init_flags(pod: DatabasePod, certificate_folder: str) -> list[str]:

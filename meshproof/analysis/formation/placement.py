@@ -20,6 +20,7 @@ from meshproof.analysis.formation.members import (
     lacks_members,
     region_of_node,
 )
+from meshproof.model.advice import Advice, Fix, FixKind, NextCheck
 from meshproof.model.facts import Database, Placement, Replica, SurvivalGoal, ZoneConfiguration
 from meshproof.model.facts.database import count_ranges, quote, split_owner
 from meshproof.model.facts.findings import gap_findings
@@ -31,7 +32,7 @@ from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 MIN_REGIONS = 3
 """Each unit needs replicas in this many regions, or in all if there are fewer."""
 
-PATRONI_REMEDY = "enable synchronous_mode and synchronous_mode_strict in Patroni, with a standby in another region"
+_PATRONI = NextCheck("Check Patroni's `synchronous_mode` and `synchronous_mode_strict`, and its standbys' regions.")
 ZONE = "zone"
 """The survival goal that does not cover a region failure."""
 
@@ -201,10 +202,9 @@ def check_zone_goals(plan: Plan, database: Database) -> Verdict:
         examined=len(database.goals),
         what="databases",
         measured=format_groups(((goal.database, goal.goal) for goal in database.goals), "goal"),
-        violations=found.violations,
+        violations=with_survival_advice(plan, located, found.violations),
         gaps=found.gaps,
         warnings=found.warnings,
-        remedy=survival_remedy(plan, located),
     )
 
 
@@ -288,22 +288,25 @@ def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
         yield Finding(f"{unit.unit} of {unit.owner}", "to survive the loss of any region", observed)
 
 
-def survival_remedy(plan: Plan, database: Database) -> str | None:
-    """Return the SQL that lets the user's databases survive, and the line that exempts them instead.
+def with_survival_advice(plan: Plan, database: Database, violations: Sequence[Finding]) -> list[Finding]:
+    """Add to these findings the SQL that lets the user's databases survive, or else what to check first.
 
-    None if no database fails by its own goal or ranges. `database` is the result of `by_actual_region`.
+    They are unchanged if no database fails by its own goal or ranges. `database` is the result of `by_actual_region`.
     """
+    advice = _survival_advice(plan, database) if violations else None
+    return [replace(finding, advice=advice) for finding in violations]
+
+
+def _survival_advice(plan: Plan, database: Database) -> Advice | None:
     if len(plan.regions) < MIN_REGIONS:
-        return f"use {MIN_REGIONS} regions, or waive this requirement: one of two regions is no quorum"
-    remedy = _configuration_remedy(plan, database)
-    if remedy and lacks_members(plan, database):
-        return f"restore the members that are not live ({_MEMBERSHIP}); only if this still fails then, {remedy}"
-    return remedy
+        return NextCheck(f"Check whether the design can have {MIN_REGIONS} regions: one of two is no quorum.")
+    advice = _PATRONI if has_primary(database) else _configuration_advice(plan, database)
+    if advice and lacks_members(plan, database):
+        return NextCheck(f"Find out why members are not live ({_MEMBERSHIP}). The placement may follow from that.")
+    return advice
 
 
-def _configuration_remedy(plan: Plan, database: Database) -> str | None:
-    if has_primary(database):
-        return PATRONI_REMEDY
+def _configuration_advice(plan: Plan, database: Database) -> Advice | None:
     names = {goal.database for goal in database.goals if _needs_region_goal(plan, database, goal)}
     for unit in _units_at_risk(plan, database):
         if not is_shared(unit):
@@ -311,12 +314,16 @@ def _configuration_remedy(plan: Plan, database: Database) -> str | None:
     failing = [goal for goal in database.goals if goal.database in names]
     if not failing:
         return None
-    changes = " and ".join(_describe_change(plan, goal) for goal in failing)
-    if has_other_localities(plan, database):
-        changes = f"start the nodes with `--locality=region=REGION,...`, then {changes}"
     added = [name for goal in failing for name in _exemptions(plan, database, goal)]
     exempt = json.dumps(list(dict.fromkeys((*database_of(plan).single_region, *added))), ensure_ascii=False)
-    return f"{changes}, or set `single_region: {exempt}` under `database` in the environment file"
+    exemption = f"Data that need not survive belongs in the environment file: `database.single_region: {exempt}`."
+    if has_other_localities(plan, database):
+        return NextCheck(f"Check that every node has `--locality=region=REGION,...`, which a goal needs. {exemption}")
+    if without_goal := [goal for goal in failing if goal.goal in (None, ZONE)]:
+        changes = " and ".join(_describe_change(plan, goal) for goal in without_goal)
+        return Fix(FixKind.SURVIVAL_GOAL, f"Run {changes}. {exemption}")
+    confined = format_list(quote(goal.database) for goal in failing)
+    return NextCheck(f"Look in `SHOW ALL ZONE CONFIGURATIONS;` for what confines the voters of {confined}. {exemption}")
 
 
 def _exemptions(plan: Plan, database: Database, goal: SurvivalGoal) -> list[str]:
@@ -330,8 +337,6 @@ def _exemptions(plan: Plan, database: Database, goal: SurvivalGoal) -> list[str]
 def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
     """The goal "region" needs a database with three regions ("ALTER DATABASE" in CockroachDB's manual)."""
     name = quote(goal.database)
-    if goal.goal not in (None, ZONE):
-        return f"remove what confines the voters of {name} (see `SHOW ALL ZONE CONFIGURATIONS;`)"
     clauses = []
     regions = list(goal.regions)
     for region in plan.regions:
@@ -340,7 +345,7 @@ def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
             regions.append(region.name)
     statements = " ".join(f"ALTER DATABASE {name} {clause};" for clause in (*clauses, "SURVIVE REGION FAILURE"))
     choice = "" if goal.regions else " (with the region of most of its clients as the primary)"
-    return f"run `{statements}`{choice}"
+    return f"`{statements}`{choice}"
 
 
 def placement_cause(layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, database: Database) -> str:

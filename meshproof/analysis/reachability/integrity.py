@@ -6,6 +6,7 @@ from math import inf
 
 from meshproof.analysis.reachability.localization import localize
 from meshproof.analysis.reachability.performance import in_underlay, path_layer
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import PayloadComparison, TcpOption, ThroughputSample
 from meshproof.model.formatting import format_megabytes
 from meshproof.model.layer import Layer
@@ -83,8 +84,10 @@ def corruption_finding(subject: str, *, changed: int, compared: int, layer: Laye
         f"{changed:,} of {compared:,} bytes arrived changed, which would end a TLS connection",
         cause="a middlebox, a faulty NIC or an offload changes the payload where the TCP checksum does not detect it",
         layer=layer,
-        remedy="Check the middleboxes on this path, and the filters (`nft list ruleset`) and offloads (`ethtool -k`) "
-        "of the nodes at its ends.",
+        advice=NextCheck(
+            "Check the middleboxes on this path, and the filters (`nft list ruleset`) and offloads (`ethtool -k`) "
+            "of the nodes at its ends."
+        ),
     )
 
 

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import NodePair, SampleKind, ServiceSample
 from meshproof.model.formatting import grouped, qualify_name
 from meshproof.model.plan import Plan
@@ -153,16 +154,16 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
             clients, expected = [each for each in failing if each.target == target], f"at most {limit:.2%} failures"
             if len(clients) == sum(each.target == target for each in group) > 1:
                 cause = "it, or one of its backends, is faulty or cannot reach its upstream"
-                remedy = "Read the logs of the pods behind this address, and check the packet filters of their nodes."
+                advice = NextCheck("Read the logs of the pods behind this address, and check their nodes' filters.")
                 subject = ObjectRef(region, target)
-                violations.append(Finding(subject, expected, _describe(clients[0]), cause=cause, remedy=remedy))
+                violations.append(Finding(subject, expected, _describe(clients[0]), cause=cause, advice=advice))
                 broken_servers |= {region} if kind is SampleKind.SERVER else set()
             elif kind is not SampleKind.RESOLVER or region not in broken_servers:  # the Service leads to that server
                 cause = "a filter, packet loss or stale Service rules on this node"
-                remedy = "Check the node's packet filters and Service rules (`nft list ruleset`, `iptables-save`)."
+                advice = NextCheck("Check the node's filters and Service rules (`nft list ruleset`, `iptables-save`).")
                 for each in clients:
                     violations.append(
-                        Finding(qualify_name(each.source), expected, _describe(each), cause=cause, remedy=remedy)
+                        Finding(qualify_name(each.source), expected, _describe(each), cause=cause, advice=advice)
                     )
     return violations, warnings
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import product
 
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import IpAddress
 from meshproof.model.facts import (
     Inventory,
@@ -105,7 +106,7 @@ class _Hint:
     """The fields of a `Finding` that follow from comparing probes."""
 
     cause: str | None = None
-    remedy: str = ""
+    next_check: str = ""
 
 
 def _only_ping_fails(tallies: Sequence[Tally]) -> set[Pair]:
@@ -185,7 +186,7 @@ class MatrixView:
                     f"a response over {names}",
                     _summarize_failures([probe for pair in pairs for probe in failures[pair]]),
                     cause=hint.cause,
-                    remedy=hint.remedy,
+                    advice=NextCheck(hint.next_check) if hint.next_check else None,
                 )
             )
         return findings + _overflow(len(groups), "groups of pod pairs")
@@ -335,13 +336,13 @@ class MatrixView:
             names = format_list(other.value.upper() for other in working)
             return _Hint(
                 f"the same pods connect over {names}, which indicates a packet filter",
-                "Allow the reported protocol between the pod CIDRs in network policies and firewalls.",
+                "Look for a network policy or a firewall that drops this protocol between the pod CIDRs.",
             )
         reverse = [(target, source) for source, target in pairs]
         if any(tally.probes.open_pairs.issuperset(reverse) for tally in tallies):
             return _Hint(
                 "the reverse direction works, which indicates a stateful packet filter",
-                "Allow new connections in the reported direction in network policies and firewalls.",
+                "Look for a network policy or a firewall that drops new connections in this direction.",
             )
         nodes = {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
         hosts_connect = {self._underlay[pair] for pair in nodes if pair in self._underlay}

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import ServicePropagation
 from meshproof.model.formatting import grouped
 from meshproof.model.plan import Plan
@@ -13,9 +14,9 @@ _STALE_NODE = "kube-proxy or its replacement has stopped following the API on th
 _STALE_SERVER = "it has stopped following the API, and will keep the old address of the next database pod that restarts"
 _STALE_CLUSTER = "none of them follows the API, or kube-controller-manager no longer writes EndpointSlices"
 
-_RESTORE_NODE = "Read the log of kube-proxy or its replacement on that node, and restart it."
-_RESTORE_SERVER = "Restore the pod's access to the API server, and restart it."
-_RESTORE_CLUSTER = "Read the log of one of them, and that of kube-controller-manager."
+_CHECK_NODE = NextCheck("Read the log of kube-proxy or its replacement on that node.")
+_CHECK_SERVER = NextCheck("Read the pod's log, and check its access to the API server.")
+_CHECK_CLUSTER = NextCheck("Read the log of one of them, and that of kube-controller-manager.")
 
 _STALE_RECORDS = ("NET-DNS-006", "NET-DNS-007", "NET-DNS-009", "NET-DNS-011")
 """A stale server still responds, so it can explain only wrong records."""
@@ -30,13 +31,13 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
         if len(stale) == len(regional) > 1:
             subject = ObjectRef(region, "all DNS pods" if stale[0].pod else "all nodes")
             findings.append(
-                Finding(subject, expected, _describe(stale[0]), cause=_STALE_CLUSTER, remedy=_RESTORE_CLUSTER)
+                Finding(subject, expected, _describe(stale[0]), cause=_STALE_CLUSTER, advice=_CHECK_CLUSTER)
             )
             continue
         for each in stale:
-            finding = Finding(_subject(each), expected, _describe(each), cause=_STALE_NODE, remedy=_RESTORE_NODE)
+            finding = Finding(_subject(each), expected, _describe(each), cause=_STALE_NODE, advice=_CHECK_NODE)
             if each.pod:
-                finding = replace(finding, cause=_STALE_SERVER, effects=_STALE_RECORDS, remedy=_RESTORE_SERVER)
+                finding = replace(finding, cause=_STALE_SERVER, effects=_STALE_RECORDS, advice=_CHECK_SERVER)
             findings.append(finding)
     return findings
 

@@ -1,17 +1,18 @@
-"""The Calico objects that connect clusters, for the add-on that installs them and for the remedy of a missing one.
+"""The Calico objects that connect clusters, for the add-on that installs them and for the fix of a missing one.
 
 The source is Calico's resource reference for IPPool, BGPPeer, BGPConfiguration and FelixConfiguration.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 
 from meshproof.analysis.kubectl import create_object, patch_object
+from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers
-from meshproof.model.facts import AddressPool, BgpPeering, MeshIdentity, Node
+from meshproof.model.facts import AddressPool, BgpPeering, MeshConfiguration, MeshIdentity, Node
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import REFLECTOR_LABEL, Plan, RegionPlan
-from meshproof.model.setup import Correction, Kubectl, SetupStep
 
 Spec = dict[str, object]
 
@@ -78,50 +79,100 @@ def create_calico_object(
 
 
 def patch_calico_object(
-    cluster: MeshIdentity | AddressPool, kind: str, name: str, spec: Mapping[str, object]
-) -> Kubectl:
-    """Return the command that sets some fields of an object's spec, in the API of `cluster`."""
-    group = cluster.api_version.partition("/")[0]
-    return patch_object(cluster.region, f"{kind.lower()}s.{group}", name, {"spec": spec})
+    cluster: MeshIdentity | AddressPool, kind: str, name: str, spec: Mapping[str, object], resource_version: str
+) -> tuple[Kubectl, ...]:
+    """Return the command that sets some fields of an object's spec, in the API of `cluster`; see `patch_object`."""
+    resource = f"{kind.lower()}s.{cluster.api_version.partition('/')[0]}"
+    return patch_object(cluster.region, resource, name, {"spec": spec}, resource_version=resource_version)
 
 
-def correct_as_number(plan: Plan, identity: MeshIdentity, peerings: Iterable[BgpPeering]) -> Correction:
-    """Return the correction of a cluster without its planned ASN. No command ends sessions that use the present one."""
-    region = plan.region(identity.region)
-    inbound = (each for each in peerings if each.region != region.name and covers(region.node_cidrs, each.peer_ip))
-    if any(each.as_number == identity.as_number for each in inbound):
-        return Correction(SetupStep.AS_NUMBERS)
-    spec: Spec = {"asNumber": region.as_number}
-    return Correction(SetupStep.AS_NUMBERS, (_configure_bgp(plan, identity, spec),))
+def as_number_advice(plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Advice:
+    """Return the advice for a cluster without its planned ASN. It is a fix only if no peer can need the present one.
 
-
-def correct_service_cidrs(plan: Plan, identity: MeshIdentity) -> Correction:
-    """Return the correction of a cluster that does not advertise its service CIDR. It keeps the other CIDRs."""
-    if "serviceClusterIPs" in identity.incomplete_fields:
-        return Correction(SetupStep.SERVICE_CIDRS)
-    cidrs = (*identity.advertised_service_cidrs, plan.region(identity.region).service_cidr)
-    spec: Spec = {"serviceClusterIPs": [{"cidr": str(each)} for each in cidrs]}
-    return Correction(SetupStep.SERVICE_CIDRS, (_configure_bgp(plan, identity, spec),))
-
-
-def correct_tunnel_sources(identity: MeshIdentity, missing: Iterable[IPv4Network]) -> Correction:
-    """Return the correction of a cluster whose Felix drops tunnel packets from some subnets. It keeps the others."""
-    if "externalNodesList" in identity.incomplete_fields:
-        return Correction(SetupStep.TUNNEL_FIREWALL)
-    spec = {"externalNodesList": [str(cidr) for cidr in (*identity.accepted_tunnel_sources, *missing)]}
-    return Correction(
-        SetupStep.TUNNEL_FIREWALL, (patch_calico_object(identity, "FelixConfiguration", "default", spec),)
-    )
-
-
-def _configure_bgp(plan: Plan, identity: MeshIdentity, spec: Spec) -> Kubectl:
-    """A missing BGPConfiguration is created whole, so that two corrections of it do not conflict.
-
-    It keeps the node-to-node mesh, which may be all that connects the nodes so far.
+    A peer refuses a session with another ASN than it has configured (RFC 4271, 6.2).
     """
-    if identity.has_bgp_configuration:
-        return patch_calico_object(identity, "BGPConfiguration", "default", spec)
     region = plan.region(identity.region)
-    advertised = [{"cidr": str(region.service_cidr)}] if plan.services_routed else []
-    whole: Spec = {"asNumber": region.as_number, "serviceClusterIPs": advertised}
-    return create_calico_object(identity, "BGPConfiguration", "default", whole)
+    planned, present = region.as_number, identity.as_number
+    compare = (
+        f"Compare `regions[].as_number` in the environment file with the AS that the peers of {region.name} expect"
+    )
+    if dependents := _dependent_peers(plan, identity, configuration):
+        return NextCheck(f"{compare}. These may depend on AS {present}: {format_list(dependents)}.")
+    inbound = _inbound_peerings(region, configuration)
+    if not (identity.has_default_as or any(peering.as_number == planned for peering in inbound)):
+        return NextCheck(f"{compare}. Nothing shows that AS {present} is wrong, and not the file.")
+    spec: Spec = {"asNumber": planned}
+    if identity.has_bgp_configuration:
+        text = f"Set `asNumber: {planned}` in the BGPConfiguration default of {region.name}."
+        return Fix(FixKind.AS_NUMBER, text, _patch_bgp_configuration(identity, spec))
+    # The object keeps the node-to-node mesh, which may be all that connects the nodes so far.
+    text = f"Create the BGPConfiguration default of {region.name} with `asNumber: {planned}`"
+    if plan.services_routed:
+        spec["serviceClusterIPs"] = [{"cidr": str(region.service_cidr)}]
+        text += f", and {region.service_cidr} in `serviceClusterIPs`"
+    return Fix(FixKind.AS_NUMBER, f"{text}.", (create_calico_object(identity, "BGPConfiguration", "default", spec),))
+
+
+def _inbound_peerings(region: RegionPlan, configuration: MeshConfiguration) -> list[BgpPeering]:
+    remote = (peering for peering in configuration.peerings if peering.region != region.name)
+    return [peering for peering in remote if covers(region.node_cidrs, peering.peer_ip)]
+
+
+def _dependent_peers(plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> list[str]:
+    """Name the BGPPeers whose sessions may need a cluster's present ASN, and what could not be examined."""
+    region = plan.region(identity.region)
+    expecting = [
+        peering for peering in _inbound_peerings(region, configuration) if peering.as_number == identity.as_number
+    ]
+    own = [peering for peering in configuration.peerings if peering.region == region.name]
+    foreign = [peering for peering in own if not _is_within_mesh(plan, peering, configuration)]
+    names = [f"the BGPPeer {peering.name} of {peering.region}" for peering in (*foreign, *expecting)]
+    if "asNumber" in identity.incomplete_fields:
+        names.append("its peers with IPv6 addresses or in pods")
+    unread = [other.name for other in plan.others(region.name) if not configuration.identity(other.name)]
+    return [*names, *(f"the BGPPeers of {name}, which were not read" for name in unread)]
+
+
+def _is_within_mesh(plan: Plan, peering: BgpPeering, configuration: MeshConfiguration) -> bool:
+    """Return whether the other end of a BGPPeer is a Calico node, whose own configuration was therefore examined."""
+    if peering.peer_selector:
+        return peering.as_number is None
+    for other in plan.others(peering.region):
+        remote = configuration.identity(other.name)
+        numbers = (other.as_number, remote.as_number) if remote else ()
+        if covers(other.node_cidrs, peering.peer_ip) and peering.as_number in numbers:
+            return not covers(plan.region(peering.region).node_cidrs, peering.peer_ip)
+    return False
+
+
+def service_cidr_advice(plan: Plan, identity: MeshIdentity) -> Advice:
+    """Return the advice for a cluster that does not advertise its service CIDR."""
+    cidr = plan.region(identity.region).service_cidr
+    if advertised := identity.advertised_service_cidrs:
+        return NextCheck(
+            f"Compare `regions[].service_cidr` in the environment file with {format_list(advertised)}, which "
+            f"{identity.region} advertises instead."
+        )
+    spec: Spec = {"serviceClusterIPs": [{"cidr": str(cidr)}]}
+    commands: tuple[Kubectl, ...] = ()
+    if not identity.has_bgp_configuration:
+        commands = (create_calico_object(identity, "BGPConfiguration", "default", spec),)
+    elif "serviceClusterIPs" not in identity.incomplete_fields:
+        commands = _patch_bgp_configuration(identity, spec)
+    text = f"Add {cidr} to `serviceClusterIPs` in the BGPConfiguration default of {identity.region}."
+    return Fix(FixKind.SERVICE_CIDR, text, commands)
+
+
+def tunnel_sources_fix(identity: MeshIdentity, missing: Sequence[IPv4Network]) -> Fix:
+    """Return the fix for a cluster whose Felix drops tunnel packets from some subnets. It keeps the other subnets."""
+    listed = format_list(missing, limit=len(missing))
+    text = f"Add {listed} to `externalNodesList` in FelixConfiguration/default of {identity.region}."
+    if "externalNodesList" in identity.incomplete_fields:
+        return Fix(FixKind.TUNNEL_SOURCES, text)
+    spec = {"externalNodesList": [str(cidr) for cidr in (*identity.accepted_tunnel_sources, *missing)]}
+    commands = patch_calico_object(identity, "FelixConfiguration", "default", spec, identity.felix_resource_version)
+    return Fix(FixKind.TUNNEL_SOURCES, text, commands)
+
+
+def _patch_bgp_configuration(identity: MeshIdentity, spec: Spec) -> tuple[Kubectl, ...]:
+    return patch_calico_object(identity, "BGPConfiguration", "default", spec, identity.bgp_resource_version)

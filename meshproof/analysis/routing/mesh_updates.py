@@ -1,20 +1,20 @@
 """Explain why a Cilium cluster receives no updates from another, without access to its agents."""
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from meshproof.analysis.firewall_rules import allow_rules
+from meshproof.analysis.firewall_rules import check_rules
+from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
+from meshproof.model.advice import Advice, Kubectl, NextCheck
 from meshproof.model.facts import DatastoreProbe, Federation, Inventory, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT
 from meshproof.model.fleet import Fleet
-from meshproof.model.formatting import format_list, grouped
+from meshproof.model.formatting import format_list
 from meshproof.model.layer import Layer
 from meshproof.model.plan import mesh_name
 from meshproof.model.setup import SetupStep
-
-KVSTORE = "clustermesh-apiserver"
 
 Pair = tuple[str, str]
 """The region that reads, and the region whose kvstore it reads."""
@@ -25,13 +25,13 @@ class Explanation:
     """The likely cause of missing updates.
 
     Attributes:
-        remedy: whole sentences; none if the facts leave all branches of the requirement's remedy.
+        advice: None if the facts do not narrow the requirement's next check.
         step: the step of the set-up that is likely to be missing or wrong.
         needs_control: it holds only if something else shows that the test of a global Service works in this mesh.
     """
 
     cause: str
-    remedy: tuple[str, ...] = ()
+    advice: Advice | None = None
     step: SetupStep | None = None
     layer: Layer | None = None
     needs_control: bool = False
@@ -51,20 +51,12 @@ class MeshUpdates:
         trials = self.federation.balance
         return frozenset((each.region, name) for each in trials for name, _ in each.served_by if name != each.region)
 
-    def explain(self, pairs: Sequence[Pair]) -> Mapping[Pair, Explanation]:
-        """Explain each pair. All that lack one step get its whole remedy, because a report prints only the first."""
-        found = {pair: self._explain(*pair) for pair in pairs}
-        sentences = grouped((each.step, sentence) for each in found.values() for sentence in each.remedy)
-        return {
-            pair: replace(each, remedy=tuple(dict.fromkeys(sentences[each.step]))) if each.step else each
-            for pair, each in found.items()
-        }
-
-    def _explain(self, local: str, remote: str) -> Explanation:
+    def explain(self, local: str, remote: str) -> Explanation:
+        """Return why the region `local` receives no updates from `remote`."""
         rules: Sequence[Callable[[str, str], Explanation | None]] = (
             self._kvstore_is_down,
-            self._authorities_differ,
             self._kvstore_is_unreachable,
+            self._authorities_differ,
             self._address_is_missing,
         )
         explanations = filter(None, (rule(local, remote) for rule in rules))
@@ -76,8 +68,11 @@ class MeshUpdates:
             return None
         for region in (remote, local):  # with KVStoreMesh, the agents read the local one
             if region not in ready:
-                remedy = f"Restore the Deployment {KVSTORE} in {region}: check its replicas, and its pods' events."
-                return Explanation(f"no replica of {KVSTORE} is Ready in {region}", (remedy,), layer=Layer.CONTROL)
+                workload = Kubectl(region, ("get", "deployments,pods", "-A", "-l", f"k8s-app={KVSTORE}"))
+                advice = NextCheck(
+                    f"Check the replicas of the Deployment {KVSTORE} in {region}, and its pods.", workload
+                )
+                return Explanation(f"no replica of {KVSTORE} is Ready in {region}", advice, layer=Layer.CONTROL)
         return None
 
     def _authorities_differ(self, local: str, remote: str) -> Explanation | None:
@@ -89,13 +84,14 @@ class MeshUpdates:
             return None
         shares = Counter(issuers.values())
         source = max(sorted(issuers), key=lambda region: shares[issuers[region]])
-        remedy = tuple(
-            f"Copy the Secret cilium-ca from {source} to {region}, and reissue the certificates of {KVSTORE} there."
-            for region in (local, remote)
-            if issuers[region] != issuers[source]
-        )
+        region = local if issuers[local] != issuers[source] else remote
         cause = f"the certificates of {KVSTORE} in {local} and {remote} are from different CAs"
-        return Explanation(cause, remedy, SetupStep.MESH_CA)
+        if any(region in pair for pair in self.working):  # another CA could end the connections that it has
+            advice = NextCheck(
+                f"Compare the CAs that {local} and {remote} trust with those that issue their certificates."
+            )
+            return Explanation(cause, advice, SetupStep.MESH_CA)
+        return Explanation(cause, self._fixes.use_ca_of(source, region), SetupStep.MESH_CA)
 
     def _failed_probes(self, local: str, remote: str) -> list[DatastoreProbe]:
         """Return the connections to a kvstore, unless one of them may have succeeded."""
@@ -109,11 +105,16 @@ class MeshUpdates:
         endpoints = format_list(f"{each.address}:{each.port} ({OUTCOME_TEXT[each.outcome]})" for each in probes)
         cause = f"a pod on {probes[0].node} cannot connect to the Service {KVSTORE} of {remote} at {endpoints}"
         plan = self.fleet.plan
+        nodes = {node.internal_ip for node in self.inventory.registered_nodes if node.region == remote}
+        if nodes and nodes.isdisjoint(probe.address for probe in probes):
+            compare = f"Compare the Helm value `clustermesh.config.clusters` of {local} with the nodes of {remote}."
+            advice = NextCheck(compare, Kubectl(remote, ("get", "nodes", "-o", "wide")))
+            return Explanation(f"{cause}; no node of {remote} has such an address", advice, SetupStep.MESH_CONNECTIONS)
         dropped = [each.name for each in plan.others(remote) if self._is_dropped(each.name, remote)]
         if local not in dropped:
             return Explanation(cause)
-        rule = allow_rules(plan, f"TCP {probes[0].port}", ((source, remote) for source in dropped))
-        return Explanation(cause, (rule,), SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
+        rule = check_rules(plan, f"TCP {probes[0].port}", ((source, remote) for source in dropped))
+        return Explanation(cause, NextCheck(rule), SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
 
     def _is_dropped(self, local: str, remote: str) -> bool:
         return {each.outcome for each in self._failed_probes(local, remote)} == {ProbeOutcome.DROPPED}
@@ -127,12 +128,11 @@ class MeshUpdates:
         if "NodePort" not in kinds and not any(name in names for names in aliases.values()):
             return None
         cause = f"Cluster Mesh in {local} is not connected to {remote}: Cilium's pods have no hostAliases for {name}"
-        return Explanation(cause, (self._connect(local, remote),), SetupStep.MESH_CONNECTIONS)
+        return Explanation(cause, self._fixes.connect(local, remote), SetupStep.MESH_CONNECTIONS)
 
-    def _connect(self, *regions: str) -> str:
-        """The command configures both directions."""
-        first, second = (self.fleet.cluster(region).context or region for region in sorted(regions))
-        return f"Run `cilium clustermesh connect --context {first} --destination-context {second}`."
+    @property
+    def _fixes(self) -> MeshFixes:
+        return MeshFixes(self.fleet.plan, self.inventory)
 
     def _side_at_fault(self, local: str, remote: str) -> Explanation:
         """Use the pairs of clusters that do exchange updates."""
@@ -145,14 +145,18 @@ class MeshUpdates:
         if readers and not sources:
             evidence = f"{local} reads no cluster, while {format_list(readers)} can read {remote}"
             cause = f"the client certificate, trusted CA or KVStoreMesh of {local} is at fault: {evidence}"
-            return Explanation(cause, (_reissue("remote", local),), SetupStep.MESH_CA)
+            return Explanation(cause, _check_handshake(local), SetupStep.MESH_CA)
         if sources and not readers:
             evidence = f"no cluster reads {remote}, while {local} can read {format_list(sources)}"
             cause = f"the {KVSTORE} of {remote}, or its certificate, is at fault: {evidence}"
-            return Explanation(cause, (_reissue("server", remote),), SetupStep.MESH_CA)
+            return Explanation(cause, _check_handshake(remote), SetupStep.MESH_CA)
         cause = f"{local} has the wrong name, address, port or certificates for the Cluster Mesh kvstore of {remote}"
-        return Explanation(cause, (self._connect(local, remote),), SetupStep.MESH_CONNECTIONS)
+        advice = NextCheck(f"Read which step of the connection from {local} to {remote} fails: the name, TCP or TLS.")
+        return Explanation(cause, advice, SetupStep.MESH_CONNECTIONS)
 
 
-def _reissue(certificate: str, region: str) -> str:
-    return f"Reissue the Secret {KVSTORE}-{certificate}-cert in {region} from the CA of the other clusters."
+def _check_handshake(region: str) -> NextCheck:
+    return NextCheck(
+        f"Read which step of the connection fails. If it is TLS, compare the certificates of {KVSTORE} in {region} "
+        "with the other clusters' CA, and the age of its pods with theirs: etcd keeps its trusted CA while it runs."
+    )

@@ -1,6 +1,6 @@
 """Work out the route reflectors and BGPPeers that a mesh lacks, so that they fit those that it has."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from meshproof.analysis.routing.bgp import peer_covers
@@ -17,15 +17,21 @@ from meshproof.analysis.routing.calico_objects import (
     speaker_selector,
 )
 from meshproof.analysis.routing.expected import list_border_nodes
+from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import BgpPeering, Inventory, MeshConfiguration, Node
+from meshproof.model.formatting import format_list
 from meshproof.model.plan import BgpTopology, Plan, RegionPlan
-from meshproof.model.setup import Correction, Kubectl, SetupStep
+
+_COMPARE_REFLECTORS = NextCheck(
+    "Compare `regions[].route_reflectors` in the environment file with the nodes' labels and cluster ids: other nodes "
+    "may be the route reflectors."
+)
 
 
 @dataclass(frozen=True)
 class Peerings:
-    """The BGP topology of a mesh. A correction has no commands if the cluster's configuration was not read."""
+    """The BGP topology of a mesh. A fix has no commands if the cluster's configuration was not read."""
 
     plan: Plan
     inventory: Inventory
@@ -34,7 +40,8 @@ class Peerings:
     def speakers(self, region: RegionPlan) -> Sequence[Node]:
         """Return the nodes that should peer with other clusters.
 
-        These are the route reflectors. Without any, they are the nodes that some object treats as one, or else any two.
+        These are the route reflectors. Without any, they are the nodes that some object treats as one, or else two
+        others. A new reflector interrupts its pods' traffic, so nodes without a database pod come first.
         """
         reflectors = list_border_nodes(self.plan, self.inventory, region.name)
         if reflectors and self.plan.bgp is not BgpTopology.FULL_MESH:
@@ -44,27 +51,45 @@ class Peerings:
             return [node for node in nodes if node.name in region.route_reflector_nodes]
         named = {each.peer_ip for each in self.configuration.peerings if each.peer_ip}
         prepared = [node for node in nodes if node.internal_ip in named or self._has_cluster_id(node)]
-        return prepared or sorted(nodes, key=lambda node: node.name)[:RECOMMENDED_REFLECTORS]
+        return (
+            prepared or sorted(nodes, key=lambda node: (self._runs_database(node), node.name))[:RECOMMENDED_REFLECTORS]
+        )
 
-    def set_up_reflectors(self, region: RegionPlan) -> Correction:
-        """Return what a region's `speakers` lack to be its route reflectors."""
-        if self.has_other_reflectors(region):
-            return Correction(SetupStep.ROUTE_REFLECTORS)
-        return Correction(SetupStep.ROUTE_REFLECTORS, tuple(self._reflector_commands(region)))
+    def _runs_database(self, node: Node) -> bool:
+        database = self.plan.database
+        namespaces = (
+            pod.namespace for pod in self.inventory.pods if (pod.region, pod.node) == (node.region, node.name)
+        )
+        return database is not None and database.namespace(node.region) in namespaces
 
-    def _reflector_commands(self, region: RegionPlan) -> Iterator[Kubectl]:
-        """The cluster id comes last, because a node leaves the node-to-node mesh as soon as it has one."""
+    def set_up_reflectors(self, region: RegionPlan) -> Advice | None:
+        """Return what a region's `speakers` lack to be its route reflectors; None if they lack nothing.
+
+        The cluster id comes last, because a node leaves the node-to-node mesh as soon as it has one.
+        """
         speakers = self.speakers(region)
         key, value = reflector_label(region)
-        unlabelled = [node.name for node in speakers if node.label(key) != value]
+        if self.has_other_reflectors(region) or any(node.label(key) not in (None, value) for node in speakers):
+            return _COMPARE_REFLECTORS
+        changes: list[str] = []
+        commands: list[Kubectl] = []
+        unlabelled = [node.name for node in speakers if node.label(key) is None]
         if unlabelled and region.route_reflector_selector:
-            yield Kubectl(region.name, ("label", "--overwrite", "node", *unlabelled, f"{key}={value}"))
+            changes.append(f"give {format_list(unlabelled)} the label {key}={value}")
+            commands.append(Kubectl(region.name, ("label", "node", *unlabelled, f"{key}={value}")))
         labelled = [replace(node, labels=(*node.labels, (key, value))) for node in speakers]
         if not self._have_clients(region, labelled if region.route_reflector_selector else speakers):
-            yield from self._create(region, "route-reflectors", local_peer_spec(speaker_selector(region, speakers)))
+            changes.append("create a BGPPeer that connects all nodes to the route reflectors")
+            commands += self._create(region, "route-reflectors", local_peer_spec(speaker_selector(region, speakers)))
         if anonymous := [node.name for node in speakers if not self._has_cluster_id(node)]:
-            annotation = f"{REFLECTOR_ANNOTATION}={reflector_cluster_id(self.plan, region)}"
-            yield Kubectl(region.name, ("annotate", "node", *anonymous, annotation))
+            cluster_id = reflector_cluster_id(self.plan, region)
+            changes.append(f"annotate {format_list(anonymous)} with the route reflector cluster id {cluster_id}")
+            commands.append(
+                Kubectl(region.name, ("annotate", "node", *anonymous, f"{REFLECTOR_ANNOTATION}={cluster_id}"))
+            )
+        if not (changes and self.configuration.identity(region.name)):
+            return None
+        return Fix(FixKind.ROUTE_REFLECTORS, f"In {region.name}, {', then '.join(changes)}.", tuple(commands))
 
     def _have_clients(self, region: RegionPlan, reflectors: Sequence[Node]) -> bool:
         """Return whether BGPPeers connect every node of the region to each of the reflectors."""
@@ -79,26 +104,39 @@ class Peerings:
         actual = set(filter(self._has_cluster_id, nodes))
         return bool(actual) and actual.isdisjoint(self.speakers(region))
 
-    def peer_with(self, region: RegionPlan, remote: RegionPlan) -> Correction:
-        """Return the BGPPeers that a region lacks for the `speakers` of another. A stale one is reused."""
+    def peer_with(self, region: RegionPlan, remote: RegionPlan) -> Advice | None:
+        """Return the BGPPeers that a region lacks for the `speakers` of another; None if it lacks none.
+
+        Stale BGPPeers are reused.
+        """
         if self.has_other_reflectors(region) or self.has_other_reflectors(remote):
-            return Correction(SetupStep.BGP_PEERS)
+            return _COMPARE_REFLECTORS
         addresses = {each.peer_ip for each in self._of(region)}
         unpeered = [node for node in self.speakers(remote) if node.internal_ip not in addresses]
         stale = self._stale(region, remote)
+        changes: list[str] = []
         commands: list[Kubectl] = []
         for peering, node in zip(stale, unpeered, strict=False):
+            changes.append(f"Set `peerIP: {node.internal_ip}` in the BGPPeer {peering.name} of {region.name}.")
             commands += self.patch_command(peering, {"peerIP": str(node.internal_ip)})
         selector = speaker_selector(region, self.speakers(region))
-        for node in unpeered[len(stale) :]:
+        if new := unpeered[len(stale) :]:
+            listed = format_list((node.internal_ip for node in new), limit=len(new))
+            changes.append(
+                f"Give {region.name} a BGPPeer for {listed}, with AS {remote.as_number} and keepOriginalNextHop."
+            )
+        for node in new:
             spec = remote_peer_spec(selector, node.internal_ip, remote) | self._password(region, remote)
             commands += self._create(region, f"{remote.name}-{node.name}", spec)
-        return Correction(SetupStep.BGP_PEERS, tuple(commands))
+        kind = FixKind.BGP_PEER if new else FixKind.PEER_ADDRESS
+        return Fix(kind, " ".join(changes), tuple(commands)) if changes else None
 
     def patch_command(self, peering: BgpPeering, spec: Spec) -> tuple[Kubectl, ...]:
-        """Return the command that sets some fields of a BGPPeer."""
+        """Return the command that sets some fields of a BGPPeer; none if that cannot be made safe."""
         identity = self.configuration.identity(peering.region)
-        return (patch_calico_object(identity, "BGPPeer", peering.name, spec),) if identity else ()
+        return (
+            patch_calico_object(identity, "BGPPeer", peering.name, spec, peering.resource_version) if identity else ()
+        )
 
     def _create(self, region: RegionPlan, name: str, spec: Spec) -> tuple[Kubectl, ...]:
         identity, taken = self.configuration.identity(region.name), {each.name for each in self._of(region)}

@@ -12,13 +12,13 @@ from ipaddress import IPv4Network
 
 from meshproof.analysis.routing.bgp import is_local, peer_covers
 from meshproof.analysis.routing.expected import RemoteBlock
+from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Addressing,
     BgpFilterRule,
     Inventory,
     MeshConfiguration,
-    MeshIdentity,
     Node,
     ProbeEndpoint,
     Routing,
@@ -28,17 +28,17 @@ from meshproof.model.formatting import NodeKey, format_list, grouped
 from meshproof.model.plan import RegionPlan
 from meshproof.model.verdict import Setting
 
-MISSING_ROUTE_REMEDY = (
-    "Follow the route from the CNI's agent on the owning node to that on the affected node, and correct the filter or "
-    "restart the agent at which it stops."
+FOLLOW_ROUTE = NextCheck(
+    "Follow the route from the CNI's agent on the owning node to that on the affected node, to the filter or the agent "
+    "at which it stops."
 )
-STATIC_ROUTE_REMEDY = "Remove that route from the node (`ip route show table all`), and whatever adds it."
+FIND_ROUTE_OWNER = NextCheck("Find out what has added that route to the node (`ip route show table all`).")
 
 
-def calico_setting(region: str, kind: str, name: str, *, path: str, effect: str, remedy: str) -> Setting:
+def calico_setting(region: str, kind: str, name: str, *, path: str, effect: str) -> Setting:
     """Return a setting of a Calico object, which is in either of two API groups."""
     resources = (f"{kind.lower()}.crd.projectcalico.org", f"{kind.lower()}.projectcalico.org")
-    return Setting(region, kind, name, path=path, effect=effect, remedy=remedy, resources=resources)
+    return Setting(region, kind, name, path=path, effect=effect, resources=resources)
 
 
 def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | None:
@@ -51,7 +51,6 @@ def pool_without_snat(addressing: Addressing, pod: ProbeEndpoint) -> Setting | N
                 pool.name,
                 path="spec.natOutgoing",
                 effect="is false, so packets leave the cluster with the pod's address",
-                remedy=f"Set `natOutgoing` in the IPPool {pool.name}, or in the Installation that defines it.",
             )
     return None
 
@@ -68,23 +67,18 @@ def pool_without_tunnel(addressing: Addressing, region: str, prefix: IPv4Network
                 pool.name,
                 path=f"spec.{owner.encapsulation}Mode",
                 effect=f"is Never, so packets to {pool.cidr} are not encapsulated",
-                remedy=f"Give the IPPool {pool.name} the encapsulation of {owner.name} in {owner.region}.",
             )
     return None
 
 
-def unadvertised_services(region: RegionPlan, identity: MeshIdentity) -> Setting:
+def unadvertised_services(region: RegionPlan) -> Setting:
     """Return `serviceClusterIPs` of a cluster that does not advertise its service CIDR."""
-    remedy = f"Add {region.service_cidr} to `serviceClusterIPs` in the BGPConfiguration default of {region.name}."
-    if identity.advertised_service_cidrs:
-        remedy = f"Check `regions[].service_cidr` in the environment file, since another CIDR is advertised. {remedy}"
     return calico_setting(
         region.name,
         "BGPConfiguration",
         "default",
         path="spec.serviceClusterIPs",
         effect=f"lacks {region.service_cidr}",
-        remedy=remedy,
     )
 
 
@@ -186,7 +180,6 @@ class RouteSettings:
                     name,
                     path=f"spec.{'exportV4' if export else 'importV4'}[{index}]",
                     effect=f"rejects {prefix} on the BGPPeer {peering}",
-                    remedy=f"Narrow that rule of the BGPFilter {name}, or accept the mesh's prefixes before it.",
                 )
         return None
 
@@ -205,8 +198,6 @@ class RouteSettings:
                     pool.name,
                     path="spec.disableBGPExport",
                     effect=f"is true, so its nodes advertise no route in {pool.cidr}",
-                    remedy=f"Set `disableBGPExport` to false in the IPPool {pool.name}, or in the Installation that "
-                    "defines it.",
                 )
         return None
 
@@ -221,26 +212,24 @@ class RouteSettings:
                     peering.name,
                     path="spec.keepOriginalNextHop",
                     effect="is off, so the reflector advertises itself as the next hop",
-                    remedy="Set `keepOriginalNextHop` in every BGPPeer between clusters.",
                 )
         return None
 
-    def left_to_felix(self, region: str, affected: Collection[str]) -> Setting | None:
-        """Return `programClusterRoutes` of one of the `affected` regions, in which Felix programs the routes."""
+    def left_to_felix(self, region: str) -> Setting | None:
+        """Return `programClusterRoutes` of a region in which Felix programs the routes."""
         values = {each.region: each.program_cluster_routes for each in self.configuration.identities}
         if values.get(region) in (None, "Enabled"):
             return None
         value = values[region] or "unset, which from Calico 3.33 leaves IP-in-IP pools to Felix"
-        change = "`programClusterRoutes` to Enabled in the BGPConfiguration and to Disabled in the FelixConfiguration"
+        needed = "it is Enabled here, and Disabled in the FelixConfiguration"
         if any(pod.region == region and pod.namespace == "calico-system" for pod in self.inventory.pods):
-            change = "`spec.calicoNetwork.clusterRoutingMode: BIRD` in the operator's Installation"
+            needed = "the operator's Installation has `spec.calicoNetwork.clusterRoutingMode: BIRD`"
         return calico_setting(
             region,
             "BGPConfiguration",
             "default",
             path="spec.programClusterRoutes",
-            effect=f"is {value}. Felix programs the routes of its own cluster only",
-            remedy=f"In {format_list(sorted(affected), limit=len(affected))}, set {change}.",
+            effect=f"is {value}. Felix programs the routes of its own cluster only; BIRD programs all if {needed}",
         )
 
     @cached_property

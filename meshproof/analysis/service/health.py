@@ -19,6 +19,7 @@ from meshproof.analysis.formation.members import (
     region_of_node,
 )
 from meshproof.analysis.formation.refusals import explain_rejection, with_sqlstate
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import CanaryResult, Database, HealthResponse, NodeRole, RangeSample, ReplicationCount
 from meshproof.model.facts.database import count_ranges
 from meshproof.model.facts.findings import gap_findings
@@ -249,7 +250,7 @@ def _as_only_symptom(breaker: Finding) -> Finding:
     return replace(
         breaker,
         cause="a replica awaits removal, or cannot reach the other replicas of its range",
-        remedy="Find the replica in the Problem Ranges report of the DB Console.",
+        advice=NextCheck("Find the replica in the Problem Ranges report of the DB Console."),
         advisory=True,
     )
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from meshproof.analysis.routing.settings import calico_setting
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import Datapath, Inventory, TunnelInterface
 from meshproof.model.facts.findings import describe_nodes
 from meshproof.model.formatting import grouped
@@ -20,18 +21,14 @@ def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterfa
         return None
     region, port = min(deviating)
     effect = f"gives the tunnel UDP port {port}, but other clusters use {planned}"
-    remedy = f"Set it to {planned}, and restart the CNI's agents in {region}."
     if plan.cni is Cni.CALICO_BGP:
-        return calico_setting(
-            region, "FelixConfiguration", "default", path="spec.vxlanPort", effect=effect, remedy=remedy
-        )
+        return calico_setting(region, "FelixConfiguration", "default", path="spec.vxlanPort", effect=effect)
     return Setting(
         region,
         "ConfigMap",
         "cilium-config",
         path="data.tunnel-port",
         effect=effect,
-        remedy=remedy,
         resources=("configmap",),
         namespace=plan.cni_settings.namespace or "kube-system",
     )
@@ -61,5 +58,5 @@ def differing_settings(plan: Plan, inventory: Inventory, datapaths: Sequence[Dat
                 f"{name} {value}",
                 cause="nodes that differ in this drop each other's packets, at the latest after their agents restart",
                 setting=setting if setting and setting.region in dict(nodes[value]) else None,
-                remedy=f"Set {key} alike in all clusters, and restart the agents of these nodes.",
+                advice=NextCheck(f"Compare {key} in all clusters. An agent reads it only when it starts."),
             )

@@ -203,7 +203,7 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
         found += dict.fromkeys(check_admission(clusters.fleet, cluster))
 
     for each in clusters.unreachable:
-        diagnostics[each.region].append(Diagnostic("warning", f"{each.observed}\n  remedy    {each.remedy}"))
+        diagnostics[each.region].append(Diagnostic("warning", f"{each.observed}\n  remedy    {each.next_check.text}"))
     accessible = []
     for region, error in clusters.each_reachable(examine):
         if isinstance(error, ProbeError):

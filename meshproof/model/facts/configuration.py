@@ -1,6 +1,6 @@
 """Facts about the CNI: its cross-cluster configuration, its components and the datapath settings of nodes."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof.model.availability import Down
@@ -25,7 +25,9 @@ class MeshIdentity:
         has_bgp_configuration: whether Calico's BGPConfiguration `default` exists.
         has_default_as: nothing sets `as_number`, so it is Calico's default.
         api_version: that in which the cluster serves Calico's objects.
-        incomplete_fields: Calico's lists that a patch must not replace: they have IPv6 entries, or are overridden.
+        incomplete_fields: Calico's fields that a patch must not replace: a list that has IPv6 entries or is overridden,
+            and `asNumber` if the cluster has BGPPeers that are not among the facts.
+        bgp_resource_version: that of the BGPConfiguration `default`; "" if unknown. `felix_resource_version` is alike.
     """
 
     region: str
@@ -43,6 +45,8 @@ class MeshIdentity:
     has_default_as: bool = False
     api_version: str = CALICO_API
     incomplete_fields: tuple[str, ...] = ()
+    bgp_resource_version: str = field(default="", compare=False)
+    felix_resource_version: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True)
@@ -75,6 +79,7 @@ class BgpPeering:
     authenticated: bool = False
     filters: tuple[str, ...] = ()
     secret_ref: tuple[str, str] | None = None
+    resource_version: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True)

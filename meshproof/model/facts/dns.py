@@ -1,6 +1,6 @@
 """Facts about cluster DNS: CoreDNS configuration, servers and query results."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from ipaddress import IPv4Address
 
@@ -22,6 +22,7 @@ class DnsConfiguration:
         kube_dns_domain: the cluster domain if the server is kube-dns, "" for CoreDNS.
         port: the container port that port 53 of the DNS Service targets.
         default_port: the value of CoreDNS's flag `-dns.port`.
+        resource_versions: (name, resourceVersion) of each ConfigMap that exists.
     """
 
     region: str
@@ -32,6 +33,7 @@ class DnsConfiguration:
     kube_dns_domain: str = ""
     port: int = 53
     default_port: int = 53
+    resource_versions: tuple[tuple[str, str], ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True)

@@ -294,6 +294,7 @@ class Federation(FactFamily):
             `served_by` from the last round that each cluster answered; and
             `connects` from a probe pod of each region that lacks backends.
         aliases: (region, the clusters for which its Cilium pods have hostAliases); only `without_agents`.
+        alias_addresses: (region, remote cluster, the addresses in those hostAliases); only `without_agents`.
     """
 
     EXTRA_PARTS = ("reconnects",)
@@ -315,3 +316,4 @@ class Federation(FactFamily):
     without_agents: bool = False
     published_nodes: tuple[PublishedNode, ...] = ()
     aliases: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    alias_addresses: tuple[tuple[str, str, tuple[IPv4Address, ...]], ...] = ()

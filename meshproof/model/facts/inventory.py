@@ -1,7 +1,7 @@
 """Facts from the Kubernetes API: nodes, pods and Services, and the IP pools and address blocks of pod IPAM."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
@@ -206,6 +206,7 @@ class AddressPool:
     load_balancer: bool = False
     export_disabled: bool = False
     api_version: str = CALICO_API
+    resource_version: str = field(default="", compare=False)
 
     @property
     def allocates_to_pods(self) -> bool:

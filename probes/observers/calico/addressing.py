@@ -64,6 +64,7 @@ def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -
         block_size=spec.get("blockSize") or DEFAULT_BLOCK_SIZE,
         load_balancer=load_balancer,
         api_version=api_version_of(item),
+        resource_version=item["metadata"].get("resourceVersion", ""),
         export_disabled=bool(spec.get("disableBGPExport")),
     )
 

@@ -42,15 +42,20 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
         read_identity(cluster.region, _default_spec(bgp), _default_spec(felix), environment),
         has_bgp_configuration=any(each["metadata"]["name"] == "default" for each in bgp),
         api_version=api_version_of(next(iter(felix + bgp), {})),
+        bgp_resource_version=_default_resource_version(bgp),
+        felix_resource_version=_default_resource_version(felix),
     )
     if not environment.get(TUNNEL_SOURCES_VARIABLE):  # it takes precedence over every object
         identity = replace(identity, node_tunnel_sources=tuple(read_node_tunnel_sources(felix)))
     overrides = (override for node in nodes if (override := read_override(cluster.region, node)))
+    peers = calico_objects(cluster, group, "bgppeers")
     peerings = tuple(
         read_peering(cluster.region, item)
-        for item in calico_objects(cluster, group, "bgppeers")
+        for item in peers
         if (item["spec"].get("peerIP") or "").count(":") <= 1 and not item["spec"].get("localWorkloadSelector")
     )
+    if len(peerings) < len(peers):
+        identity = replace(identity, incomplete_fields=(*identity.incomplete_fields, "asNumber"))
     used = {name for peering in peerings for name in peering.filters}
     filters = _read_filters(cluster, group, used) if used else ()
     return MeshConfiguration((identity,), tuple(overrides), peerings, filters=filters)
@@ -151,6 +156,7 @@ def read_peering(region: str, item: KubeObject) -> BgpPeering:
         authenticated=bool(secret),
         secret_ref=(secret.get("name", ""), secret.get("key", "")) if secret else None,
         filters=tuple(spec.get("filters") or ()),
+        resource_version=item["metadata"].get("resourceVersion", ""),
     )
 
 
@@ -176,6 +182,11 @@ def felix_environment(pods: list[KubeObject]) -> dict[str, str]:
 
 def _default_spec(items: list[KubeObject]) -> KubeObject:
     return next((item.get("spec") or {} for item in items if item["metadata"]["name"] == "default"), {})
+
+
+def _default_resource_version(items: list[KubeObject]) -> str:
+    versions = {item["metadata"]["name"]: item["metadata"].get("resourceVersion", "") for item in items}
+    return str(versions.get("default", ""))
 
 
 def _parse_cidrs(texts: list[str]) -> tuple[IPv4Network, ...]:

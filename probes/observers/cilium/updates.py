@@ -72,6 +72,11 @@ def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTest
         gaps=(*gaps, *clients.gaps),
         without_agents=True,
         aliases=tuple((region, tuple(host.partition(".")[0] for host in each)) for region, each in hosts.items()),
+        alias_addresses=tuple(
+            (region, host.partition(".")[0], addresses)
+            for region, aliases in hosts.items()
+            for host, addresses in aliases.items()
+        ),
     )
 
 

@@ -145,9 +145,15 @@ def read_configuration(cluster: Cluster, servers: ClusterDns) -> DnsConfiguratio
         return replace(read_mounted_configuration(cluster, pod), port=servers.port, default_port=default_port)
     main = _read_config_map(cluster, servers.namespace, {"name": "coredns"})
     custom = _read_config_map(cluster, servers.namespace, {"name": "coredns-custom", "optional": True})
-    files = {"coredns/Corefile": ""} | _files({"coredns": main, "coredns-custom": custom})
+    config_maps = {"coredns": main, "coredns-custom": custom}
+    files = {"coredns/Corefile": ""} | _files(config_maps)
     return DnsConfiguration(
-        cluster.region, tuple(files.items()), _reconciler(main), _reconciler(custom), port=servers.port
+        cluster.region,
+        tuple(files.items()),
+        _reconciler(main),
+        _reconciler(custom),
+        port=servers.port,
+        resource_versions=_resource_versions(config_maps),
     )
 
 
@@ -167,7 +173,19 @@ def read_mounted_configuration(cluster: Cluster, pod: KubeObject) -> DnsConfigur
     reconcilers = {name: _reconciler(each) for name, each in config_maps.items()}
     reconciler = reconcilers.pop(files[0][0].partition("/")[0]) if files else ""
     mounts = tuple(({path: main} | paths).items())
-    return DnsConfiguration(cluster.region, files, reconciler, max(reconcilers.values(), default=""), mounts, domain)
+    return DnsConfiguration(
+        cluster.region,
+        files,
+        reconciler,
+        max(reconcilers.values(), default=""),
+        mounts,
+        domain,
+        resource_versions=_resource_versions(config_maps),
+    )
+
+
+def _resource_versions(config_maps: Mapping[str, KubeObject]) -> tuple[tuple[str, str], ...]:
+    return tuple((name, item["metadata"].get("resourceVersion", "")) for name, item in config_maps.items() if item)
 
 
 def _config_path(pod: KubeObject, paths: Mapping[str, str]) -> str:

@@ -1,7 +1,7 @@
 """Name the API object that decides a flow, from the path of a rule or a tier ("gnp/name/ingress/0")."""
 
 from meshproof.analysis.policy.denial import Denial
-from meshproof.analysis.policy.model import DirectionDecision, Engine, Policy, PolicySnapshot
+from meshproof.analysis.policy.model import DirectionDecision, Policy, PolicySnapshot
 from meshproof.analysis.policy.read import CALICO_GROUPS, POLICY_KINDS
 from meshproof.model.formatting import format_list
 from meshproof.model.verdict import Setting
@@ -19,7 +19,6 @@ def denying_rule(policy: Policy, rule: str, overridden: str) -> Setting:
         policy,
         rule,
         effect=f"denies the flow, which {overridden} would allow",
-        remedy=f"Narrow or remove that rule of {policy.name}.",
         is_root=True,
     )
 
@@ -34,7 +33,6 @@ def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Se
         name,
         path="spec.defaultAction",
         effect=f"is Deny, and no rule of {policies} matches the flow, so it never reaches {overridden}",
-        remedy=f"End {policies} with a rule with `action: Pass`, or set `defaultAction: Pass` in the Tier {name}.",
         resources=tuple(sorted(f"tier.{group}" for group in CALICO_GROUPS)),
     )
 
@@ -44,21 +42,15 @@ def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Se
     cluster, decision, section = denial.pod.cluster, denial.decision, denial.direction.value
     consequence = "open connections may last, but new ones fail"
     if policy := policy_of(snapshot, cluster, decision.decider):
-        remedy = f"Narrow or remove that rule of {policy.name}."
-        if snapshot.engine is Engine.CALICO:
-            remedy = f"Allow {traffic} before that rule of {policy.name}, or narrow the rule."
         effect = f"denies {traffic}; {consequence}"
-        return _rule_setting(policy, decision.decider, effect=effect, remedy=remedy, is_root=True)
+        return _rule_setting(policy, decision.decider, effect=effect, is_root=True)
     isolating = filter(None, (policy_of(snapshot, cluster, f"{path}/") for path in decision.isolated_by))
     # A default deny has no rules, and is not the one to change.
     policy = max(isolating, key=lambda each: len(each.specs[0].get(section) or ()), default=None)
     if policy is None:
         return None
-    remedy = f"Add an {section} rule to {policy.name} in {cluster} that allows {traffic}."
-    if decision.deciding_tier not in ("", "default"):
-        remedy += " To leave the decision to a later tier, give it `action: Pass`."
     path = f"spec.{section}" if len(policy.specs) == 1 else f"specs[*].{section}"
-    return _policy_setting(policy, path, effect=f"does not allow {traffic}; {consequence}", remedy=remedy, is_root=True)
+    return _policy_setting(policy, path, effect=f"does not allow {traffic}; {consequence}", is_root=True)
 
 
 def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting | None:
@@ -69,8 +61,6 @@ def allowing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting 
         policy,
         rule,
         effect="allows more than `policy.allow` declares",
-        remedy="If the flow is intended, declare it in `policy.allow`. "
-        f"Otherwise narrow or remove that rule of {policy.name}.",
         is_root=False,
     )
 
@@ -84,19 +74,18 @@ def passing_rule(snapshot: PolicySnapshot, cluster: str, rule: str) -> Setting |
         policy,
         rule,
         effect="is a Pass in the default tier, so the flow skips the tier's other policies and is allowed",
-        remedy=f"Remove that rule of {policy.name}, or move the policy to an earlier tier.",
         is_root=False,
     )
 
 
-def _rule_setting(policy: Policy, rule: str, *, effect: str, remedy: str, is_root: bool) -> Setting:
+def _rule_setting(policy: Policy, rule: str, *, effect: str, is_root: bool) -> Setting:
     *specs, section, index = rule.removeprefix(f"{policy.path}/").split("/")
     # The number of a Cilium policy's entry in `specs` also counts its `spec`, if it has one.
     spec = "specs[*]" if specs else "spec"
-    return _policy_setting(policy, f"{spec}.{section}[{index}]", effect=effect, remedy=remedy, is_root=is_root)
+    return _policy_setting(policy, f"{spec}.{section}[{index}]", effect=effect, is_root=is_root)
 
 
-def _policy_setting(policy: Policy, path: str, *, effect: str, remedy: str, is_root: bool) -> Setting:
+def _policy_setting(policy: Policy, path: str, *, effect: str, is_root: bool) -> Setting:
     types = [api_type for api_type, kind in POLICY_KINDS.items() if kind is policy.kind]
     return Setting(
         policy.cluster,
@@ -104,7 +93,6 @@ def _policy_setting(policy: Policy, path: str, *, effect: str, remedy: str, is_r
         name=policy.name,
         path=path,
         effect=effect,
-        remedy=remedy,
         resources=tuple(sorted(f"{kind.lower()}.{group}" for group, kind in types)),
         namespace=policy.namespace,
         is_root=is_root,

@@ -15,6 +15,7 @@ from meshproof.analysis.policy.conformance.observed import (
 from meshproof.analysis.policy.conformance.predicted import USE_REAL_PODS, PolicyPredictor, shared_predictor
 from meshproof.analysis.policy.conformance.required import DeniedConnection, required_connections
 from meshproof.analysis.policy.conformance.resets import resets_of
+from meshproof.model.advice import NextCheck
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.catalogue import set_in_file
 from meshproof.model.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode, ProbeOutcome
@@ -45,7 +46,7 @@ _PATH_BROKEN = "the network path is broken, or the policy engine does not have t
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
 _NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
 _AUDITED = "the endpoint is in policy audit mode (PolicyAuditMode)"
-_ENFORCE = (
+_ENFORCE = NextCheck(
     "The policy objects deny this flow. Read the log of the CNI's agent on the database pod's node, and look for other "
     "rules on that node that accept or masquerade the traffic first."
 )
@@ -252,12 +253,12 @@ def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) ->
         "; ".join(filter(None, (f"{format_flows(group)} {observed}", prediction))),
     )
     if example.trial.mode is ProbeMode.SPOOFED:
-        return replace(finding, cause=_SPOOFING, remedy="Enable source address validation in the CNI.")
+        return replace(finding, cause=_SPOOFING, advice=NextCheck("Check the CNI's source address validation."))
     if predictor.decide(example) is None:
         return finding
     if predictor.disagrees(example):
         cause = f"{_AUDITED}, {_NOT_ENFORCED}" if predictor.plan.cni is Cni.CILIUM_CLUSTERMESH else _NOT_ENFORCED
-        return replace(finding, cause=cause, remedy=_ENFORCE)
+        return replace(finding, cause=cause, advice=_ENFORCE)
     return replace(finding, cause=_TOO_PERMISSIVE, setting=predictor.allowing_setting(example))
 
 
@@ -356,13 +357,17 @@ def _with_blocking_cause(finding: Finding, flow: ObservedFlow, predictor: Policy
         return replace(
             finding,
             cause="a packet filter or a limit on the pod's connections rejects it",
-            remedy="Look for a connection limit in the target pod's annotations, and for a packet filter on its node.",
+            advice=NextCheck(
+                "Look for a connection limit in the target pod's annotations, and for a packet filter on its node."
+            ),
         )
     if predictor.disagrees(flow):
         return replace(
             finding,
             cause=_PATH_BROKEN,
-            remedy="The policy objects are correct. Check the packet filters and SNAT rules of both nodes, and that "
-            "the policy engine can identify the source (NET-POL-016).",
+            advice=NextCheck(
+                "The policy objects are correct. Check the packet filters and SNAT rules of both nodes, and that "
+                "the policy engine can identify the source (NET-POL-016)."
+            ),
         )
     return finding

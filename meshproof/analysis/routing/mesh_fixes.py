@@ -1,0 +1,122 @@
+"""The fixes for Cilium Cluster Mesh. Their source is the Helm chart and the CLI of Cilium 1.19.4."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from meshproof.analysis.kubectl import require_object
+from meshproof.model.advice import (
+    Advice,
+    CiliumUpgrade,
+    Command,
+    Fix,
+    FixKind,
+    Kubectl,
+    MeshConnect,
+    NextCheck,
+    Precondition,
+)
+from meshproof.model.facts import Inventory, Node, Pod, Service
+from meshproof.model.formatting import format_list
+from meshproof.model.plan import Plan, mesh_name
+
+KVSTORE = "clustermesh-apiserver"
+MAX_ENDPOINTS = 3
+"""The nodes whose addresses one cluster is given for another's NodePort. With one, that node's loss cuts them apart."""
+
+_CA_AS_VALUES = '{"tls": {"ca": {"cert": "{{index .data "ca.crt"}}", "key": "{{index .data "ca.key"}}"}}}'
+"""A Go template. The chart prefers these values to the Secret, so a copy of the Secret would not last."""
+
+
+@dataclass(frozen=True)
+class MeshFixes:
+    """The objects of a mesh. A fix has no commands if no Cilium agent of its cluster is among them."""
+
+    plan: Plan
+    inventory: Inventory
+
+    def use_ca_of(self, source: str, region: str) -> Fix:
+        """Return the fix for a cluster whose certificates are from another CA than those of `source`.
+
+        etcd loads a new certificate by itself, but keeps its trusted CA until it restarts.
+        """
+        namespace = self._namespace(region)
+        read_ca = Kubectl(
+            source, ("get", "secret", "cilium-ca", "-o", f"go-template={_CA_AS_VALUES}"), self._namespace(source)
+        )
+        restart = (
+            Kubectl(region, ("rollout", verb, f"deployment/{KVSTORE}"), namespace) for verb in ("restart", "status")
+        )
+        text = (
+            f"In {region}, set the Helm values `tls.ca.cert` and `tls.ca.key` to the Secret cilium-ca of {source}, "
+            f"with `--reuse-values`, which reissues the certificates. Then restart {KVSTORE}."
+        )
+        commands = self._guarded(region, CiliumUpgrade(region, namespace, values_from=read_ca), *restart)
+        return Fix(FixKind.MESH_CA, text, commands)
+
+    def install_api_server(self, region: str) -> Advice:
+        """Return the advice for a cluster without clustermesh-apiserver.
+
+        A load balancer needs the cloud's annotations, without which it would be public, so that has no fix.
+        """
+        for other in self.plan.others(region):
+            if (service := self.service(other.name)) and service.kind != "NodePort":
+                return NextCheck(
+                    f"Compare the Helm values `clustermesh.*` of {region} with those of {other.name}, including the "
+                    f"annotations that keep its Service of type {service.kind} internal."
+                )
+        values = (
+            "clustermesh.useAPIServer=true",
+            "clustermesh.config.enabled=true",
+            "clustermesh.apiserver.service.type=NodePort",
+        )
+        text = (
+            f"In {region}, set the Helm values {format_list(f'`{value}`' for value in values)}, with `--reuse-values`."
+        )
+        namespace = self._namespace(region)
+        is_absent = require_object(region, namespace, f"deployment.apps/{KVSTORE}", exists=False)
+        return Fix(
+            FixKind.MESH_API_SERVER, text, self._guarded(region, is_absent, CiliumUpgrade(region, namespace, values))
+        )
+
+    def connect(self, region: str, remote: str) -> Advice:
+        """Return the advice for a cluster that has no address of another one's kvstore.
+
+        Helm's `--set` would replace the list of the other clusters, so the command is that of Cilium's CLI.
+        """
+        name, service = mesh_name(self.plan.region(remote)), self.service(remote)
+        addresses = [str(node.internal_ip) for node in self._ready_nodes(remote)[:MAX_ENDPOINTS]]
+        if not (service and service.kind == "NodePort" and service.node_ports and addresses):
+            return NextCheck(f"Look for {name} in the Helm value `clustermesh.config.clusters` of {region}.")
+        port = service.node_ports[0]
+        entry = f"{{name: {name}, port: {port}, ips: [{', '.join(addresses)}]}}"
+        text = (
+            f"In {region}, add `{entry}` to the Helm value `clustermesh.config.clusters`, and keep the other entries."
+        )
+        endpoints = tuple(f"{address}:{port}" for address in addresses)
+        command = MeshConnect(region, self._namespace(region), remote, endpoints)
+        return Fix(FixKind.MESH_CONNECTION, text, self._guarded(region, command))
+
+    def service(self, region: str) -> Service | None:
+        """Return the Service of a region's kvstore, if it has one."""
+        return next((item for item in self.inventory.services if (item.region, item.name) == (region, KVSTORE)), None)
+
+    def _ready_nodes(self, region: str) -> list[Node]:
+        return [node for node in self.inventory.nodes if node.region == region and node.ready and node.internal_ip]
+
+    def _pod(self, region: str, app: str) -> Pod | None:
+        pods = (pod for pod in self.inventory.pods if pod.region == region and not pod.terminating)
+        labelled = (pod for pod in pods if ("k8s-app", app) in pod.labels)
+        return next((pod for pod in labelled if pod.host_network or app == KVSTORE), None)
+
+    def _namespace(self, region: str) -> str:
+        agent = self._pod(region, "cilium")
+        return agent.namespace if agent else ""
+
+    def _guarded(self, region: str, *commands: Command) -> tuple[Command, ...]:
+        return (*self._unchanged_release(region), *commands) if self._namespace(region) else ()
+
+    def _unchanged_release(self, region: str) -> Iterator[Precondition]:
+        """Require the pods that the run saw. The verifier cannot read a release, but a change of it replaces them."""
+        for app in ("cilium", KVSTORE):
+            if pod := self._pod(region, app):
+                yield require_object(region, pod.namespace, f"pod/{pod.name}", exists=True)
