@@ -60,6 +60,7 @@ nav:
       - reference/changes.md
       - reference/html-report.md
       - reference/diagnosis.md
+      - reference/advice.md
       - reference/drift.md
       - reference/metrics.md
       - reference/addons.md

@@ -14,6 +14,7 @@ if paths.TOP_LEVEL != paths.PACKAGE:
 
 if TYPE_CHECKING:
     from meshproof.fixtures.checks import requirement as requirement
+    from meshproof.model.advice import NextCheck as NextCheck
     from meshproof.model.facts.findings import gap_findings as gap_findings
     from meshproof.model.facts.gap import FactFamily as FactFamily
     from meshproof.model.facts.gap import Gap as Gap
@@ -40,6 +41,7 @@ else:
     # Imported on first use: the command line and the lab's daemons must start without pytest and pydantic.
     _MODULES = {
         "requirement": "fixtures.checks",
+        "NextCheck": "model.advice",
         "gap_findings": "model.facts.findings",
         **dict.fromkeys(("FactFamily", "Gap"), "model.facts.gap"),
         "NetworkUse": "model.network_use",

@@ -93,10 +93,12 @@ requirements:
     method:
       observation: >-
         Calico: counts the Ready nodes that `regions[].route_reflectors` selects. Cilium: reads the desired and ready
-        replicas of clustermesh-apiserver, and their nodes. Calico needs this only with `cni.bgp: route-reflectors`.
+        replicas of clustermesh-apiserver, their nodes, and the addresses that the other clusters have for them. Calico
+        needs this only with `cni.bgp: route-reflectors`.
       met: Every cluster has two on different nodes. If the plan names more than two route reflectors, all are Ready.
       violated: >-
-        A cluster has fewer. A waiver for a single route reflector or replica does not cover a cluster that has none.
+        A cluster has fewer, or another one reaches its NodePort through only one of its nodes. A waiver for a single
+        route reflector or replica does not cover a cluster that has none.
       inconclusive: A cluster's inventory or component status (Cilium) could not be read.
     next_check: Check whether another node can run a second instance.
     remedy: Add a second instance on another node, or accept the risk with a waiver.
