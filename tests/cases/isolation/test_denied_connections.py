@@ -6,9 +6,12 @@ from datetime import UTC, date, datetime
 from functools import cache
 from ipaddress import IPv4Address
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from meshproof.analysis.policy import denial
+from meshproof.analysis.policy.selectors.satisfiable import UndecidedError
 from meshproof.fixtures.evaluation import CheckEvaluator
 from meshproof.fixtures.guard import policy_refusal
 from meshproof.model.catalogue import load_catalogue
@@ -16,7 +19,7 @@ from meshproof.model.errors import RequirementInconclusive
 from meshproof.model.facts import Gap, PolicyObject
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.model.flows import DeclaredFlow
-from meshproof.model.plan import PolicyPlan, Waiver
+from meshproof.model.plan import Cni, PolicyPlan, Waiver
 from meshproof.model.tier import Tier
 from meshproof.model.verdict import Outcome, Status
 from meshproof.probes.observers.observer import families
@@ -249,6 +252,31 @@ def test_an_external_flow_fails_if_all_its_hosts_are_denied(role, peers, failed)
     rule = peers | {"toPorts": [{"ports": [{"port": "443", "protocol": "TCP"}]}]}
     mesh = Mesh(CILIUM).edit(lambda spec: spec["egress"].append(rule))
     mesh.allow(role, {"from": "database", "to": "added", "ports": [443], "regions": [mesh.region]})
+    assert mesh.failed() == failed
+
+
+@pytest.mark.parametrize(("gives_up", "failed"), [(False, {PEERS}), (True, set())])
+def test_a_solver_that_gives_up_proves_no_denial(monkeypatch, gives_up, failed):
+    if gives_up:
+        monkeypatch.setattr(denial, "solve", Mock(side_effect=UndecidedError))
+    mesh = Mesh(CILIUM)
+    mesh.allow({"cidr": "203.0.113.0/24"}, {"from": "database", "to": "added", "ports": [443]})
+    assert mesh.failed() == failed
+
+
+@pytest.mark.parametrize(
+    ("cni", "admitted", "failed"),
+    [
+        pytest.param(Cni.NATIVE, ["10.0.1.0/24", "10.1.1.0/24"], set(), id="native, all remote nodes"),
+        pytest.param(Cni.NATIVE, ["10.0.1.0/24"], {PEERS}, id="native, the nodes of one region"),
+        pytest.param(Cni.CALICO_BGP, ["10.0.1.0/24", "10.1.1.0/24"], {PEERS}, id="meshed, all remote nodes"),
+    ],
+)
+def test_a_rule_for_remote_nodes_admits_their_pods_only_on_native_routing(cni, admitted, failed):
+    mesh = Mesh(CALICO, Tier.READ_ONLY)
+    mesh.declare(cni_settings=replace(mesh.fleet.plan.cni_settings, kind=cni))
+    local_pods = str(mesh.fleet.plan.region(mesh.region).pod_cidrs[0])
+    mesh.edit(lambda spec: spec["ingress"][0].update(source={"nets": [local_pods, *admitted]}))
     assert mesh.failed() == failed
 
 

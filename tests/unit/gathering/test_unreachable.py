@@ -19,6 +19,7 @@ from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.resources import KubeResource
 from meshproof.model.unreachable import UnreachableCluster
+from meshproof.probes.observers import region_liveness
 from meshproof.probes.observers.region_liveness import judge_replies
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -58,6 +59,29 @@ def servers(monkeypatch):
 )
 def test_only_controlled_silence_of_all_parts_is_a_loss(from_b, from_c, lost):
     assert judge_replies(A, {B: from_b, C: from_c}).lost is lost
+
+
+@pytest.mark.parametrize(
+    ("outcome", "answers", "lost"),
+    [("open", True, False), ("refused", True, False), ("dropped", False, True), ("inconclusive", False, False)],
+)
+def test_a_region_that_refuses_a_connection_is_alive(monkeypatch, outcome, answers, lost):
+    pods = tuple(
+        ProbePod(region.name, "node", "meshproof", "probe", False, region.pod_cidrs[0][1], 40000)
+        for region in PLAN.regions
+    )
+
+    def run_operation(_cluster, _pod, operation):
+        if "batches" not in operation:
+            return {"answers": [{"outcome": "inconclusive"}]}
+        ((address, _, _),) = operation["batches"][0]["targets"]
+        is_in_a = address in (str(pods[0].address), str(PLAN.region(A).dns_address))
+        return {"batches": [{"columns": {"outcome": {"values": [outcome if is_in_a else "open"], "index": [0]}}}]}
+
+    monkeypatch.setattr(region_liveness, "run_operation", run_operation)
+    monkeypatch.setattr(region_liveness, "read_configuration", lambda _: Mock(peerings=()))
+    found = region_liveness.ask_other_regions(Clusters(FLEET, "run"), ProbeSet("run", "meshproof", "", pods), A)
+    assert (bool(found.answering), found.lost) == (answers, lost)
 
 
 def at_start():

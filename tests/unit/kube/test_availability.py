@@ -64,6 +64,17 @@ def test_state_of_a_pod(unready, events, state):
     assert "a line of the log" not in str(problem)
 
 
+@pytest.mark.parametrize(
+    ("reason", "cause"), [("FailedMount", State.VOLUME_MISSING), ("FailedCreatePodSandBox", State.NO_SANDBOX)]
+)
+def test_a_failed_setup_is_the_cause_only_until_the_pod_has_a_sandbox(reason, cause):
+    def state(has_sandbox):
+        condition = {"type": "PodReadyToStartContainers", "status": has_sandbox}
+        return pod_problem(pod(conditions=[condition]), [event(reason)]).state
+
+    assert (state("False"), state("True")) == (cause, State.STARTING)
+
+
 def test_credentials_in_the_output_of_a_probe_are_masked():
     failed = event("Unhealthy", message="Readiness probe failed: postgresql://app:opensesame@db/")
     assert "app:REDACTED@db" in pod_problem(pod(RUNNING), [failed]).message

@@ -66,6 +66,12 @@ def test_an_advisory_does_not_take_the_blame(failure):
     assert DATABASE in causes({DATABASE: failure, "NET-POD-004": snat})
 
 
+@pytest.mark.parametrize(("status", "expected"), [(Status.FAILS, "DB-FORM-010"), (Status.ADVISORY, DATABASE)])
+def test_a_broken_pair_of_members_explains_a_crashing_pod_unless_it_is_an_advisory(status, expected):
+    pair = replace(failed(PathRef(PodRef("a", "db"), PodRef("b", "db"))), decision=Decision(status, ""))
+    assert causes({DATABASE: down(State.CRASHING), "DB-FORM-010": pair}) == [expected]
+
+
 def test_a_node_explains_only_the_states_that_depend_on_it():
     node = down(State.NODE_NOT_READY, NODE)
     assert causes({NODES: node, DNS: down(State.UNSCHEDULABLE), DATABASE: down(State.NODE_DOWN)}) == [NODES]

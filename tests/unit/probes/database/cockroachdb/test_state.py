@@ -409,6 +409,17 @@ def test_a_missing_pod_is_a_fault_without_a_query():
     assert DatabaseState(scenario.plan, None, scenario.list_pods()).fault == "us-east-1 has 2 of 3 database pods"
 
 
+@pytest.mark.parametrize(("reporter", "holds"), [(0, True), (1, False)], ids=["dead", "live"])
+def test_only_the_gauges_of_a_live_node_refute_the_quorum(reporter, holds):
+    counts = after().read_status().counts
+    scenario = after(kill(1), refreshed)
+    facts = scenario.read_status()
+    alarming = replace(counts[reporter], unavailable=5)
+    others = (count for count in facts.counts if count.node != alarming.node)
+    state = DatabaseState(scenario.plan, replace(facts, counts=(alarming, *others)), scenario.list_pods())
+    assert state.quorum.holds is holds
+
+
 def test_a_lost_quorum_is_a_fault_by_itself():
     scenario = after(place(shop=(1, 2, 3)))
     facts = scenario.read_status()
