@@ -103,14 +103,17 @@ class FixKind(str, Enum):
         return f"https://www.cockroachlabs.com/docs/stable/{page}" if page else ""
 
 
-_MESH_RESTART = "It restarts clustermesh-apiserver, and can restart Cilium's agents. Allow two minutes to reconnect."
+_MESH_RESTART = (
+    "It restarts clustermesh-apiserver, and can restart Cilium's agents. Until they have reconnected, which can take "
+    "four minutes, the cluster learns of no new remote pods."
+)
 _IMPACTS = {
     FixKind.AS_NUMBER: "It restarts the cluster's BGP sessions, so traffic between its nodes can stop for seconds.",
     FixKind.ROUTE_REFLECTORS: "A new reflector restarts its BGP sessions, so its pods can lose traffic for seconds.",
     FixKind.REMOTE_POOL: "Traffic to that CIDR is no longer masqueraded, so connections that rely on that end.",
     FixKind.REMOTE_POOL_SETTINGS: "Connections to that CIDR that rely on the present settings end.",
     FixKind.MESH_CA: f"{_MESH_RESTART} The CA's key is then among the release's values.",
-    FixKind.MESH_API_SERVER: "It can restart Cilium's agents. Allow two minutes to connect.",
+    FixKind.MESH_API_SERVER: "It can restart Cilium's agents. The clusters can take four minutes to connect.",
     FixKind.MESH_CONNECTION: _MESH_RESTART,
     FixKind.DNS_FORWARD: "The DNS pods restart, and lose their caches.",
     FixKind.MISSING_POLICY: "Traffic that the policy does not allow stops.",

@@ -81,6 +81,7 @@ def format_summary(compliance: Compliance, report: str, rerun: str, width: int, 
     if not compliance.passed:
         essential = [field for field in fields if field.priority is _Priority.ALWAYS]
         screen = _make_room(screen, essential, _cut_to_one_row)
+        screen = screen._replace(has_blank_lines=screen.has_room(essential))
     return screen.lines(_select(fields, screen), width, markup)
 
 
@@ -90,6 +91,7 @@ class _Screen(NamedTuple):
     compliance: Compliance
     answers: Sequence[AnswerEntry]
     report: str
+    has_blank_lines: bool = True
 
     def lines(self, fields: Sequence[_Field], width: int, markup: Markup) -> list[str]:
         result = list(_format_result(self.compliance, width, markup))
@@ -101,7 +103,8 @@ class _Screen(NamedTuple):
         answers = format_answers(self.answers, width, markup)
         if self.compliance.passed:
             return ["", *result, "", *answers, *report]
-        return ["", *answers, "", *result, *report]
+        blank = [""] if self.has_blank_lines else []
+        return [*blank, *answers, *blank, *result, *report]
 
     def rows(self, fields: Sequence[_Field]) -> int:
         lines = self.lines(fields, SCREEN_COLUMNS, _plain)

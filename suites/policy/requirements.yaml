@@ -334,8 +334,7 @@ requirements:
         as a /32.
       inconclusive: >-
         A source or the pods could not be read, or federation is the only source and has no status in Typha's log.
-    next_check: >-
-      Check how that cluster learns of remote pods: Cluster Mesh, Calico's federation, or labelled GlobalNetworkSets.
+    next_check: Check how that cluster's policy engine learns the labels and addresses of remote pods.
     remedy: Make the database pods of the other clusters known to each cluster's policies.
     cni_remedy:
       calico: Federate the endpoints with RemoteClusterConfigurations, or maintain labelled GlobalNetworkSets of them.

@@ -387,7 +387,9 @@ requirements:
       violated: >-
         A path has another origin AS or any other prefix, such as a default route, a VPC CIDR or an unowned block.
       inconclusive: A node's RIB, or a cluster's inventory, IPAM blocks or BGPConfiguration, could not be read.
-    next_check: Find the origin of that prefix, and compare it with the CIDRs and AS numbers in the environment file.
+    next_check: >-
+      Compare `regions[].as_number`, `pod_cidr` and `service_cidr` in the environment file with that prefix and its
+      origin.
     remedy: >-
       Check `regions[].as_number`, `pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the
       file is correct, withdraw the prefix at its origin and restrict the peering with a BGPFilter.

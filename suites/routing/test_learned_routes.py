@@ -18,8 +18,8 @@ from meshproof.analysis.routing.settings import (
     not_learned_cause,
     unadvertised_services,
 )
-from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.advice import NextCheck
+from meshproof.model.cidr import PrefixTable, covers
 from meshproof.model.facts import Addressing, Inventory, MeshConfiguration, ReachabilityMatrix, RibRoute, Routing
 from meshproof.model.facts.findings import describe_nodes, gap_findings, missing_node_gaps
 from meshproof.model.facts.shared_rows import distinct_rows, node_tables
@@ -146,7 +146,7 @@ def _left_to_felix(plan: Plan, settings: RouteSettings) -> dict[str, Setting]:
         if route.from_kernel and route.gateway and route.device != _VXLAN_DEVICE
         if covers(plan.region(route.region).pod_cidrs, route.prefix)
     }
-    return {region: setting for region in regions if (setting := settings.left_to_felix(region))}
+    return {region: setting for region in regions if (setting := settings.left_to_felix(region, regions))}
 
 
 def _by_block(probed: ProbedAddresses, blocks: PrefixTable[RemoteBlock]) -> dict[RemoteBlock, ProbedAddresses]:

@@ -30,7 +30,7 @@ from meshproof.model.formatting import (
     missing_region_gaps,
 )
 from meshproof.model.layer import Layer
-from meshproof.model.measurements import format_counts, format_groups
+from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 
@@ -96,12 +96,15 @@ def test_clusters_have_several_addresses_of_a_node_port(
                     advice=NextCheck(f"Look at `ips` in the Helm value `clustermesh.config.clusters` of {region}."),
                 )
             )
+    read = dict(federation.aliases)
+    unread = missing_region_gaps(plan, read, "its addresses of the other clusters") if read else []
     return conclude(
         expected="no cluster depends on one node of another for its updates",
         examined=len(plan.regions),
         what="clusters",
+        measured=format_values((len(set(addresses)) for *_, addresses in configured), "addresses per remote cluster:"),
         violations=violations,
-        gaps=(),  # NET-ROUTE-006 and NET-ROUTE-007 report addresses that could not be read
+        gaps=[*gap_findings(inventory.gaps), *gap_findings(federation.gaps_naming("settings")), *unread],
     )
 
 

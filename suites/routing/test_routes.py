@@ -818,7 +818,8 @@ class _Fib:
 
     @cached_property
     def _felix_settings(self) -> dict[str, Setting | None]:
-        return {region: self.settings.left_to_felix(region) for region in self._routed_by_felix}
+        regions = self._routed_by_felix
+        return {region: self.settings.left_to_felix(region, regions) for region in regions}
 
     def next_hop_setting(self, node: NodeKey, block: RemoteBlock, hop: IPv4Address) -> Setting | None:
         """Return the setting because of which a node has learned this wrong next hop over BGP."""

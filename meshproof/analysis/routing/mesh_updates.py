@@ -106,7 +106,9 @@ class MeshUpdates:
         cause = f"a pod on {probes[0].node} cannot connect to the Service {KVSTORE} of {remote} at {endpoints}"
         plan = self.fleet.plan
         nodes = {node.internal_ip for node in self.inventory.registered_nodes if node.region == remote}
-        if nodes and nodes.isdisjoint(probe.address for probe in probes):
+        service = self._fixes.service(remote)
+        is_node_port = service is not None and service.kind == "NodePort"  # a load balancer has its own address
+        if is_node_port and nodes and nodes.isdisjoint(probe.address for probe in probes):
             compare = f"Compare the Helm value `clustermesh.config.clusters` of {local} with the nodes of {remote}."
             advice = NextCheck(compare, Kubectl(remote, ("get", "nodes", "-o", "wide")))
             return Explanation(f"{cause}; no node of {remote} has such an address", advice, SetupStep.MESH_CONNECTIONS)

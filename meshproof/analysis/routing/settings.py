@@ -215,8 +215,8 @@ class RouteSettings:
                 )
         return None
 
-    def left_to_felix(self, region: str) -> Setting | None:
-        """Return `programClusterRoutes` of a region in which Felix programs the routes."""
+    def left_to_felix(self, region: str, affected: Collection[str]) -> Setting | None:
+        """Return `programClusterRoutes` of one of the `affected` regions, in which Felix programs the routes."""
         values = {each.region: each.program_cluster_routes for each in self.configuration.identities}
         if values.get(region) in (None, "Enabled"):
             return None
@@ -229,7 +229,8 @@ class RouteSettings:
             "BGPConfiguration",
             "default",
             path="spec.programClusterRoutes",
-            effect=f"is {value}. Felix programs the routes of its own cluster only; BIRD programs all if {needed}",
+            effect=f"is {value}. Felix programs the routes of its own cluster only; BIRD programs all if, in "
+            f"{format_list(sorted(affected), limit=len(affected))}, {needed}",
         )
 
     @cached_property

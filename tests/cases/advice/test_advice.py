@@ -1,0 +1,201 @@
+"""Recordings for which version 0.2.0 gave advice that did nothing or did harm."""
+
+import shutil
+from dataclasses import replace
+from ipaddress import IPv4Address
+from pathlib import Path
+
+import pytest
+
+from meshproof.model.availability import State
+from meshproof.model.facts import BgpPeering, ProbeOutcome
+from meshproof.probes.observers.observer import families
+from meshproof.storage.facts import read_facts, write_facts
+from tests.cases.real_faults.test_real_faults import replay
+
+HERE = Path(__file__).parent
+HEALTHY = HERE.parent / "real_faults/calico-probes-healthy"
+REPORTS = ("compliance.json", "compliance.md", "compliance.html", "summary.md", "junit.xml")
+
+
+@pytest.fixture
+def run(tmp_path, fast_python):
+    """Return a function that replays some requirements of a recording, with a function for each family to change."""
+
+    def run(recording, requirements="", exit_code=1, **edits):
+        folder = HERE / recording
+        if edits:
+            folder = shutil.copytree(folder, tmp_path / "edited", ignore=shutil.ignore_patterns("manifest.json"))
+        for family, edit in edits.items():
+            path = folder / f"facts/{family}.json.gz"
+            write_facts(path, edit(read_facts(path, families()[family].kind)))
+        return replay(folder, requirements, tmp_path / "reports", exit_code)
+
+    return run
+
+
+def failing_causes(report):
+    causes = (report["root_cause"], *report["other_causes"])
+    return [cause for cause in causes if cause["requirement"] in report["gate"]["blocking"]]
+
+
+@pytest.mark.parametrize(
+    ("recording", "fix"),
+    [
+        ("headless-service-deleted", "Create the headless Service cockroachdb in us-east-1 again"),
+        ("dns-service-deleted", "Create the Service kube-system/kube-dns in us-east-1 again"),
+        ("own-pool-deleted", "us-east-1 has no IPPool for its pods"),
+    ],
+)
+def test_a_deleted_object_is_the_only_cause(run, recording, fix):
+    report = run(recording)
+
+    (cause,) = failing_causes(report)
+    assert cause["remedy"].startswith(fix)
+    assert [row["id"] for row in report["requirements"] if row["follows_from"] and row["remedy"]] == []
+
+
+@pytest.mark.parametrize(
+    ("recording", "candidates"),
+    [
+        ("containerd-frozen", "Check its kubelet and container runtime."),
+        ("node-unplugged", "the machine and its network."),
+    ],
+)
+def test_the_database_tells_a_machine_that_is_down_from_a_kubelet_that_hangs(run, recording, candidates):
+    cause = run(recording)["root_cause"]
+
+    assert cause["remedy"].endswith(candidates)
+    assert cause["confirm"].endswith("describe node us-east-1-node-2")
+
+
+def test_a_node_that_does_not_forward_has_that_among_its_candidates(run):
+    assert "net.ipv4.ip_forward" in run("forwarding-off")["root_cause"]["remedy"]
+
+
+def test_a_reflector_without_a_probe_pod_keeps_its_peers(run):
+    report = run("webhook-young-nodes", exit_code=11)
+
+    assert [row["id"] for row in report["requirements"] if row["verdict"] == "violated" and not row["advisory"]] == []
+
+
+def test_the_log_of_a_crashing_pod_is_that_of_one_container(run):
+    def name_container(components):
+        down = (replace(pod, problem=replace(pod.problem, container="cilium-agent")) for pod in components.down)
+        return replace(components, down=tuple(pod for pod in down if pod.problem.state is State.CRASHING))
+
+    cause = run("agent-crashes", "MESH-CP-001", components=name_container)["root_cause"]
+
+    assert cause["confirm"].endswith("-n kube-system logs cilium-96gqw -c cilium-agent --previous --tail=50")
+
+
+def test_another_ca_is_replaced_in_the_values_and_etcd_restarts(run):
+    report = run("own-ca")
+
+    script = report["root_cause"]["apply"]
+    assert script.index("--reuse-values -f -") < script.index("rollout restart deployment/clustermesh-apiserver")
+    assert not [line for line in report["screen"] if line.startswith("  traced")]
+
+
+def test_certificates_that_have_just_been_reissued_get_a_next_check(run):
+    cause = run("ca-copied-no-restart", "NET-ROUTE-006")["root_cause"]
+
+    assert (cause["fix"], "etcd keeps its trusted CA" in cause["remedy"]) == (None, True)
+    assert "kvstoremesh-dbg troubleshoot ; " in cause["confirm"]
+
+
+def failing_connects(**changes):
+    def edit(federation):
+        probes = (replace(probe, outcome=ProbeOutcome.DROPPED, **changes) for probe in federation.connects)
+        return replace(federation, connects=tuple(probes))
+
+    return edit
+
+
+def test_no_certificate_is_advised_before_the_handshake_is_reached(run):
+    cause = run("own-ca", "NET-ROUTE-006", federation=failing_connects())["root_cause"]
+
+    assert (cause["fix"], cause["step"]) == (None, "firewall for the mesh API server")
+
+
+def test_no_firewall_rule_is_advised_for_an_address_that_no_node_has(run):
+    edit = failing_connects(address=IPv4Address("10.1.1.99"))
+
+    cause = run("own-ca", "NET-ROUTE-006", federation=edit)["root_cause"]
+
+    assert cause["text"].endswith("has such an address")
+    assert "firewall" not in cause["remedy"]
+
+
+def test_the_mesh_api_server_gets_both_values_and_keeps_the_others(run):
+    script = run("no-api-server", "MESH-CP-001")["root_cause"]["apply"]
+
+    assert '--version "${version:?}" --reuse-values --set clustermesh.useAPIServer=true' in script
+    assert "--set clustermesh.config.enabled=true --set clustermesh.apiserver.service.type=NodePort" in script
+
+
+def test_no_load_balancer_is_advised_without_its_annotations(run):
+    def use_load_balancers(inventory):
+        return replace(inventory, services=tuple(replace(item, kind="LoadBalancer") for item in inventory.services))
+
+    cause = run("no-api-server", "MESH-CP-001", inventory=use_load_balancers)["root_cause"]
+
+    assert (cause["fix"], cause["apply"]) == (None, "")
+
+
+@pytest.mark.parametrize(
+    ("addresses", "verdict"), [(["10.1.1.4"], "violated"), (["10.1.1.4", "10.1.1.5"], "met"), (["10.1.9.9"], "met")]
+)
+def test_the_address_of_only_one_node_is_an_advisory(run, addresses, verdict):
+    def configure(federation):
+        return replace(
+            federation, alias_addresses=(("westus", "crdb-cilium-eastus", tuple(map(IPv4Address, addresses))),)
+        )
+
+    report = run("../real_faults/cilium-probes-healthy", "NET-ROUTE-004", exit_code=0, federation=configure)
+
+    assert [row["verdict"] for row in report["requirements"] if row["id"] == "NET-ROUTE-004"] == [verdict]
+
+
+def test_a_cluster_that_peers_with_a_router_keeps_its_as_number(run):
+    def add_routers(configuration):
+        router = IPv4Address("10.9.9.1")
+        peers = (BgpPeering(item.region, "rack", peer_ip=router, as_number=65000) for item in configuration.identities)
+        return replace(configuration, peerings=tuple(peers))
+
+    report = run("../setup/from-nothing-1", configuration=add_routers)
+
+    assert "may depend on AS 64512: the BGPPeer rack of us-east-2" in report["root_cause"]["remedy"]
+    assert not [cause for cause in failing_causes(report) if "kind: BGPConfiguration" in cause["apply"]]
+
+
+@pytest.mark.parametrize(("upstream", "fix"), [("10.2.9.53", None), ("172.22.9.53", "dns-forward")])
+def test_a_corefile_is_changed_only_for_an_address_that_the_run_knows(run, tmp_path, upstream, fix):
+    def forward(dns):
+        def edited(config):
+            files = tuple((name, text.replace("172.22.0.10", upstream)) for name, text in config.files)
+            return replace(config, files=files, resource_versions=(("coredns", "7"),))
+
+        return replace(dns, configurations=tuple(map(edited, dns.configurations)))
+
+    cause = run(HEALTHY, "NET-DNS-005", dns=forward)["root_cause"]
+
+    assert (cause["fix"], '"resourceVersion": "7"' in cause["apply"]) == (fix, bool(fix))
+    assert 'Corefile":' not in (tmp_path / "reports/latest/summary.md").read_text()
+    assert ("GitOps" in (tmp_path / "reports/latest/compliance.md").read_text()) is bool(fix)
+
+
+def test_the_text_of_an_event_is_only_quoted(run, tmp_path):
+    message = 'volume "certs" : secret "x`id`" not found; app:hunter2x@tcp(db) \u202eeno'
+
+    def forge(workloads):
+        down = (replace(pod, problem=replace(pod.problem, message=message)) for pod in workloads.down)
+        return replace(workloads, down=tuple(down))
+
+    cause = run("../setup/aws-calico/setup-certificates", "DB-FORM-004", workloads=forge)["root_cause"]
+
+    assert cause["text"] == "\"volume 'certs' : secret 'x'id'' not found; app:REDACTED@tcp(db) \\u202eeno\""
+    assert (cause["fix"], "id" in cause["remedy"].split()) == (None, False)
+    for name in REPORTS:
+        page = (tmp_path / "reports/latest" / name).read_text(encoding="utf-8")
+        assert [text for text in ("\u202e", "hunter2x", "<code>id</code>") if text in page] == [], name
