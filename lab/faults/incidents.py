@@ -132,7 +132,7 @@ BREAKAGES = (
         "unschedulable", _in_container(resources={"requests": {"cpu": "999"}}), "Unschedulable", "Insufficient cpu"
     ),
     Breakage("image-missing", _rename_image, "ImagePull", "cannot pull its image"),
-    Breakage("secret-missing", _mount_missing_secret, "waiting", f'secret "{MISSING}" not found'),
+    Breakage("secret-missing", _mount_missing_secret, "waiting", f"secret '{MISSING}' not found"),
     Breakage(
         "no-sandbox",
         _in_pod(runtimeClassName=MISSING),

@@ -107,7 +107,7 @@ def _select_nodes(
             yield node
     for name in sorted(unavailable.keys() - {item["metadata"]["name"] for item in nodes}):
         node = Node(region, name, None, ready=False, needed_because=unavailable[name])
-        problem = Problem(State.NODE_NOT_READY, message="the Node was deleted") if node.needed_because else None
+        problem = Problem(State.NODE_NOT_READY, reason="the Node was deleted") if node.needed_because else None
         yield exclude(node, DELETED, problem)
 
 
