@@ -8,6 +8,7 @@ DEFAULTS = {
     "layer": "service",
     "method": {"observation": "Probes it.", "met": "It answers.", "violated": "It fails.", "inconclusive": "No probe."},
     "remedy": "Repair it.",
+    "next_check": "Look at it.",
 }
 
 

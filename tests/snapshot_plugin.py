@@ -14,6 +14,7 @@ from pkgutil import resolve_name
 
 import pytest
 
+from meshproof.model.advice import Fix
 from meshproof.model.formatting import grouped
 from meshproof.model.verdict import Verdict
 from tests.paths import ROOT
@@ -37,11 +38,16 @@ def format_fields(item, *, without):
     return [f"{each.name}={getattr(value, 'value', value)}" for each, value in values if value != each.default]
 
 
+def format_advice(advice):
+    return f"fix {advice.kind.value}: {advice.text}" if isinstance(advice, Fix) else f"next check: {advice.text}"
+
+
 def format_findings(verdict):
     """Return a line for the first finding of each kind. Those of one kind differ only in subjects and numbers."""
     kinds = {}
     for each in verdict.findings:
-        details = " | ".join(format_fields(each, without=("subject", "observed", "setting", "decision")))
+        values = format_fields(each, without=("subject", "observed", "setting", "decision", "advice"))
+        details = " | ".join([*values, format_advice(each.advice)] if each.advice else values)
         line = f"{'gap: ' if each in verdict.gaps else ''}{each.subject}: {each.observed} | {details}"
         kinds.setdefault(re.sub(r"\S*\d\S*", "", details), line)
         if len(kinds) == MAX_FINDINGS:

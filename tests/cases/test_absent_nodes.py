@@ -171,8 +171,8 @@ def test_finding_quotes_the_condition(connect):
     ready = {"type": "Ready", "status": "Unknown", "reason": "Why", "message": "how", "lastTransitionTime": "noon"}
     inventory = inventory_of(connect([old() | {"status": {"conditions": [ready]}}], [MEMBER]))
     (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
-    assert finding.observed.startswith("is not Ready since noon (Why: how); it runs pod cockroachdb-0")
-    assert "kubelet" in finding.remedy
+    assert finding.observed.startswith('is not Ready since noon (Why: "how"); it runs pod cockroachdb-0')
+    assert "kubelet" in finding.advice.text
 
 
 @pytest.mark.parametrize("state", [State.REJECTED, State.NO_SANDBOX, State.IMAGE_NOT_PULLED, State.KUBELET_SILENT])

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.model.advice import FixKind
 from meshproof.model.availability import Down, Problem, State
 from meshproof.model.fleet import Capability, Fleet
 from meshproof.probes.observers.observer import families
@@ -62,18 +63,27 @@ def without_database(fleet):
     return replace(fleet, plan=plan, capabilities=fleet.capabilities - database)
 
 
+def changes_of(script):
+    """Return the lines of a script for one cluster that follow the test of its identity."""
+    _subshell, _options, _read_uid, _test_uid, *changes, _end = script.splitlines()
+    return changes
+
+
 def answer(report, question):
     return next(each for each in report["answers"] if each["question"] == question)
 
 
 @pytest.mark.parametrize("fleet", [lambda fleet: fleet, without_database], ids=["database", "no-database"])
 def test_a_missing_server_block_is_printed(run, fleet):
-    cause = run(fleet=fleet, dns=without_zones(ZONE, [SECOND]))["root_cause"]
+    versioned = each_of("configurations", lambda config: replace(config, resource_versions=(("coredns", "7"),)))
+    cause = run(fleet=fleet, dns=lambda dns: versioned(without_zones(ZONE, [SECOND])(dns)))["root_cause"]
 
     assert (cause["step"], cause["is_inferred"]) == ("DNS forwarding", False)
     assert cause["remedy"].startswith(f"In {SECOND}, forward {ZONE} to ")
-    patch, restart, _ = cause["apply"].splitlines()
-    corefile = json.loads(shlex.split(patch)[-1])["data"]["Corefile"]
+    patch, restart, _ = changes_of(cause["apply"])
+    body = json.loads(shlex.split(patch)[-1])
+    assert body["metadata"] == {"resourceVersion": "7"}
+    corefile = body["data"]["Corefile"]
     assert re.findall(r"(?m)^(\S+):53 ", corefile) == [".", f"{FIRST}.svc.cluster.local", ZONE]
     assert restart.endswith("rollout restart deployment/coredns")
 
@@ -128,7 +138,8 @@ def test_a_new_database_needs_init(run):
     host = f"cockroachdb-0.cockroachdb.{FIRST}.svc.cluster.local:26257"
     init = f"cockroach init --host={host} --certs-dir=/cockroach/cockroach-certs"
     assert (cause["step"], init in cause["remedy"]) == ("cockroach init", True)
-    assert cause["apply"].endswith(f"-n {FIRST} exec cockroachdb-0 -- {init}")
+    (command,) = changes_of(cause["apply"])
+    assert command.endswith(f"-n {FIRST} exec cockroachdb-0 -- {init}")
 
 
 @pytest.mark.parametrize("waiting", [[THIRD], REGIONS], ids=["database-exists", "database-is-new"])
@@ -136,7 +147,8 @@ def test_a_wrong_join_list_comes_before_init(run, waiting):
     cause = run(**waiting_database(waiting, {THIRD: f"--join=cockroachdb-0.cockroachdb.{THIRD}"}))["root_cause"]
 
     assert (cause["step"], cause["is_inferred"]) == ("join list", False)
-    assert cause["remedy"] == f"In {THIRD}, start {THIRD}/cockroachdb with {JOIN}."
+    change = f"In {THIRD}, start {THIRD}/cockroachdb with {JOIN}."
+    assert cause["remedy"] == f"{change} Not tried on a real database; see {FixKind.JOIN_LIST.source}"
 
 
 def test_an_existing_database_is_not_initialized_again(run):

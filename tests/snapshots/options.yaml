@@ -56,6 +56,7 @@ NET-POL-017 test_policy_deletion_restores_connectivity: disruptive, needs policy
 NET-POL-019 test_selectors_name_their_cluster_and_namespace: needs policy
 NET-POL-022 test_policies_pass_dry_run: needs policy
 NET-ROUTE-004 test_clustermesh_apiserver_is_redundant: needs cilium
+NET-ROUTE-004 test_clusters_have_several_addresses_of_a_node_port: needs cilium
 NET-ROUTE-004 test_reflectors_are_redundant: needs bgp
 NET-ROUTE-005 test_agents_are_healthy: needs cilium
 NET-ROUTE-005 test_ibgp_sessions_are_established: needs bgp

@@ -93,6 +93,7 @@ class FakeCluster:
 
     def _add(self, kind, namespace, name, body):
         metadata = {"name": name, "uid": f"{self.region}-{len(self.objects)}", "namespace": namespace or None}
+        metadata["resourceVersion"] = str(len(self.objects) + 1)
         self.objects.append(merged(body, {"kind": kind, "metadata": metadata}))
 
     def _reconcile(self, kind, namespace, name, body):

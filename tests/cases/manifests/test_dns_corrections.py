@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 import yaml
 
+from meshproof.model.advice import Fix, FixKind
 from meshproof.probes.observers.dns.resolution import list_dns, merge_objects
 from meshproof.suites.dns import test_config as checks
 from tests.cases.manifests.fake_cluster import merged
@@ -35,7 +36,7 @@ def violations(case):
 def applied(case, command):
     words = command.arguments
     if "patch" in words:
-        objects = {f"ConfigMap kube-system/{words[4]}": json.loads(words[-1])}
+        objects = {f"ConfigMap {command.namespace}/{words[2]}": json.loads(words[-1])}
     elif command.stdin:
         item = yaml.safe_load(command.stdin)
         objects = {f"{item['kind']} kube-system/{item['metadata']['name']}": item}
@@ -59,7 +60,8 @@ CASES = {
 @pytest.mark.parametrize("name", CASES)
 def test_the_printed_commands_correct_the_forwarding(name):
     case = CASES[name]
-    commands = dict.fromkeys(each for x in violations(case) if x.correction for each in x.correction.commands)
+    fixes = (finding.advice for finding in violations(case) if isinstance(finding.advice, Fix))
+    commands = dict.fromkeys(command for fix in fixes for command in fix.commands)
     for command in commands:
         case = applied(case, command)
 
@@ -79,7 +81,21 @@ RECONCILED = {"metadata": {"labels": {"addonmanager.kubernetes.io/mode": "Reconc
 )
 def test_no_command_is_printed_that_would_not_work(case):
     first = violations(case)[0]
-    assert (first.remedy, first.correction.commands) == ("In east, forward west.svc.cluster.local to 172.22.0.10.", ())
+    forwards = "west.svc.cluster.local to 172.22.0.10; and north.svc.cluster.local to 172.23.0.10"
+    assert first.advice == Fix(FixKind.DNS_FORWARD, f"In east, forward {forwards}, and restart the DNS pods.", ())
+
+
+@pytest.mark.parametrize(
+    ("blocks", "is_patched"),
+    [
+        pytest.param(["<next>.svc.cluster.local", "<last>.svc.cluster.local"], True, id="a block for each zone"),
+        pytest.param(["<next>.svc.cluster.local <last>.svc.cluster.local"], False, id="one block for both"),
+    ],
+)
+def test_a_wrong_upstream_is_patched_only_if_no_other_zone_shares_it(blocks, is_patched):
+    corefile = ROOT + "".join(f"{zones} {{\n    forward . 172.2<next#>.0.10\n}}\n" for zones in blocks)
+    fixes = [finding.advice for finding in violations(with_data(BASE, "coredns", Corefile=corefile))]
+    assert {bool(fix.commands) for fix in fixes} == {is_patched}
 
 
 def test_init_notes_that_nothing_is_forwarded():

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from meshproof.analysis.diagnosis.root_cause import find_causes
+from meshproof.model.catalogue import load_catalogue
 from meshproof.model.formatting import describe_members
 from meshproof.model.subjects import NodeRef, PathRef, RegionRef
 from tests.cases.real_calico.captured_mesh import SYNTHETIC
@@ -76,10 +77,13 @@ def test_route_fault_explains_only_matching_paths(route, pods, linked):
         ("cluster_id", "244.0.0.9"),
     ],
 )
-def test_remedy_names_environment_file_key_first(key, value):
+def test_advice_names_environment_file_key_first(key, value):
     first, *others = SYNTHETIC.plan.regions
     world = replace(SYNTHETIC, plan=replace(SYNTHETIC.plan, regions=(replace(first, **{key: value}), *others)))
-    violated = [verdict for name, verdict in verdicts(world).items() if verdict.remedy and name != "NET-ROUTE-004"]
-    remedies = [verdict.findings[0].remedy_or(verdict.remedy) for verdict in violated]
-    assert remedies
-    assert [remedy for remedy in remedies if key.removesuffix("s") not in remedy.partition("environment file")[0]] == []
+    texts = [
+        load_catalogue().get(name).advice_for(verdict.violations[0]).text
+        for name, verdict in verdicts(world).items()
+        if verdict.violations and name != "NET-ROUTE-004"
+    ]
+    assert texts
+    assert [text for text in texts if key.removesuffix("s") not in text.partition("environment file")[0]] == []

@@ -52,11 +52,12 @@ def filtered(region, **spec):
     return mesh
 
 
-def test_defaults_are_one_cause_with_the_remedy_for_the_operator():
+def test_defaults_are_one_cause_with_the_setting_for_the_operator():
     (cause,) = causes_of(Faulty("defaults").verdicts())
     assert cause.explains == ("NET-ROUTE-011", "NET-POD-002", "NET-POD-008")
     assert first(cause).setting.path == "spec.programClusterRoutes"
-    assert "us-west-1, set `spec.calicoNetwork.clusterRoutingMode: BIRD`" in first(cause).setting.remedy
+    needed = "us-west-1, the operator's Installation has `spec.calicoNetwork.clusterRoutingMode: BIRD`"
+    assert needed in first(cause).setting.effect
 
 
 def test_paused_felix_is_one_cause_on_its_node():
@@ -123,7 +124,8 @@ def test_every_report_names_both_pools(tmp_path, fast_python):
     report = json.loads((tmp_path / "latest/compliance.json").read_text())
     for cause, region in zip([report["root_cause"], *report["other_causes"]], ("us-east-2", "us-west-1"), strict=True):
         assert cause["confirm"].startswith(f"kubectl --context {region} get ippool.crd.projectcalico.org default-ipv4-")
-        assert "IPPool default-ipv4-ippool" in cause["remedy"]
+        assert cause["text"].startswith(f"IPPool default-ipv4-ippool in {region}: ")
+        assert cause["remedy"].startswith("Find out why the IPPool is set this way")
 
 
 def test_dead_rule_for_other_pods_does_not_explain_the_database(monkeypatch):

@@ -6,6 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from meshproof.model.advice import FixKind, MeshConnect
 from meshproof.model.facts import (
     Component,
     DatastoreCertificate,
@@ -20,6 +21,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import mesh_name
 from meshproof.model.setup import SetupStep
 from meshproof.model.verdict import Outcome
+from meshproof.reporting.confirm import fix_script
 from tests.cases.real_calico.test_node_status import DefaultTier
 from tests.unit.reporting.test_advisories import concluded
 from tests.unit.reporting.test_answers import answer
@@ -40,6 +42,10 @@ def cilium(folder="recordings/real-cilium", *, lacks=lambda _node, _region: Fals
     published = tuple(PublishedNode(node.region, node.name, (node.internal_ip,)) for node in nodes)
     mesh.federation = Federation(balance=tuple(map(trial, nodes)), published_nodes=published, without_agents=True)
     return mesh
+
+
+def node_address(mesh, region):
+    return next(node.internal_ip for node in mesh.inventory.nodes if node.region == region)
 
 
 def eastus_lacks_westus(node, region):
@@ -72,7 +78,7 @@ def test_one_agent_without_updates_is_named():
 )
 def test_connections_to_the_kvstore_give_the_cause(outcomes, cause, layer):
     mesh = cilium(lacks=eastus_lacks_westus)
-    remote, address = mesh_name(mesh.plan.region("westus")), IPv4Address("192.0.2.1")
+    remote, address = mesh_name(mesh.plan.region("westus")), node_address(mesh, "westus")
     connects = (DatastoreProbe("eastus", "n", remote, address, 32379, ProbeOutcome(each)) for each in outcomes)
     mesh.federation = replace(mesh.federation, connects=tuple(connects))
     (finding,) = mesh.verdict("NET-ROUTE-006").violations
@@ -150,22 +156,36 @@ def is_third(node, region):
 
 
 def steps_of(mesh, requirement="NET-ROUTE-006"):
-    return {(each.correction and each.correction.step, each.remedy) for each in mesh.verdict(requirement).violations}
+    return {(each.correction and each.correction.step, each.advice) for each in mesh.verdict(requirement).violations}
 
 
-def dropped(mesh, *pairs):
-    address, names = IPv4Address("192.0.2.1"), {each.name: mesh_name(each) for each in mesh.plan.regions}
-    probes = (DatastoreProbe(one, "n", names[other], address, 32379, ProbeOutcome.DROPPED) for one, other in pairs)
+def dropped(mesh, *pairs, address=None):
+    names = {each.name: mesh_name(each) for each in mesh.plan.regions}
+    probes = (
+        DatastoreProbe(one, "n", names[other], address or node_address(mesh, other), 32379, ProbeOutcome.DROPPED)
+        for one, other in pairs
+    )
     mesh.federation = replace(mesh.federation, connects=tuple(probes))
     return mesh
 
 
 def test_a_closed_port_gives_one_rule_with_all_sources():
     mesh = cilium(lacks=lambda node, region: is_remote(node, region) and region == "eastus")
-    ((step, remedy),) = steps_of(dropped(mesh, ("westus", "eastus"), ("northeurope", "eastus")))
+    ((step, advice),) = steps_of(dropped(mesh, ("westus", "eastus"), ("northeurope", "eastus")))
     target, *sources = (each.node_cidrs[0] for each in mesh.plan.regions)
     assert step is SetupStep.MESH_FIREWALL
-    assert remedy == f"Allow TCP 32379 from {sources[0]} and {sources[1]} to {target}."
+    assert advice.text == f"Check that the firewalls allow TCP 32379 from {sources[0]} and {sources[1]} to {target}."
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"), [("NodePort", SetupStep.MESH_CONNECTIONS), ("LoadBalancer", SetupStep.MESH_FIREWALL)]
+)
+def test_only_a_node_port_needs_the_address_of_a_node(kind, expected):
+    mesh = cilium(lacks=eastus_lacks_westus)
+    services = (replace(service, kind=kind) for service in mesh.inventory.services)
+    mesh.inventory = replace(mesh.inventory, services=tuple(services))
+    ((step, _),) = steps_of(dropped(mesh, ("eastus", "westus"), address=IPv4Address("192.0.2.1")))
+    assert step is expected
 
 
 @pytest.mark.parametrize(
@@ -182,20 +202,23 @@ def test_the_cluster_with_a_ca_of_its_own_is_named(lacks, is_named):
     keys = {"eastus": "01", "westus": "01", "northeurope": "02"}
     served = (DatastoreCertificate(name, name, "", (), None, issuer_key=key) for name, key in keys.items())
     mesh.federation = replace(mesh.federation, certificates=tuple(served))
-    remedies = [remedy for step, remedy in steps_of(mesh) if step is SetupStep.MESH_CA]
-    assert [each.partition(",")[0] for each in remedies] == [
-        "Copy the Secret cilium-ca from eastus to northeurope"
+    fixes = [advice for step, advice in steps_of(mesh) if step is SetupStep.MESH_CA]
+    assert [fix.text.partition(", with ")[0] for fix in fixes] == [
+        "In northeurope, set the Helm values `tls.ca.cert` and `tls.ca.key` to the Secret cilium-ca of eastus"
     ] * is_named
 
 
-@pytest.mark.parametrize(("lacks", "commands"), [(eastus_lacks_westus, 1), (is_remote, 3)])
-def test_each_pair_without_addresses_gets_one_command(lacks, commands):
+@pytest.mark.parametrize(("lacks", "commands"), [(eastus_lacks_westus, 1), (is_remote, 6)])
+def test_each_direction_without_addresses_gets_one_command(lacks, commands):
     mesh = cilium(lacks=lacks)
     mesh.federation = replace(mesh.federation, aliases=tuple((each.name, ()) for each in mesh.plan.regions))
-    ((step, remedy),) = steps_of(mesh)
+    found = steps_of(mesh)
+    assert {(step, fix.kind) for step, fix in found} == {(SetupStep.MESH_CONNECTIONS, FixKind.MESH_CONNECTION)}
+    connects = [command for _, fix in found for command in fix.commands if isinstance(command, MeshConnect)]
+    assert len({(command.region, command.remote) for command in connects}) == len(connects) == commands
     east, west = (mesh.fleet.cluster(name).context for name in ("eastus", "westus"))
-    assert (step, remedy.count("Run ")) == (SetupStep.MESH_CONNECTIONS, commands)
-    assert f"`cilium clustermesh connect --context {east} --destination-context {west}`" in remedy
+    script = fix_script(connects, mesh.fleet, mesh.inventory)
+    assert f"cilium clustermesh connect -n kube-system --context {east} --destination-context {west} " in script
 
 
 def test_a_mesh_that_shares_no_service_and_carries_no_packet_was_never_connected():
@@ -203,27 +226,29 @@ def test_a_mesh_that_shares_no_service_and_carries_no_packet_was_never_connected
     mesh = cilium(lacks=is_remote)
     trials = tuple(replace(each, direct=(each.region,)) for each in mesh.federation.balance)
     mesh.federation = replace(mesh.federation, balance=trials)
-    assert [step for step, _ in steps_of(mesh)] == [SetupStep.MESH_CONNECTIONS]
+    assert {step for step, _ in steps_of(mesh)} == {SetupStep.MESH_CONNECTIONS}
 
 
 @pytest.mark.parametrize(
-    ("values", "remedies"),
+    ("values", "planned"),
     [
-        ({"cluster_id": 1}, ["In westus, set `cluster.id=2` in"]),
+        ({"cluster_id": 1}, ["`cluster.id=2` for westus"]),
         (
             {"cluster_id": 0, "cluster_name": "default"},
-            ["In westus, set `cluster.name=crdb-cilium-westus` and `cluster.id=2` in"],
+            ["`cluster.name=crdb-cilium-westus` and `cluster.id=2` for westus"],
         ),
         ({"cluster_id": 9}, []),
     ],
     ids=["duplicate", "unset", "the file may be wrong"],
 )
-def test_an_unusable_identity_gives_the_helm_values(values, remedies):
+def test_an_unusable_identity_gives_the_helm_values(values, planned):
     mesh = cilium()
     edited = (replace(each, **values) if each.region == "westus" else each for each in mesh.configuration.identities)
     mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
-    found = [remedy for step, remedy in steps_of(mesh, "NET-ROUTE-001") if step is SetupStep.CLUSTER_IDS]
-    assert [each.partition(" Cilium's")[0] for each in found] == remedies
+    found = [advice.text for step, advice in steps_of(mesh, "NET-ROUTE-001") if step is SetupStep.CLUSTER_IDS]
+    assert [text.partition(". ")[0] for text in found] == [
+        f"Compare Cilium's Helm values with the environment file, which has {text}" for text in planned
+    ]
 
 
 @pytest.mark.parametrize("regions", [["westus"], ["eastus", "westus", "northeurope"]])
@@ -235,9 +260,10 @@ def test_an_api_server_that_was_never_installed_is_a_step(regions):
         return Component(item.region, item.name, False, 0, 0) if is_absent else item
 
     mesh.components = replace(mesh.components, components=tuple(map(installed, mesh.components.components)))
-    ((step, remedy),) = steps_of(mesh, "MESH-CP-001")
-    assert step is SetupStep.MESH_API_SERVER
-    assert all(region in remedy for region in regions)
+    found = [(step, fix.kind, fix.text.partition(",")[0]) for step, fix in steps_of(mesh, "MESH-CP-001")]
+    assert sorted(found) == [
+        (SetupStep.MESH_API_SERVER, FixKind.MESH_API_SERVER, f"In {name}") for name in sorted(regions)
+    ]
 
 
 def test_a_pool_in_another_clusters_subnet_is_the_one_to_change():
@@ -245,10 +271,10 @@ def test_a_pool_in_another_clusters_subnet_is_the_one_to_change():
     subnet = mesh.plan.region("westus").node_cidrs[0]
     stray = replace(mesh.addressing.pools[0], region="eastus", cidr=subnet)
     mesh.addressing = replace(mesh.addressing, pools=(*mesh.addressing.pools, stray))
-    ((step, remedy),) = steps_of(mesh, "NET-ADDR-005")
+    ((step, advice),) = steps_of(mesh, "NET-ADDR-005")
     assert step is SetupStep.CIDRS
-    assert remedy.startswith(f"In eastus, stop allocating from {subnet}")
-    assert remedy.endswith(f"{subnet}, the node CIDR of westus.")
+    assert advice.text.startswith(f"In eastus, check which pods have addresses of {subnet}")
+    assert advice.text.endswith(f"{subnet}, the node CIDR of westus.")
 
 
 def test_an_expired_server_certificate_is_found_at_the_default_tier():
@@ -257,4 +283,4 @@ def test_an_expired_server_certificate_is_found_at_the_default_tier():
     mesh.federation = replace(mesh.federation, certificates=(expired,))
     (finding,) = mesh.verdict("MESH-CP-006").violations
     assert finding.subject.endswith("westus")
-    assert "clustermesh-apiserver-server-cert" in finding.remedy
+    assert finding.advice.text.startswith("Check the clocks, and what is to renew this certificate")

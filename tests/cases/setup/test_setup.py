@@ -47,7 +47,7 @@ def test_the_first_cause_is_the_missing_step(recording, tmp_path, fast_python):
         (
             "from-nothing-2",
             ["DNS forwarding"],
-            "Allow UDP and TCP 30053 from 10.0.1.0/24 and 10.2.1.0/24 to 10.1.1.0/24.",
+            "Check that the firewalls allow UDP and TCP 30053 from 10.0.1.0/24 and 10.2.1.0/24 to 10.1.1.0/24.",
         ),
     ],
 )

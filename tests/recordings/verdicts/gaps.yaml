@@ -105,6 +105,7 @@ NET-ROUTE-001 test_cluster_identifiers_are_unique: {examined: 3, configuration: 
 NET-ROUTE-002 test_full_mesh_is_disabled: {examined: 3, configuration: all, routing: '* sessions'}
 NET-ROUTE-003 test_clusters_have_reflectors: {examined: 6, configuration: all, inventory: all}
 NET-ROUTE-004 test_clustermesh_apiserver_is_redundant: {examined: 3, components: all, inventory: none}
+NET-ROUTE-004 test_clusters_have_several_addresses_of_a_node_port: {examined: 3, federation: settings, inventory: all}
 NET-ROUTE-004 test_reflectors_are_redundant: {examined: 3, inventory: all}
 NET-ROUTE-005 test_agents_are_healthy: {examined: 6, components: none, inventory: all}
 NET-ROUTE-005 test_ibgp_sessions_are_established: {examined: 3, configuration: none, inventory: all, routing: none}

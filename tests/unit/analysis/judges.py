@@ -57,9 +57,6 @@ def ids_with_outcome(outcome: Outcome, results: Mapping[str, Verdict]) -> set[st
 
 
 def verdicts(world: World) -> dict[str, Verdict]:
-    """Run all judges for the plan's CNI, then apply catalogue remedies and the plan's waivers."""
+    """Run all judges for the plan's CNI, then apply the plan's waivers."""
     judges = JUDGES if world.plan.cni is Cni.CALICO_BGP else CILIUM_JUDGES
-    judged = {
-        name: load_catalogue().get(name).with_remedy(judge(world), world.plan.cni) for name, judge in judges.items()
-    }
-    return {name: with_waivers(name, verdict, world.plan.waivers) for name, verdict in judged.items()}
+    return {name: with_waivers(name, judge(world), world.plan.waivers) for name, judge in judges.items()}

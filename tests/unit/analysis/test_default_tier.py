@@ -232,12 +232,12 @@ def test_a_pod_that_reaches_no_mesh_control_plane_shows_nothing_about_its_node(o
     assert mesh_control_plane_verdict(outcomes).outcome is expected
 
 
-@pytest.mark.parametrize(("pods_reach", "remedy"), [(True, ""), (False, "Check the route tables")])
-def test_a_port_is_not_blamed_if_the_whole_path_is_down(monkeypatch, pods_reach, remedy):
+@pytest.mark.parametrize(("pods_reach", "next_check"), [(True, None), (False, "Check the route tables")])
+def test_a_port_is_not_blamed_if_the_whole_path_is_down(monkeypatch, pods_reach, next_check):
     path = ("us-east-1", "a"), ("us-west-1", "a")
     monkeypatch.setattr(nodes, "find_dead_paths", lambda _matrix: set() if pods_reach else {path})
     (finding,) = mesh_control_plane_verdict(("open", "dropped")).violations
-    assert finding.remedy.partition(" and ")[0] == remedy
+    assert (finding.advice and finding.advice.text.partition(" and ")[0]) == next_check
 
 
 def mesh_control_plane_verdict(outcomes):

@@ -53,6 +53,7 @@ from tests.topologies import aws_calico
 
 TUNNEL = "vxlan.calico"
 TCP_PORT = 30123
+RESOURCE_VERSION = "1042"
 
 
 @dataclass(frozen=True)
@@ -189,7 +190,7 @@ def _addressing(topology: LabTopology) -> Addressing:
         IpamBlock(node.region, node.block, node.name, addresses=(node.tunnel_address, node.block[1]))
         for node in topology.nodes
     )
-    return Addressing(tuple(pools), blocks)
+    return Addressing(tuple(replace(pool, resource_version=RESOURCE_VERSION) for pool in pools), blocks)
 
 
 def _configuration(topology: LabTopology) -> MeshConfiguration:
@@ -203,6 +204,8 @@ def _configuration(topology: LabTopology) -> MeshConfiguration:
                 full_node_mesh=False,
                 advertised_service_cidrs=(region.service_cidr,),
                 accepted_tunnel_sources=tuple(other.node_cidr for other in plan.others(region.name)),
+                bgp_resource_version=RESOURCE_VERSION,
+                felix_resource_version=RESOURCE_VERSION,
             )
             for region in plan.regions
         ),
@@ -210,7 +213,7 @@ def _configuration(topology: LabTopology) -> MeshConfiguration:
             NodeOverride(region.name, reflector[region.name].name, None, region.cluster_id) for region in plan.regions
         ),
         peerings=tuple(
-            peering
+            replace(peering, resource_version=RESOURCE_VERSION)
             for region in plan.regions
             for peering in (
                 BgpPeering(

@@ -34,7 +34,7 @@ def test_names_the_rejected_route(tmp_path):
         "  violates *NET-ROUTE-008; fails the gate because *",
         "  likely *filter*",
         "  traced *misrouted on node us-east-1-node-2",
-        "  remedy *",
+        "  next check *",
         "  confirm *kubectl *",
     ]
     pytest.LineMatcher(assert_fits_on_screen(result.stdout)).fnmatch_lines(

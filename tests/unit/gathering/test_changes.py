@@ -25,7 +25,7 @@ from tests.topologies import aws_calico
 
 PLAN = aws_calico("unit").plan
 REGION = PLAN.regions[0].name
-START = datetime(2030, 1, 1, tzinfo=UTC)
+START = datetime(2025, 1, 1, tzinfo=UTC)
 FAILURE = Failure("test_it", "no answer")
 
 
@@ -199,7 +199,8 @@ def test_node_that_was_lost_during_the_setup_is_not_waited_for(tracker, needed, 
 )
 def test_pod_that_is_stuck_from_the_start_is_a_change_only_if_it_recovers(log, status, event):
     stuck = pod() | {"status": status}
-    tracker = ChangeTracker(PLAN, REGION, "run", log, lambda _: [{"involvedObject": {}, "reason": event}])
+    events = [{"involvedObject": {}, "reason": event, "lastTimestamp": at(5).isoformat()}]
+    tracker = ChangeTracker(PLAN, REGION, "run", log, lambda _: events)
     tracker.add_existing(PODS, stuck, at(5))
     assert tracker.changes == []
     tracker.update(PODS, stuck, pod(), at(30))

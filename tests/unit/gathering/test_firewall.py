@@ -1,5 +1,6 @@
 """Lost probes are excused only by a database that is measured to be connected."""
 
+from dataclasses import replace
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
@@ -10,7 +11,7 @@ from meshproof.gathering import firewall
 from meshproof.kube.errors import ProbeError
 from meshproof.model.catalogue import load_catalogue
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.verdict import Finding, Outcome, conclude
+from meshproof.model.verdict import Finding, Outcome
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.cases.test_managed_clusters import plan_for
 
@@ -107,6 +108,12 @@ def test_a_declared_firewall_stands_if_anything_passes_it(resolve, network, opti
     assert REACHABILITY.skip_verdict(resolve(network, **options, **DECLARED)).outcome is Outcome.NOT_TESTED
 
 
+@pytest.mark.parametrize(("probed", "firewalled"), [(PODS, True), (PODS[:2], False)], ids=["lost", "never sent"])
+def test_only_probes_that_were_sent_show_a_firewall(resolve, probed, firewalled):
+    clients = tuple(replace(pod, name="client", client_only=True) for pod in PODS)
+    assert resolve(only_sql, pods=(*probed, *clients)).firewalled is firewalled
+
+
 def test_lost_probes_bring_no_advice_to_turn_them_off():
-    verdict = conclude(expected="", examined=1, violations=[Finding("r1 -> r2", "", "dropped")], gaps=())
-    assert "probe_traffic" not in REACHABILITY.with_remedy(verdict, plan_for("eks").cni).remedy
+    advice = REACHABILITY.advice_for(Finding("r1 -> r2", "", "dropped"))
+    assert "probe_traffic" not in " ".join((advice.text, REACHABILITY.remedy, *REACHABILITY.cni_remedy.values()))

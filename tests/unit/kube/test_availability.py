@@ -123,7 +123,7 @@ def test_the_containers_of_a_dead_node_only_seem_to_run():
 
 
 @pytest.mark.parametrize(
-    ("replicas", "text"), [(0, "has 0 replicas"), (2, "has no pods (FailedCreate: exceeded quota)")]
+    ("replicas", "text"), [(0, "has 0 replicas"), (2, 'has no pods (FailedCreate: "exceeded quota")')]
 )
 def test_workload_without_pods(replicas, text):
     failure = {"type": "ReplicaFailure", "reason": "FailedCreate", "message": "exceeded quota"}

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from meshproof.model.advice import NextCheck
 from meshproof.model.catalogue import CatalogueError, Level, load_catalogue
 from meshproof.model.fleet import ABSENT_BY_DESIGN, ENABLED_BY, GRANTED_BY, Capability, Fleet
 from meshproof.model.plan import Cni
-from meshproof.model.verdict import Outcome, Verdict
+from meshproof.model.verdict import Finding, Outcome
 from tests.catalogue_files import write_catalogue
 from tests.topologies import aws_calico, vary
 
@@ -113,14 +114,10 @@ def test_suggests_closest_id(catalogue):
         catalogue.select(["NET-ROUTES"])
 
 
-def test_default_remedy_applies_only_to_violations(catalogue):
-    entry = catalogue.get("NET-ADDR-006")
-    assert "pod_cidr" in entry.with_remedy(Verdict(Outcome.VIOLATED, "", ""), Cni.NATIVE).remedy
-    assert (
-        entry.with_remedy(Verdict(Outcome.VIOLATED, "", "", remedy="restart web-0"), Cni.NATIVE).remedy
-        == "restart web-0"
-    )
-    assert entry.with_remedy(Verdict(Outcome.INCONCLUSIVE, "", ""), Cni.NATIVE).remedy is None
+def test_default_advice_applies_only_to_findings_without_their_own(catalogue):
+    entry, own = catalogue.get("NET-ADDR-006"), NextCheck("Read the log of web-0.")
+    assert "pod_cidr" in entry.advice_for(Finding("web-0", "", "")).text
+    assert entry.advice_for(Finding("web-0", "", "", advice=own)) == own
 
 
 @pytest.mark.parametrize("cni", Cni)
@@ -129,7 +126,7 @@ def test_remedy_names_nothing_of_another_cni(catalogue, cni):
     own = cni.value.partition("-")[0]
     foreign = re.compile("|".join(pattern for name, pattern in terms.items() if name != own), re.IGNORECASE)
     remedies = {
-        entry.id: entry.with_remedy(Verdict(Outcome.VIOLATED, "", ""), cni).remedy
+        entry.id: " ".join((entry.advice_for(None).text, entry.remedy, entry.cni_remedy.get(own, "")))
         for entry in catalogue.requirements
         if own in (entry.cni or [own])
     }
@@ -138,9 +135,9 @@ def test_remedy_names_nothing_of_another_cni(catalogue, cni):
     assert ("VPC route" in remedies["NET-ROUTE-008"]) == (cni is Cni.NATIVE)
 
 
-def test_remedy_without_an_environment_assumes_no_cni(catalogue):
+def test_advice_without_a_finding_assumes_no_cni(catalogue):
     entry = catalogue.get("NET-ROUTE-008")
-    assert entry.with_remedy(Verdict(Outcome.VIOLATED, "", ""), None).remedy == entry.remedy
+    assert entry.advice_for(None) == NextCheck(entry.next_check)
 
 
 def load(folder, entries, implies=None, **area):

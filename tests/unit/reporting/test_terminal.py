@@ -24,7 +24,7 @@ def test_the_summary_leaves_a_row_for_the_last_line_of_pytest(tmp_path, more):
     lines = format_summary(compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", 120, plain)
     assert count_rows(lines) < ROWS
     others = ["Root cause 2 *", "Other causes *"] if more else []
-    pytest.LineMatcher(lines).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  remedy *", *others, "Report *"])
+    pytest.LineMatcher(lines).fnmatch_lines(["FAILED: 0 of *", "Root cause *", "  next check *", *others, "Report *"])
 
 
 def test_every_remedy_fits_beside_six_long_answers(tmp_path):
@@ -149,7 +149,7 @@ def test_a_replay_cannot_be_corrected(tmp_path, label, remedy):
     rows = [row.model_copy(update={"verdict": Outcome.INCONCLUSIVE}) for row in failed.requirements]
     run = failed.run.model_copy(update={"replay_label": label})
     lines = format_summary(failed.model_copy(update={"requirements": rows, "run": run}), "report", "", 120, plain)
-    pytest.LineMatcher(lines).fnmatch_lines(["Inconclusive *", f"  remedy      {remedy}*"], consecutive=True)
+    pytest.LineMatcher(lines).fnmatch_lines(["Inconclusive *", f"  next check  {remedy}*"], consecutive=True)
 
 
 def test_the_report_has_the_warning_that_the_summary_can_omit(tmp_path):

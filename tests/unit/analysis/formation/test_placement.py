@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshproof.analysis.formation.placement import check_zone_goals, critical_regions, replica_layout
+from meshproof.model.advice import Fix, NextCheck
 from meshproof.model.facts import (
     COCKROACHDB,
     POSTGRESQL,
@@ -169,12 +170,14 @@ def test_only_the_file_exempts_a_database_with_the_default_goal(plan, database, 
         ("region", (A, B, C), "`SHOW ALL ZONE CONFIGURATIONS;`"),
     ],
 )
-def test_remedy_has_the_statement_and_the_exemption(plan, database, check, goal, regions, sql):
-    remedy = check(exempting(plan, "cache"), with_shop(database, goal, regions)).remedy
-    assert sql in remedy
+def test_advice_has_the_statement_and_the_exemption(plan, database, check, goal, regions, sql):
+    verdict = check(exempting(plan, "cache"), with_shop(database, goal, regions))
+    (advice,) = {finding.advice for finding in verdict.violations}
+    assert sql in advice.text
+    assert isinstance(advice, NextCheck if goal == "region" else Fix)
     # With the right goal, only the table's own configuration keeps it in one region.
     exempt = "shop.orders" if goal == "region" else "shop"
-    assert f'`single_region: ["cache", "{exempt}"]`' in remedy
+    assert f'`database.single_region: ["cache", "{exempt}"]`' in advice.text
 
 
 def test_rebalancing_is_inconclusive(plan, database):
@@ -272,7 +275,7 @@ def test_rejects_zone_goal(plan, database):
     verdict = check_zone_goals(plan, goals(database, goal="zone"))
     assert verdict.outcome is VIOLATED
     assert verdict.findings[0].subject == "database meshproof"
-    assert "SURVIVE REGION FAILURE" in verdict.remedy
+    assert "SURVIVE REGION FAILURE" in verdict.findings[0].advice.text
 
 
 def without_region(database, region):
@@ -285,7 +288,7 @@ def test_dead_members_explain_a_lack_of_voters_but_not_a_zone_goal(plan, databas
     (finding,) = (each for each in verdict.violations if each.subject == "database meshproof")
     assert finding.symptom_of == symptom_of
     assert "a replica is on a node that is not live" in finding.cause
-    assert verdict.remedy.startswith("restore the members that are not live")
+    assert finding.advice.text.startswith("Find out why members are not live")
 
 
 @pytest.mark.parametrize(("voters", "symptom_of"), [("147", "DB-FORM-001"), ("123", "")])
@@ -321,7 +324,7 @@ def test_asynchronous_stand_in_violates_survival_goal(stand_in):
     verdict = check_zone_goals(plan, asynchronous)
     assert verdict.outcome is VIOLATED
     assert verdict.findings[0].observed == f'its goal is "zone": its availability depends on {A}'
-    assert "synchronous_mode" in verdict.remedy
+    assert "synchronous_mode" in verdict.findings[0].advice.text
 
 
 @pytest.mark.parametrize(("voters", "outcome"), [((A, B, C), MET), ((A, A, B), VIOLATED)])

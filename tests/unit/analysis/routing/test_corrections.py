@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from meshproof.model.advice import Fix, Kubectl
 from meshproof.model.plan import RouteReflectors
-from meshproof.model.setup import Kubectl
 from meshproof.probes.observers.calico.configuration import read_identity, read_peering
 from meshproof.reporting.compliance import _has_credential
 from tests.unit.analysis.judges import verdicts
-from tests.unit.analysis.world import healthy_world, network, remove_item, where
+from tests.unit.analysis.world import RESOURCE_VERSION, healthy_world, network, remove_item, where
 
 WORLD = healthy_world(nodes=2)
 EAST, _, WEST = WORLD.plan.regions
@@ -17,8 +17,8 @@ REFLECTOR, WORKER = (node for node in WORLD.inventory.nodes if node.region == WE
 
 
 def commands(world):
-    findings = (each for verdict in verdicts(world).values() for each in verdict.violations if each.correction)
-    printed = dict.fromkeys(command for each in findings for command in each.correction.commands)
+    advice = (finding.advice for verdict in verdicts(world).values() for finding in verdict.violations)
+    printed = dict.fromkeys(command for fix in advice if isinstance(fix, Fix) for command in fix.commands)
     return [" ".join((each.region, *each.arguments, *each.stdin.split())) for each in printed]
 
 
@@ -47,6 +47,18 @@ def test_another_peer_with_the_remote_asn_is_left_alone(address):
 
     assert command.startswith(f"{EAST.name} create")
     assert f"peerIP: {REFLECTOR.internal_ip} asNumber: {WEST.as_number} keepOriginalNextHop: true" in command
+
+
+@pytest.mark.parametrize(("as_number", "verb"), [(WEST.as_number, "patch"), (65000, "create")])
+def test_a_peer_in_the_remote_subnet_is_reused_only_if_it_has_the_remote_asn(as_number, verb):
+    spec = {"peerIP": str(WEST.node_cidrs[0][-2]), "asNumber": as_number, "keepOriginalNextHop": True}
+    metadata = {"name": "without-node", "resourceVersion": RESOURCE_VERSION}
+    other = read_peering(EAST.name, {"metadata": metadata, "spec": spec})
+
+    (command,) = commands(without_peer().add("configuration", "peerings", other))
+
+    assert command.startswith(f"{EAST.name} {verb}")
+    assert str(REFLECTOR.internal_ip) in command
 
 
 def test_a_reflector_gets_its_clients_before_it_leaves_the_node_mesh():
@@ -80,6 +92,7 @@ def test_a_pool_that_is_wider_than_the_remote_cidr_is_not_patched():
 )
 def test_a_list_is_replaced_only_if_all_of_it_is_known(field, bgp, felix, environment):
     def printed(identity):
+        identity = replace(identity, bgp_resource_version=RESOURCE_VERSION, felix_resource_version=RESOURCE_VERSION)
         world = WORLD.edit("configuration", "identities", lambda _: identity, where(region=WEST.name))
         return [each for each in commands(world) if field in each]
 
