@@ -57,7 +57,7 @@ from meshproof.lab.tools.cause_review import (
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
 from meshproof.lab.tools.placement import judge_placement
 from meshproof.lab.tools.proof import FaultTrial, ProofRecord, summarize
-from meshproof.lab.tools.remedies import printed_steps
+from meshproof.lab.tools.remedies import describe_trial, printed_steps
 from meshproof.lab.tools.trial_batches import one_per_requirement, suits_default_tier, take_batch
 from meshproof.lab.tools.trial_selection import read_deselected
 from meshproof.lab.topology import TOPOLOGIES, LabRegion, LabTopology
@@ -391,8 +391,7 @@ class TrialLab:
             with self._events(fault.name), self.as_user() if fault.left_out else nullcontext():
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
                 if fault.left_out:
-                    self._save_evidence(run, fault.name, run.blocking)
-                    self._follow_remedy(fault, run)
+                    self._follow_remedy(fault, run, self._save_evidence(run, fault.name, run.blocking))
             if self.access and not fault.names:
                 self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
@@ -405,16 +404,24 @@ class TrialLab:
             error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         return run, error
 
-    def _follow_remedy(self, fault: Fault, run: SuiteRun) -> None:
-        """Apply any objects and rules that the first cause prints. Raises FaultError unless a run then passes."""
+    def _follow_remedy(self, fault: Fault, run: SuiteRun, evidence: Path) -> None:
+        """Apply the script and the rules that the first cause prints, and record the trial beside its recording.
+
+        Raises:
+            FaultError: the script failed, or the run after it did.
+        """
         if not (run.causes and (steps := printed_steps(run.causes[0], self._topology))):
             return
-        remedy = PlantedFault(replace(fault, steps=tuple(steps)), self.control)
+        cause, remedy = run.causes[0], PlantedFault(replace(fault, steps=tuple(steps)), self.control)
+        with_fault = run_confirm(cause["confirm"])
         try:
             remedy.apply()
             self.control.wait_healthy(HEAL_TIMEOUT)
             await_database(self.control)
             after = self.run_suites()
+            if cause["apply"]:
+                trial = describe_trial(fault, cause, with_fault, after.report["run"]["exit"])
+                (evidence / RECORDING / "trial.json").write_text(json.dumps(trial, indent=1) + "\n")
         finally:
             remedy.heal()
         if after.report["run"]["exit"]:

@@ -7,10 +7,10 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from meshproof.analysis.firewall_rules import ALL_TRAFFIC
-from meshproof.lab.faults.model import Control, FaultError, Step
+from meshproof.lab.faults.model import CommandOutput, Control, Fault, FaultError, Step
 from meshproof.lab.faults.steps.cloud import add_rule
 from meshproof.lab.network.cloud import TCP, UDP
-from meshproof.lab.tools.cause_review import LAB_EXEC, run_script
+from meshproof.lab.tools.cause_review import LAB_EXEC, SHOWS_FAULT, judge_confirm, run_confirm, run_script
 from meshproof.lab.topology import LabTopology
 from meshproof.model.cidr import overlaps
 from meshproof.model.facts import SecurityRule
@@ -51,11 +51,38 @@ def _run(script: str) -> None:
 
 def printed_steps(cause: Mapping[str, Any], lab: LabTopology) -> list[Step]:
     """Return the steps that run the script of a cause in compliance.json, and add the rules that it says to check."""
-    steps: list[Step] = [RunPrinted(cause["apply"])] if cause["apply"] else []
+    steps: list[Step] = []
+    if cause["apply"] and not SetupStep(cause["step"]).shares_identities:  # Cilium's stand-in has no Helm release
+        steps.append(RunPrinted(cause["apply"]))
     if cause["step"] not in (SetupStep.PEERINGS, SetupStep.POD_ROUTES):  # their rules are only the second guess
         for traffic, directions in _RULES.findall(cause["remedy"]):
             steps += _rules(traffic, directions, lab)
     return steps
+
+
+def describe_trial(
+    fault: Fault, cause: Mapping[str, Any], with_fault: CommandOutput | None, exit_code: int
+) -> dict[str, Any]:
+    """Return the content of trial.json (tests/cases/fixes), after a cause's script has run. It runs the script again.
+
+    Args:
+        fault: what was planted.
+        cause: as in compliance.json.
+        with_fault: the result of its `confirm` before the script.
+        exit_code: that of the run after the script.
+    """
+    shows_fault = None
+    if with_fault:
+        shows_fault = judge_confirm(with_fault, run_confirm(cause["confirm"])) == SHOWS_FAULT
+    fix = {
+        "kind": cause["fix"],
+        "changes": cause["changes"],
+        "script": cause["apply"],
+        "applied_by_hand": "",
+        "confirm_showed_fault": shows_fault,
+        "exit_code_pasted_again": run_script(cause["apply"], _SCRIPT_TIMEOUTS).code,
+    }
+    return {"programs": "the lab's stand-ins", "fault": fault.summary, "fixes": [fix], "exit_code_after": exit_code}
 
 
 def _rules(traffic: str, directions: str, lab: LabTopology) -> Iterator[Step]:

@@ -47,11 +47,6 @@ def supports_global_services(federation: Federation) -> bool:
     return any(trial.known for trial in federation.balance)
 
 
-def cilium_kubectl(plan: Plan) -> str:
-    """Return the start of a kubectl command for Cilium's namespace."""
-    return f"kubectl -n {plan.cni_settings.namespace or 'kube-system'}"
-
-
 def disconnection_cause(message: str) -> str | None:
     """Return the likely cause of a connection error, or None if the message is not recognized."""
     return next((cause for needle, cause in _CAUSES if needle in message), None)

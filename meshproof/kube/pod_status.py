@@ -105,7 +105,10 @@ def last_event(item: KubeObject, events: Sequence[KubeObject], reasons: Collecti
 
 def _last_seen(event: KubeObject) -> datetime:
     repeated = (event.get("series") or {}).get("lastObservedTime")
-    return datetime.fromisoformat(repeated or event.get("lastTimestamp") or event.get("eventTime") or _EPOCH)
+    try:
+        return datetime.fromisoformat(repeated or event.get("lastTimestamp") or event.get("eventTime") or _EPOCH)
+    except ValueError:  # RFC 3339 has years that Python lacks
+        return datetime.fromisoformat(_EPOCH)
 
 
 def _names_other_secret(event: KubeObject, pod: KubeObject) -> bool:

@@ -58,7 +58,16 @@ class MeshConnect:
     endpoints: tuple[str, ...]
 
 
-Command = Kubectl | Precondition | CiliumUpgrade | MeshConnect
+@dataclass(frozen=True)
+class RunCronJob:
+    """A Job from a CronJob, if that exists, and the wait for its completion."""
+
+    region: str
+    namespace: str
+    name: str
+
+
+Command = Kubectl | Precondition | CiliumUpgrade | MeshConnect | RunCronJob
 
 
 class FixKind(str, Enum):
@@ -112,12 +121,12 @@ _IMPACTS = {
     FixKind.ROUTE_REFLECTORS: "A new reflector restarts its BGP sessions, so its pods can lose traffic for seconds.",
     FixKind.REMOTE_POOL: "Traffic to that CIDR is no longer masqueraded, so connections that rely on that end.",
     FixKind.REMOTE_POOL_SETTINGS: "Connections to that CIDR that rely on the present settings end.",
-    FixKind.MESH_CA: f"{_MESH_RESTART} The CA's key is then among the release's values.",
+    FixKind.MESH_CA: f"{_MESH_RESTART} Hubble's certificates change too. The release's values then have the CA's key.",
     FixKind.MESH_API_SERVER: "It can restart Cilium's agents. The clusters can take four minutes to connect.",
     FixKind.MESH_CONNECTION: _MESH_RESTART,
     FixKind.DNS_FORWARD: "The DNS pods restart, and lose their caches.",
     FixKind.MISSING_POLICY: "Traffic that the policy does not allow stops.",
-    FixKind.NODE_CERTIFICATE: "A running member loads the certificate on SIGHUP, and needs no restart.",
+    FixKind.NODE_CERTIFICATE: "It restarts nothing: a member that runs already loads it on SIGHUP.",
     FixKind.JOIN_LIST: "The region's database pods restart, one at a time.",
     FixKind.SURVIVAL_GOAL: "Replicas are copied between regions, and each write then waits for another region.",
 }

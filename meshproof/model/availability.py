@@ -11,6 +11,11 @@ _QUOTES = str.maketrans('`"', "''")
 """A backtick would mark text as a command in the reports, and a quotation mark would end the quotation."""
 
 
+def without_markup(text: str) -> str:
+    """Return text from a cluster such that no report shows a part of it as a command."""
+    return text.replace("`", "'")
+
+
 class State(str, Enum):
     """Why a node, a pod or a workload does not serve. A value completes a sentence about it."""
 

@@ -137,7 +137,9 @@ class Requirement:
         if finding and finding.advice:
             return finding.advice
         if finding and finding.setting:
-            return NextCheck(f"Find out why the {finding.setting.kind} is set this way, and what else depends on that.")
+            setting = finding.setting
+            where = f"`{setting.path}` of the {setting.kind} {setting.name}"
+            return NextCheck(f"Check whether {where} is intended, and what else depends on it.")
         return NextCheck(self.next_check or f"`meshproof explain {self.id}` lists the possible causes.")
 
     def skip_verdict(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:

@@ -435,16 +435,16 @@ def _advice_data(cause: RootCause, requirement: Requirement, report: Report) -> 
     """Return the fields of a `RootCauseEntry` that say what to do."""
     fleet = report.fleet
     if fleet is None:
-        return {"remedy": requirement.advice_for(None).text}
+        return {"remedy": requirement.advice_for(None).text, "fix": None}
     advisor = Advisor(fleet.plan, report.family("addressing", Addressing((), ())), report.database)
     advice = advisor.advise(cause, requirement)
     first = advice[0]
     if isinstance(first, NextCheck):
         command = {"confirm": format_command(first.command, fleet, report.inventory)} if first.command else {}
-        return {"remedy": first.text, **command}
+        return {"remedy": first.text, "fix": None, **command}
     fixes = fixes_of(advice)
     kinds = dict.fromkeys(fix.kind for fix in fixes)
-    source = f" Not tried on a real database; see {first.kind.source}" if first.kind.source else ""
+    source = f" (Not tried on CockroachDB; see {first.kind.source} first.)" if first.kind.source else ""
     return {
         "remedy": first.text + source,
         "fix": first.kind,

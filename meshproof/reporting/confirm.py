@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.underlay.nodes import CONTROL_PLANE
-from meshproof.model.advice import CiliumUpgrade, Command, Kubectl, MeshConnect, Precondition
+from meshproof.model.advice import CiliumUpgrade, Command, Kubectl, MeshConnect, Precondition, RunCronJob
 from meshproof.model.facts import Inventory, Node, Pod
 from meshproof.model.fleet import LAB_LABEL, Fleet
 from meshproof.model.formatting import grouped
@@ -62,12 +62,14 @@ def fix_script(commands: Iterable[Command], fleet: Fleet, inventory: Inventory) 
     """Return a subshell that performs the distinct commands, and stops at its first failure.
 
     It first tests every precondition, and that each cluster is the one that the run verified. The script is "" without
-    commands, or if the identity of one of its clusters is unknown.
+    commands, or if it cannot be sure of reaching those clusters.
     """
     distinct = list(dict.fromkeys(commands))
     uids = {identity.region: identity.uid for identity in fleet.identities}
     regions = list(dict.fromkeys(region for command in distinct for region in regions_of(command)))
     if not (regions and all(map(uids.get, regions))):
+        return ""
+    if not all(_can_connect(command, fleet, inventory) for command in distinct if isinstance(command, MeshConnect)):
         return ""
     lines = ["(", "set -eu"]
     for region in regions:
@@ -107,7 +109,21 @@ def _script_lines(command: Command, fleet: Fleet, inventory: Inventory) -> list[
         return _upgrade_lines(command, fleet, inventory)
     if isinstance(command, MeshConnect):
         return [_connect_line(command, fleet, inventory)]
+    if isinstance(command, RunCronJob):
+        return _job_lines(command, fleet, inventory)
     return [format_command(command, fleet, inventory)]
+
+
+def _job_lines(cron_job: RunCronJob, fleet: Fleet, inventory: Inventory) -> list[str]:
+    kubectl = format_command(Kubectl(cron_job.region, (), cron_job.namespace), fleet, inventory)
+    return [
+        f"found=$({kubectl} get cronjob/{cron_job.name} --ignore-not-found -o name)",
+        'if test -n "$found"; then',
+        f"  job={cron_job.name}-$(date +%s)",
+        f'  {kubectl} create job "$job" --from=cronjob/{cron_job.name}',
+        f'  {kubectl} wait "job/$job" --for=condition=Complete --timeout=5m',
+        "fi",
+    ]
 
 
 def _upgrade_lines(upgrade: CiliumUpgrade, fleet: Fleet, inventory: Inventory) -> list[str]:
@@ -122,17 +138,22 @@ def _upgrade_lines(upgrade: CiliumUpgrade, fleet: Fleet, inventory: Inventory) -
     return [*lines, " ".join(words)]
 
 
+def _can_connect(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> bool:
+    """Return whether one kubeconfig has both clusters. In merged files, names such as "default" can collide."""
+    kubeconfigs = {cluster.kubeconfig for cluster in fleet.clusters}
+    has_contexts = all(fleet.cluster(region).context for region in regions_of(connect))
+    return bool(_lab_name(inventory)) or (len(kubeconfigs) == 1 and has_contexts)
+
+
 def _connect_line(connect: MeshConnect, fleet: Fleet, inventory: Inventory) -> str:
-    """Return the line for Cilium's CLI, which needs both clusters in one kubeconfig."""
-    local, remote = fleet.cluster(connect.region), fleet.cluster(connect.remote)
-    contexts = [local.context or connect.region, remote.context or connect.remote]
+    """Return the line for Cilium's CLI."""
     words = ["cilium"]
+    local, remote = (fleet.cluster(region).context for region in regions_of(connect))
     if lab := _lab_name(inventory):
-        words, contexts = ["meshproof", "lab", "exec", lab, "internet", "--", *words], [connect.region, connect.remote]
-    elif local.kubeconfig != remote.kubeconfig:
-        words = ["env", f"KUBECONFIG={local.kubeconfig}:{remote.kubeconfig}", *words]
-    words += ["clustermesh", "connect", "-n", connect.namespace, "--context", contexts[0]]
-    words += ["--destination-context", contexts[1], "--connection-mode", "unicast"]
+        words = ["meshproof", "lab", "exec", lab, "internet", "--", *words]
+        local, remote = regions_of(connect)
+    words += ["clustermesh", "connect", "-n", connect.namespace, "--context", local]
+    words += ["--destination-context", remote, "--connection-mode", "unicast"]
     return shlex.join([*words, "--destination-endpoint", ",".join(connect.endpoints)])
 
 

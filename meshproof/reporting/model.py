@@ -269,6 +269,8 @@ class RootCauseEntry(_Model):
     @property
     def advice_label(self) -> str:
         """The words that tell a change from something to look at."""
+        if "fix" not in self.model_fields_set:  # a report of version 0.2.0 does not say
+            return "remedy"
         return "fix" if self.fix else "next check"
 
     @property
@@ -299,8 +301,8 @@ class RootCauseEntry(_Model):
 
     @property
     def is_known(self) -> bool:
-        """Whether the run has read the cause: a setting, the object of a step, or something that is down."""
-        return bool(self.setting) or not self.is_inferred or self.layer is Layer.AVAILABILITY
+        """Whether the run has read the cause: a setting, the object of a step or a fix, or what is down."""
+        return bool(self.setting or self.fix) or not self.is_inferred or self.layer is Layer.AVAILABILITY
 
 
 class ServiceImpact(_Model):

@@ -54,6 +54,7 @@ OVERLAP_EFFECTS = {
     "service CIDR": "the same ClusterIP can refer to two Services",
 }
 
+DNS_PORT = 53
 DISTINCT_CIDRS = Correction(SetupStep.CIDRS)
 
 MAX_ABSENT_SHARE = 0.2
@@ -351,7 +352,8 @@ def _wrong_dns_address(plan: Plan, region: RegionPlan, services: list[Service]) 
             str(dns[0]) if dns else "Service not found",
             cause="DNS servers of the other clusters forward to the planned address",
         )
-        if dns or (plan.dns.namespace, plan.dns.deployment) != (DNS_SERVICE[0], "coredns"):
+        has_other_name = any(DNS_PORT in service.ports and service.kind == "ClusterIP" for service in services)
+        if dns or has_other_name or plan.dns.namespace != DNS_SERVICE[0]:
             yield finding
         else:
             text = f"Create the Service {'/'.join(DNS_SERVICE)} in {region.name} again, at {region.dns_address}."

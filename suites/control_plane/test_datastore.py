@@ -40,7 +40,7 @@ _UNTRUSTED = {
     CredentialKind.PLAINTEXT: "without TLS",
 }
 
-_CHECK_RENEWAL = NextCheck("Check the clocks, and what is to renew this certificate: Helm, a CronJob or cert-manager.")
+_CHECK_RENEWAL = NextCheck("Check the clocks, and what is to renew the Secret clustermesh-apiserver-server-cert.")
 
 _NO_EMBEDDED_ETCD = skips.not_applicable_if(
     lambda plan: not plan.has_embedded_etcd, "the design has no k3s with embedded etcd (embedded_etcd)"

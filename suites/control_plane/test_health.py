@@ -17,7 +17,7 @@ from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
 from meshproof.model.advice import Advice
-from meshproof.model.availability import Down, State
+from meshproof.model.availability import Down, State, without_markup
 from meshproof.model.facts import (
     BgpSession,
     Component,
@@ -129,7 +129,7 @@ def _missing_components(installed: Sequence[Component], observed: set[str], inco
 def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
     for item in installed:
         if item.healthy is None and item.ready is None:
-            yield Finding(_subject(item), "a health status", item.message or "no status reported")
+            yield Finding(_subject(item), "a health status", without_markup(item.message) or "no status reported")
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
@@ -366,7 +366,8 @@ def _subject(item: Component) -> str:
 
 
 def _health_problem(item: Component) -> Finding | None:
-    message = f" ({item.message})" if item.message else ""
+    text = without_markup(item.message)
+    message = f" ({text})" if text else ""
     if item.desired == 0 and not item.node:
         observed, cause = f"0 replicas desired{message}", "it is scaled to zero or selects no node"
         finding = Finding(_subject(item), "at least 1 replica", observed, cause=cause, layer=Layer.AVAILABILITY)
@@ -378,7 +379,7 @@ def _health_problem(item: Component) -> Finding | None:
         observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"
         return Finding(_subject(item), expected, observed, cause=cause, layer=_problem_layer(item))
     if item.healthy is False:
-        return Finding(_subject(item), "healthy", item.message or "unhealthy", layer=_problem_layer(item))
+        return Finding(_subject(item), "healthy", text or "unhealthy", layer=_problem_layer(item))
     return None
 
 

@@ -20,7 +20,7 @@ from meshproof.analysis.dns.coredns import (
     unmodeled_source,
     zone_forwards,
 )
-from meshproof.analysis.dns.corrections import check_node_port, forwarding_advice
+from meshproof.analysis.dns.corrections import check_node_port, forwarding_advice, upstreams_of
 from meshproof.analysis.dns.forwarding import (
     RemoteForward,
     all_corefiles,
@@ -46,7 +46,6 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
 from meshproof.analysis.reachability.localization import check_samples
 from meshproof.model.advice import Kubectl, NextCheck
-from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Dns,
     DnsFrontend,
@@ -120,14 +119,12 @@ def _is_forwarded_wrongly(plan: Plan, dns: Dns, client: str, owner: str) -> bool
     targets = rule.forward.targets
     if any(target in own or _may_be_load_balancer(dns, owner, target[0]) for target in targets):
         return False
-    return bool(targets) and all(_is_cluster_address(plan, dns, address) for address, _ in targets)
+    return bool(targets) and all(_is_cluster_address(dns, address) for address, _ in targets)
 
 
-def _is_cluster_address(plan: Plan, dns: Dns, address: IPv4Address) -> bool:
-    """Return whether the facts show what an address is. Any other may be a resolver that is down at present."""
-    if address in {*(node_address for _, node_address in dns.nodes), *(frontend.address for frontend in dns.frontends)}:
-        return True
-    return any(address in region.service_cidr or covers(region.pod_cidrs, address) for region in plan.regions)
+def _is_cluster_address(dns: Dns, address: IPv4Address) -> bool:
+    """Return whether an address is that of some cluster's DNS. Any other may be a resolver that is down at present."""
+    return address in {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
 
 
 def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> Findings:
@@ -503,7 +500,7 @@ def _check_upstream_address(
         return Findings()
     expected = f"a DNS address of {owner}: {format_list(map(_format_target, sorted(usable)))}"
     observed = _describe_wrong_upstream(dns, target)
-    if not _is_cluster_address(plan, dns, target[0]) and _is_silent(dns, target):
+    if not _is_cluster_address(dns, target[0]) and _is_silent(dns, target):
         observed = "the upstream does not answer, and no Service describes it"
     return Findings(violations=[Finding(path, expected, observed)])
 
@@ -537,9 +534,12 @@ def _with_firewall_rule(plan: Plan, owner: str, port: int, finding: Finding) -> 
 def _with_upstream_advice(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
     if _is_forwarded_wrongly(plan, dns, client, owner):
         return _with_correction(plan, dns, client, finding)
-    text = f"Check whether that upstream is a resolver that is down, or an address that {owner} no longer has."
+    current = format_list(upstreams_of(plan, dns, owner)) or "another address"
+    text = f"Check whether that upstream is a resolver that is down, or a mistake: the DNS of {owner} is at {current}."
     addresses = Kubectl(owner, ("get", "services,nodes", "-o", "wide"), plan.dns.namespace)
-    return replace(finding, advice=NextCheck(text, addresses))
+    return replace(
+        finding, advice=NextCheck(text, addresses), correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True)
+    )
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:

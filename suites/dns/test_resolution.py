@@ -395,7 +395,7 @@ def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[Database
     for region in sorted(missing - unobserved):
         name = database_of(plan).service_in(region)
         finding = Finding(ClusterRef(region), f"a headless Service {name}", f"Service {name} not found")
-        if any(member.region == region for member in dns.members):
+        if any(_is_named_by(member, name) for member in dns.members if member.region == region):
             fix = Fix(
                 FixKind.MISSING_SERVICE, f"Create the headless Service {name} in {region} again, from its manifest."
             )
@@ -406,6 +406,11 @@ def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[Database
                 advice=fix,
             )
         yield finding
+
+
+def _is_named_by(member: DatabasePodDns, service: str) -> bool:
+    """Return whether a pod has that Service as its subdomain. Otherwise the environment file has the wrong name."""
+    return member.spec.subdomain == service if member.spec else f".{service}." in member.full_name
 
 
 @requirement("NET-DNS-010")

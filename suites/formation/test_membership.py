@@ -379,7 +379,7 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdi
 
 def _with_join_list(plan: Plan, workloads: Workloads, source: StatefulSet | DatabasePod, finding: Finding) -> Finding:
     if finding.advisory:
-        return finding
+        return replace(finding, advice=NextCheck(f"Compare the list with {join_flag(plan, workloads)}."))
     text = f"In {source.region}, start {source.namespace}/{source.name} with {join_flag(plan, workloads)}."
     return replace(finding, advice=Fix(FixKind.JOIN_LIST, text), correction=Correction(SetupStep.JOIN_LIST))
 

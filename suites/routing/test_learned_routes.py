@@ -265,6 +265,6 @@ def _unlearned_service_cidrs(
             finding = Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting)
             identity = configuration.identity(region.name)
             if identity and region.service_cidr not in identity.advertised_service_cidrs:
-                advice, correction = service_cidr_advice(plan, identity), Correction(SetupStep.SERVICE_CIDRS)
+                advice, correction = service_cidr_advice(plan, identity, inventory), Correction(SetupStep.SERVICE_CIDRS)
                 finding = replace(finding, setting=unadvertised_services(region), advice=advice, correction=correction)
             yield finding

@@ -164,7 +164,7 @@ def test_nodes_have_routes_to_remote_services(
         return check_node_routes(plan, inventory, forwarding, services=True)
     expected = "every cluster advertises its service CIDR, and every remote node has a route to it"
     advertised = {identity.region: identity.advertised_service_cidrs for identity in configuration.identities}
-    unadvertised = dict(_unadvertised_service_cidrs(plan, configuration, advertised))
+    unadvertised = dict(_unadvertised_service_cidrs(plan, inventory, configuration, advertised))
     settings = {region: finding.setting for region, finding in unadvertised.items()}
     fib = _Fib(plan, inventory, addressing, forwarding, routing, configuration)
     gaps = gap_findings([*inventory.gaps, *configuration.gaps])
@@ -187,7 +187,7 @@ def test_nodes_have_routes_to_remote_services(
 
 
 def _unadvertised_service_cidrs(
-    plan: Plan, configuration: MeshConfiguration, advertised: Mapping[str, Sequence[IPv4Network]]
+    plan: Plan, inventory: Inventory, configuration: MeshConfiguration, advertised: Mapping[str, Sequence[IPv4Network]]
 ) -> Iterator[tuple[str, Finding]]:
     """Yield each region that does not advertise its service CIDR, with the finding."""
     is_calico = plan.cni is Cni.CALICO_BGP
@@ -200,7 +200,7 @@ def _unadvertised_service_cidrs(
                 f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
                 layer=Layer.RIB,
                 setting=unadvertised_services(region) if is_calico else None,
-                advice=service_cidr_advice(plan, identity) if is_calico else None,
+                advice=service_cidr_advice(plan, identity, inventory) if is_calico else None,
                 correction=Correction(SetupStep.SERVICE_CIDRS) if is_calico else None,
             )
             yield region.name, finding

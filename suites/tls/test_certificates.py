@@ -212,7 +212,8 @@ def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate
     if missing:
         observed = f"{format_list(missing, limit=8)} missing"
         finding = Finding(location, "a SAN for each name that peers and clients dial", observed)
-        text = f"Reissue the node certificate of {region}: {create_node_command(plan, region, missing)}."
+        command = create_node_command(plan, region, (*missing, *certificate.names))  # its names may be in use
+        text = f"Reissue the node certificate of {region}: {command}."
         return Findings(violations=[replace(finding, advice=Fix(FixKind.NODE_CERTIFICATE, text), correction=_REISSUE)])
     return Findings(warnings=list(_usual_san_remarks(plan, location, region, certificate)))
 

@@ -211,7 +211,7 @@ def _inactive_cause(ends: list[PeeringEnd]) -> str | None:
     if "pending" in state or "initiated" in state:
         return "the remote VPC has not accepted it, or has no matching peering"
     if state == "disconnected":
-        return "the remote end was deleted; delete this end too, then recreate both"
+        return "the remote end was deleted, and a disconnected end cannot be connected again"
     return None
 
 

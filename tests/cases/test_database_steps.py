@@ -148,7 +148,7 @@ def test_a_wrong_join_list_comes_before_init(run, waiting):
 
     assert (cause["step"], cause["is_inferred"]) == ("join list", False)
     change = f"In {THIRD}, start {THIRD}/cockroachdb with {JOIN}."
-    assert cause["remedy"] == f"{change} Not tried on a real database; see {FixKind.JOIN_LIST.source}"
+    assert cause["remedy"] == f"{change} (Not tried on CockroachDB; see {FixKind.JOIN_LIST.source} first.)"
 
 
 def test_an_existing_database_is_not_initialized_again(run):

@@ -25,4 +25,5 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         steps=(dns.EditCorefile(second, lambda text: text.replace(f"{zone}:53", f"{third.name}x.{dns.DOMAIN}:53")),),
     )
     stale = known["stale-forward-address"]
+    names = (rf"the DNS of {third.name} is at \d",)
     yield replace(stale, name="setup-dns-upstream-mistyped", database=True, left_out=step, names=names)

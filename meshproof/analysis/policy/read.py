@@ -171,7 +171,7 @@ def _running_engine(policies: Policies, plan: Plan) -> Engine:
 
 
 def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy]:
-    reason = "belongs to a policy engine that does not run alone in every cluster; delete it if it is not in use"
+    reason = "belongs to a policy engine that does not run alone in every cluster"
     for each in objects:
         if each.policy_kind is not PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
             yield UnmodelledPolicy(each.cluster, each.kind, each.name, each.spec, _policy(each).namespace, reason)

@@ -5,7 +5,7 @@ listener before and after probing. Otherwise it is a gap.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import product
@@ -358,9 +358,26 @@ class MatrixView:
                 f"Read the logs of the CNI's components in {region} for a lost connection "
                 "to the API server. If they have none, look for a policy or a firewall that applies to all its pods.",
             )
+        if node := self._node_without_traffic(nodes):
+            return _Hint(
+                f"every path to and from the pods of {node} fails",
+                f"On {node}, check `sysctl net.ipv4.ip_forward`, the tunnel device, the routes and the packet filters.",
+            )
         if hosts_connect == {True}:
             return _Hint("node-to-node probes succeed, so only pod traffic is lost")
         return _Hint()
+
+    def _node_without_traffic(self, failed: Collection[tuple[NodeKey, NodeKey]]) -> str:
+        """Return the one node that is an end of all failed pairs, and whose pods reach no other node's; or ""."""
+        shared = set.intersection(*map(set, failed)) - self._nodes_with_traffic
+        return shared.pop()[1] if len(shared) == 1 else ""
+
+    @cached_property
+    def _nodes_with_traffic(self) -> set[NodeKey]:
+        scopes = (ProbeScope.INSIDE_CLUSTER, ProbeScope.BETWEEN_CLUSTERS)
+        pairs = (pair for scope in scopes for pair in self._matrix.select(scope, ProbeProtocol.TCP).open_pairs)
+        ends = ({self._key(end, node=True) for end in pair} for pair in pairs)
+        return {node for nodes in ends if len(nodes) > 1 for node in nodes}
 
     def _region_without_traffic(self, pairs: Sequence[Pair]) -> str:
         """Return a region with several pods, none of which reaches another pod, if the pairs have an end in it."""

@@ -10,7 +10,7 @@ from itertools import count
 from meshproof.analysis.kubectl import create_object, patch_object
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers
-from meshproof.model.facts import AddressPool, BgpPeering, MeshConfiguration, MeshIdentity, Node
+from meshproof.model.facts import AddressPool, BgpPeering, Inventory, MeshConfiguration, MeshIdentity, Node
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import REFLECTOR_LABEL, Plan, RegionPlan
 
@@ -145,13 +145,19 @@ def _is_within_mesh(plan: Plan, peering: BgpPeering, configuration: MeshConfigur
     return False
 
 
-def service_cidr_advice(plan: Plan, identity: MeshIdentity) -> Advice:
+def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory) -> Advice:
     """Return the advice for a cluster that does not advertise its service CIDR."""
     cidr = plan.region(identity.region).service_cidr
     if advertised := identity.advertised_service_cidrs:
         return NextCheck(
             f"Compare `regions[].service_cidr` in the environment file with {format_list(advertised)}, which "
             f"{identity.region} advertises instead."
+        )
+    services = (service for service in inventory.services if service.region == identity.region)
+    addresses = [service.cluster_ip for service in services if service.cluster_ip]
+    if not (addresses and all(address in cidr for address in addresses)):
+        return NextCheck(
+            f"Compare `regions[].service_cidr` in the environment file with the Services of {identity.region}."
         )
     spec: Spec = {"serviceClusterIPs": [{"cidr": str(cidr)}]}
     commands: tuple[Kubectl, ...] = ()

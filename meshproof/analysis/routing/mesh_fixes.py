@@ -14,6 +14,7 @@ from meshproof.model.advice import (
     MeshConnect,
     NextCheck,
     Precondition,
+    RunCronJob,
 )
 from meshproof.model.facts import Inventory, Node, Pod, Service
 from meshproof.model.formatting import format_list
@@ -23,6 +24,7 @@ KVSTORE = "clustermesh-apiserver"
 MAX_ENDPOINTS = 3
 """The nodes whose addresses one cluster is given for another's NodePort. With one, that node's loss cuts them apart."""
 
+_CERTGEN = f"{KVSTORE}-generate-certs"
 _CA_AS_VALUES = '{"tls": {"ca": {"cert": "{{index .data "ca.crt"}}", "key": "{{index .data "ca.key"}}"}}}'
 """A Go template. The chart prefers these values to the Secret, so a copy of the Secret would not last."""
 
@@ -37,6 +39,7 @@ class MeshFixes:
     def use_ca_of(self, source: str, region: str) -> Fix:
         """Return the fix for a cluster whose certificates are from another CA than those of `source`.
 
+        The upgrade reissues the certificates, unless a CronJob is to do that, as after `cilium clustermesh enable`.
         etcd loads a new certificate by itself, but keeps its trusted CA until it restarts.
         """
         namespace = self._namespace(region)
@@ -48,9 +51,10 @@ class MeshFixes:
         )
         text = (
             f"In {region}, set the Helm values `tls.ca.cert` and `tls.ca.key` to the Secret cilium-ca of {source}, "
-            f"with `--reuse-values`, which reissues the certificates. Then restart {KVSTORE}."
+            f"with `--reuse-values`. Run the CronJob {_CERTGEN}, if there is one. Then restart {KVSTORE}."
         )
-        commands = self._guarded(region, CiliumUpgrade(region, namespace, values_from=read_ca), *restart)
+        upgrade = CiliumUpgrade(region, namespace, values_from=read_ca)
+        commands = self._guarded(region, upgrade, RunCronJob(region, namespace, _CERTGEN), *restart)
         return Fix(FixKind.MESH_CA, text, commands)
 
     def install_api_server(self, region: str) -> Advice:

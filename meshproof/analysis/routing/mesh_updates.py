@@ -86,7 +86,9 @@ class MeshUpdates:
         source = max(sorted(issuers), key=lambda region: shares[issuers[region]])
         region = local if issuers[local] != issuers[source] else remote
         cause = f"the certificates of {KVSTORE} in {local} and {remote} are from different CAs"
-        if any(region in pair for pair in self.working):  # another CA could end the connections that it has
+        is_outvoted = len(issuers) == len(self.fleet.plan.regions) and 2 * shares[issuers[source]] > len(issuers)
+        has_connections = any(region in pair for pair in self.working)  # another CA could end them
+        if has_connections or not is_outvoted:
             advice = NextCheck(
                 f"Compare the CAs that {local} and {remote} trust with those that issue their certificates."
             )

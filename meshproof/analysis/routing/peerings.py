@@ -8,6 +8,7 @@ from meshproof.analysis.routing.calico_objects import (
     RECOMMENDED_REFLECTORS,
     REFLECTOR_ANNOTATION,
     Spec,
+    as_number_advice,
     create_calico_object,
     local_peer_spec,
     patch_calico_object,
@@ -111,6 +112,10 @@ class Peerings:
         """
         if self.has_other_reflectors(region) or self.has_other_reflectors(remote):
             return _COMPARE_REFLECTORS
+        if not self._will_have_planned_as(remote):
+            return NextCheck(
+                f"Find out first whether {remote.name} is to have AS {remote.as_number}, as the file says."
+            )
         addresses = {each.peer_ip for each in self._of(region)}
         unpeered = [node for node in self.speakers(remote) if node.internal_ip not in addresses]
         stale = self._stale(region, remote)
@@ -130,6 +135,15 @@ class Peerings:
             commands += self._create(region, f"{remote.name}-{node.name}", spec)
         kind = FixKind.BGP_PEER if new else FixKind.PEER_ADDRESS
         return Fix(kind, " ".join(changes), tuple(commands)) if changes else None
+
+    def _will_have_planned_as(self, region: RegionPlan) -> bool:
+        """Return whether a region has its planned ASN, or gets it from an earlier fix."""
+        identity = self.configuration.identity(region.name)
+        if identity is None:
+            return False
+        if identity.as_number == region.as_number:
+            return True
+        return isinstance(as_number_advice(self.plan, identity, self.configuration), Fix)
 
     def patch_command(self, peering: BgpPeering, spec: Spec) -> tuple[Kubectl, ...]:
         """Return the command that sets some fields of a BGPPeer; none if that cannot be made safe."""

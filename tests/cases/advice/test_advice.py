@@ -1,5 +1,6 @@
 """Recordings for which version 0.2.0 gave advice that did nothing or did harm."""
 
+import re
 import shutil
 from dataclasses import replace
 from ipaddress import IPv4Address
@@ -44,7 +45,7 @@ def failing_causes(report):
     [
         ("headless-service-deleted", "Create the headless Service cockroachdb in us-east-1 again"),
         ("dns-service-deleted", "Create the Service kube-system/kube-dns in us-east-1 again"),
-        ("own-pool-deleted", "us-east-1 has no IPPool for its pods"),
+        ("own-pool-deleted", "Create the IPPool for 192.168.0.0/18 in us-east-1 again"),
     ],
 )
 def test_a_deleted_object_is_the_only_cause(run, recording, fix):
@@ -69,8 +70,11 @@ def test_the_database_tells_a_machine_that_is_down_from_a_kubelet_that_hangs(run
     assert cause["confirm"].endswith("describe node us-east-1-node-2")
 
 
-def test_a_node_that_does_not_forward_has_that_among_its_candidates(run):
-    assert "net.ipv4.ip_forward" in run("forwarding-off")["root_cause"]["remedy"]
+def test_a_node_that_does_not_forward_is_named(run):
+    cause = run("forwarding-off")["root_cause"]
+
+    assert cause["text"] == "every path to and from the pods of us-east-1-node-2 fails"
+    assert "net.ipv4.ip_forward" in cause["remedy"]
 
 
 def test_a_reflector_without_a_probe_pod_keeps_its_peers(run):
@@ -93,7 +97,8 @@ def test_another_ca_is_replaced_in_the_values_and_etcd_restarts(run):
     report = run("own-ca")
 
     script = report["root_cause"]["apply"]
-    assert script.index("--reuse-values -f -") < script.index("rollout restart deployment/clustermesh-apiserver")
+    steps = ("--reuse-values -f -", "--from=cronjob/", "rollout restart deployment/clustermesh-apiserver")
+    assert sorted(steps, key=script.index) == list(steps)
     assert not [line for line in report["screen"] if line.startswith("  traced")]
 
 
@@ -125,6 +130,17 @@ def test_no_firewall_rule_is_advised_for_an_address_that_no_node_has(run):
 
     assert cause["text"].endswith("has such an address")
     assert "firewall" not in cause["remedy"]
+
+
+def test_no_ca_is_replaced_without_a_majority(run):
+    def without_eastus(federation):
+        certificates = tuple(item for item in federation.certificates if item.region != "eastus")
+        balance = tuple(replace(trial, served_by=((trial.region, 9),)) for trial in federation.balance)
+        return replace(federation, certificates=certificates, balance=balance)
+
+    report = run("own-ca", "NET-ROUTE-006", federation=without_eastus)
+
+    assert [cause["fix"] for cause in failing_causes(report) if cause["fix"]] == []
 
 
 def test_the_mesh_api_server_gets_both_values_and_keeps_the_others(run):
@@ -166,10 +182,12 @@ def test_a_cluster_that_peers_with_a_router_keeps_its_as_number(run):
     report = run("../setup/from-nothing-1", configuration=add_routers)
 
     assert "may depend on AS 64512: the BGPPeer rack of us-east-2" in report["root_cause"]["remedy"]
-    assert not [cause for cause in failing_causes(report) if "kind: BGPConfiguration" in cause["apply"]]
+    assert not [cause for cause in failing_causes(report) if re.search("asNumber: 6451[34]", cause["apply"])]
 
 
-@pytest.mark.parametrize(("upstream", "fix"), [("10.2.9.53", None), ("172.22.9.53", "dns-forward")])
+@pytest.mark.parametrize(
+    ("upstream", "fix"), [("10.2.9.53", None), ("172.22.9.53", None), ("172.22.0.10:5353", "dns-forward")]
+)
 def test_a_corefile_is_changed_only_for_an_address_that_the_run_knows(run, tmp_path, upstream, fix):
     def forward(dns):
         def edited(config):

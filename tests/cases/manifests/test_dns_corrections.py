@@ -49,8 +49,10 @@ CASES = {
     "nothing-forwarded": with_data(BASE, "coredns", Corefile=ROOT),
     "zone-mistyped": with_data(BASE, "coredns", Corefile=COREFILE.replace("<last>.svc", "<last>x.svc")),
     "domain-mistyped": with_data(BASE, "coredns", Corefile=COREFILE.replace("<last>.svc.cluster", "<last>.svc.clster")),
-    "upstream-mistyped": with_data(BASE, "coredns", Corefile=COREFILE.replace(".0.10", ".0.11")),
-    "one-missing-one-wrong": with_data(BASE, "coredns", Corefile=COREFILE.partition("<last>")[0].replace(".10", ".1")),
+    "port-mistyped": with_data(BASE, "coredns", Corefile=COREFILE.replace(".0.10", ".0.10:5353")),
+    "one-missing-one-wrong": with_data(
+        BASE, "coredns", Corefile=COREFILE.partition("<last>")[0].replace(".0.10", ".0.10:5353")
+    ),
     "node-ports": with_data(UNROUTED, "coredns", Corefile=ROOT),
     "k3s": with_data(K3S, "coredns", Corefile=IMPORTING),
     "k3s-with-other-blocks": with_data(with_data(K3S, "coredns", Corefile=IMPORTING), "coredns-custom", other="#"),

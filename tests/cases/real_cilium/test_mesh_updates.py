@@ -283,4 +283,4 @@ def test_an_expired_server_certificate_is_found_at_the_default_tier():
     mesh.federation = replace(mesh.federation, certificates=(expired,))
     (finding,) = mesh.verdict("MESH-CP-006").violations
     assert finding.subject.endswith("westus")
-    assert finding.advice.text.startswith("Check the clocks, and what is to renew this certificate")
+    assert "clustermesh-apiserver-server-cert" in finding.advice.text

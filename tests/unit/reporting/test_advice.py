@@ -15,7 +15,7 @@ from meshproof.analysis.routing.calico_objects import as_number_advice, service_
 from meshproof.analysis.routing.peerings import Peerings
 from meshproof.kube.pod_status import pod_problem
 from meshproof.kube.redaction import redact
-from meshproof.model.advice import CiliumUpgrade, Fix, FixKind, Kubectl, NextCheck
+from meshproof.model.advice import CiliumUpgrade, Fix, FixKind, Kubectl, MeshConnect, NextCheck
 from meshproof.model.availability import State
 from meshproof.model.catalogue import load_catalogue, watch_requirements
 from meshproof.model.facts import Addressing, BgpPeering, Inventory, Pod
@@ -25,7 +25,7 @@ from meshproof.reporting.confirm import fix_script
 from meshproof.storage.facts import read_facts
 from meshproof.suites.addressing.test_allocation import NODE_CHECKS
 from tests.paths import ROOT
-from tests.unit.analysis.world import address, healthy_world
+from tests.unit.analysis.world import address, healthy_world, network
 
 WORLD = healthy_world(nodes=3)
 EAST, _, WEST = WORLD.plan.regions
@@ -154,9 +154,32 @@ def test_an_as_number_changes_only_if_no_peer_can_depend_on_it(configuration, is
 
 
 def test_advertising_the_service_cidr_leaves_the_as_number_alone():
-    (command,) = service_cidr_advice(WORLD.plan, with_default_as().identity(WEST.name)).commands
+    (command,) = service_cidr_advice(WORLD.plan, with_default_as().identity(WEST.name), WORLD.inventory).commands
 
     assert "asNumber" not in command.stdin
+
+
+def test_a_service_cidr_without_the_clusters_services_is_not_advertised():
+    plan = replace(WORLD.plan, regions=(*WORLD.plan.regions[:2], replace(WEST, service_cidr=network("10.201.0.0/16"))))
+
+    assert isinstance(service_cidr_advice(plan, with_default_as().identity(WEST.name), WORLD.inventory), NextCheck)
+
+
+@pytest.mark.parametrize(("has_default_as", "kind"), [(True, Fix), (False, NextCheck)])
+def test_a_peer_gets_only_an_as_number_that_its_cluster_will_have(has_default_as, kind):
+    peerings = Peerings(WORLD.plan, WORLD.inventory, with_default_as(has_default_as=has_default_as))
+
+    assert isinstance(peerings.peer_with(EAST, WEST), kind)
+
+
+@pytest.mark.parametrize(("kubeconfigs", "has_script"), [(("a", "a"), True), (("a", "b"), False)])
+def test_two_clusters_are_connected_only_through_one_kubeconfig(kubeconfigs, has_script):
+    regions = EAST.name, WEST.name
+    clusters = tuple(ClusterHandle(region, file, region) for region, file in zip(regions, kubeconfigs, strict=True))
+    fleet = replace(FLEET, clusters=clusters, identities=tuple(ClusterIdentity(name, uid=name) for name in regions))
+    connect = MeshConnect(EAST.name, "kube-system", WEST.name, ("10.2.1.4:32379",))
+
+    assert bool(fix_script([connect], fleet, Inventory((), (), ()))) is has_script
 
 
 def test_new_reflectors_are_nodes_without_a_database_pod():
@@ -201,11 +224,17 @@ def test_an_event_counts_only_in_the_time_of_the_state_and_for_a_mounted_secret(
     assert pod_problem(pod, events).state is state
 
 
-@pytest.mark.parametrize("target", ["tcp(db:3306)/shop", "unix(/run/db.sock)", "db.example:5432", "db/shop"])
+@pytest.mark.parametrize(
+    "target",
+    ["tcp(db:3306)/shop", "unix(/run/db.sock)", "(db:3306)/shop", "/shop", "db.example:5432", "[fd00::1]:5432"],
+)
 def test_a_password_without_a_scheme_is_masked(target):
     assert redact(f"dsn app:s3cret@{target}") == f"dsn app:REDACTED@{target}"
 
 
-@pytest.mark.parametrize("text", ["cilium:v1.19.4@sha256:0123abcd", "oidc:alice@example.org", "eth0:1@if7"])
+@pytest.mark.parametrize(
+    "text",
+    ["cilium:v1.19.4@sha256:0123abcd", "oidc:alice@example.org", "oidc:alice@prod/eu", "a.b:26257,root@e.f:26257"],
+)
 def test_a_digest_and_a_user_name_are_not_passwords(text):
     assert redact(text) == text

@@ -32,7 +32,7 @@ def denying_tier(cluster: str, denial: DirectionDecision, overridden: str) -> Se
         "Tier",
         name,
         path="spec.defaultAction",
-        effect=f"is Deny, and no rule of {policies} matches the flow, so it never reaches {overridden}",
+        effect=f"is Deny, and no rule of {policies} allows or passes the flow, so it never reaches {overridden}",
         resources=tuple(sorted(f"tier.{group}" for group in CALICO_GROUPS)),
     )
 

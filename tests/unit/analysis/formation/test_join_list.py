@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from meshproof.analysis.parsers.cockroach import join_variables, parse_start_command, split_commands
-from meshproof.model.catalogue import load_catalogue
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import COCKROACHDB
 from meshproof.model.verdict import Outcome
 from meshproof.suites.formation.test_membership import test_join_lists_cover_all_regions
@@ -92,8 +92,8 @@ def test_misspelt_region_gets_suggestion(plan):
         "did you mean 'cockroachdb-0.cockroachdb.us-west-1'?" in unplanned.observed
     )
     assert missing.observed.startswith("cockroachdb-0.cockroachdb.us-west-1, ")
-    assert (unplanned.advisory, unplanned.advice) == (True, None), "the other entries suffice, so no pod need restart"
-    assert "`--join`" in load_catalogue().get("DB-FORM-007").advice_for(unplanned).text
+    assert (unplanned.advisory, type(unplanned.advice)) == (True, NextCheck), "the other entries suffice"
+    assert "--join=cockroachdb-0.cockroachdb.us-east-1:26257," in unplanned.advice.text
 
 
 @pytest.mark.parametrize(("working", "advisory"), [(9, True), (4, True), (3, False), (0, False)])
