@@ -17,16 +17,17 @@ _QUOTED = r"""(?:"(?!\$)(?:[^"\\\n]|\\.)+"|'[^'\n]+')"""
 _VALUE = rf"""(?:{_QUOTED}|[^\s"'$=;&][^\s"';&]*)"""
 _HEADER = r"(?i:authorization|cookie|api-?key|\bx-[\w-]{0,40}(?:key|token|secret|auth))"
 _FIELD = r"(?i:password|passwd|passphrase|token|secret|(?:api|access|secret|private)[_-]?key)"
-_USER = r"[\w.%+-]{1,64}(?:@[\w.-]{1,64})?:"
+_HOST = r"(?:[\w.-]{1,253}|\[[\w:]+\])"
+_USER = r"(?<![\w/:@.%+-])[\w.%+-]{1,64}(?:@[\w.-]{1,64})?:"
 _PATTERNS = tuple(
     re.compile(f"({before})({secret})")
     for before, secret in (
         (r"-----BEGIN [A-Z ]*PRIVATE KEY-----", r"(?:Proc-Type: [\w,]+|DEK-Info: [\w,-]+|[\w+/=\\\s])+"),
         (r"\b", r"eyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*"),  # JWT, RFC 7519
         (r"://[^\s/:@\"']*:", r"[^\s/\"]+(?=@)"),  # user information of a URL, RFC 3986
-        # The same without a scheme: the form of Go's MySQL driver, and any that goes on with a host and a port.
-        (rf"(?<![\w/:@.%+-]){_USER}", r"[^\s\"]{1,128}?(?=@(?:\w{0,12}\(|/\w))"),
-        (rf"(?<![\w/:@.%+-]){_USER}", r"[^\s,/\"]{1,128}(?=@(?!sha\d+:)(?:[\w.-]{1,253}|\[[\w:]+\]):\d{2,5}\b)"),
+        # The same without a scheme: the form of Go's MySQL driver, and any that goes on with a port or a database.
+        (_USER, r"[^\s\"]{1,256}(?=@(?:\w{0,12}\(|/\w+(?![\w/])))"),
+        (_USER, rf"(?!\d+,)[^\s/\"]{{1,256}}(?=@(?!sha\d+:)(?:{_HOST}:\d{{2,5}}\b|[\w-]{{1,63}}\.{_HOST}/))"),
         (r"(?i:authorization\W{1,5}(?:Bearer|Basic)) ", r"[\w.~+/=:-]+"),
         (rf"""(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}\\?["']: ?b?""", _QUOTED),  # HTTP headers in a mapping
         (rf"(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}: +", rf"""{_QUOTED}|[^\s"'\\${{][^\n"'\\,}}]*"""),

@@ -121,7 +121,10 @@ _IMPACTS = {
     FixKind.ROUTE_REFLECTORS: "A new reflector restarts its BGP sessions, so its pods can lose traffic for seconds.",
     FixKind.REMOTE_POOL: "Traffic to that CIDR is no longer masqueraded, so connections that rely on that end.",
     FixKind.REMOTE_POOL_SETTINGS: "Connections to that CIDR that rely on the present settings end.",
-    FixKind.MESH_CA: f"{_MESH_RESTART} Hubble's certificates change too. The release's values then have the CA's key.",
+    FixKind.MESH_CA: (
+        f"{_MESH_RESTART} Hubble's certificates change too, and the release's values then have the CA's key. "
+        "It does not help if cert-manager issues the certificates."
+    ),
     FixKind.MESH_API_SERVER: "It can restart Cilium's agents. The clusters can take four minutes to connect.",
     FixKind.MESH_CONNECTION: _MESH_RESTART,
     FixKind.DNS_FORWARD: "The DNS pods restart, and lose their caches.",

@@ -11,6 +11,11 @@ _QUOTES = str.maketrans('`"', "''")
 """A backtick would mark text as a command in the reports, and a quotation mark would end the quotation."""
 
 
+def quoted(text: str) -> str:
+    """Return text from a cluster in quotation marks, which it cannot close."""
+    return f'"{text.translate(_QUOTES)}"'
+
+
 def without_markup(text: str) -> str:
     """Return text from a cluster such that no report shows a part of it as a command."""
     return text.replace("`", "'")
@@ -74,8 +79,7 @@ class Problem:
     @property
     def quotation(self) -> str:
         """The message in quotation marks; "" without one. Whoever can create an Event chooses its words."""
-        text = self.message.translate(_QUOTES)
-        return f'"{text}"' if text and not self.container else text
+        return quoted(self.message) if self.message and not self.container else self.message
 
     def __str__(self) -> str:
         since = f" since {self.since}" if self.since else ""

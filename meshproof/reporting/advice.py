@@ -54,9 +54,8 @@ class Advisor:
         finding = located.finding
         place = next(iter(located.location.places), None)
         if place and finding.state is State.NO_SANDBOX and self._lacks_pool(place.region):
-            pool = f"the IPPool for {self.plan.region(place.region).pod_cidr} in {place.region}"
             return Fix(
-                FixKind.MISSING_POOL, f"Create {pool} again, from its manifest: the cluster has none for its pods."
+                FixKind.MISSING_POOL, f"Create the IPPool for the pods of {place.region} again, from its manifest."
             )
         if place and place.node and finding.state in (State.NODE_NOT_READY, State.KUBELET_SILENT):
             text = self._check_node(place) or requirement.advice_for(finding).text

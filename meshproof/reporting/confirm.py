@@ -36,7 +36,9 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
     lines = []
     by_region = grouped((each.region, each) for each in places or map(Place, regions))
     unreachable = {cluster.region for cluster in inventory.unreachable}
-    for place in (first for first, *_ in by_region.values() if first.region not in unreachable):
+    for place, *_ in by_region.values():
+        if place.region in unreachable:
+            continue
         node = _node(place, fleet.plan, inventory)
         values = {name: shlex.join(words) for name, words in _placeholders(fleet, inventory, place.region, node, peer)}
         lines.append(_fill(templates, values))

@@ -343,7 +343,8 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     # Unlike a command to confirm, another run is not read-only: it can inject an outage.
     if cause.confirm:
         commands = cause.confirm.splitlines()
-        is_needed = not cause.fix and len(commands) == 1 and len(commands[0]) < 2 * SCREEN_COLUMNS - _INDENT
+        fits_two_rows = len(commands) == 1 and len(commands[0]) < 2 * SCREEN_COLUMNS - _INDENT
+        is_needed = fits_two_rows and not cause.fix  # it is a part of the next check
         yield _Field("  confirm", commands, 0, _Priority.ALWAYS if is_needed else _Priority.NORMAL)
     elif row.repeat:
         yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)

@@ -356,7 +356,7 @@ def _wrong_dns_address(plan: Plan, region: RegionPlan, services: list[Service]) 
         if dns or has_other_name or plan.dns.namespace != DNS_SERVICE[0]:
             yield finding
         else:
-            text = f"Create the Service {'/'.join(DNS_SERVICE)} in {region.name} again, at {region.dns_address}."
+            text = f"Create the Service {'/'.join(DNS_SERVICE)} in {region.name} again, at the kubelets' `clusterDNS`."
             cause = "the cluster's pods, and the DNS servers of the other clusters, send their queries to it"
             yield replace(finding, cause=cause, layer=Layer.AVAILABILITY, advice=Fix(FixKind.MISSING_SERVICE, text))
 

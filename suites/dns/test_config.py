@@ -534,8 +534,9 @@ def _with_firewall_rule(plan: Plan, owner: str, port: int, finding: Finding) -> 
 def _with_upstream_advice(plan: Plan, dns: Dns, client: str, owner: str, finding: Finding) -> Finding:
     if _is_forwarded_wrongly(plan, dns, client, owner):
         return _with_correction(plan, dns, client, finding)
-    current = format_list(upstreams_of(plan, dns, owner)) or "another address"
-    text = f"Check whether that upstream is a resolver that is down, or a mistake: the DNS of {owner} is at {current}."
+    current = format_list(upstreams_of(plan, dns, owner))
+    instead = f": the DNS of {owner} is at {current}" if current else ""
+    text = f"Check whether that upstream is a resolver that is down, or a mistake{instead}."
     addresses = Kubectl(owner, ("get", "services,nodes", "-o", "wide"), plan.dns.namespace)
     return replace(
         finding, advice=NextCheck(text, addresses), correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True)

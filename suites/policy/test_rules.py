@@ -22,7 +22,7 @@ from meshproof.analysis.policy.model import DeadRule, Endpoint, EndpointKind, Po
 from meshproof.analysis.policy.read import ApiObject, snapshot_of
 from meshproof.analysis.policy.selection import selected_directions
 from meshproof.analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
-from meshproof.model.availability import without_markup
+from meshproof.model.availability import quoted
 from meshproof.model.facts import Admission, Policies, PolicyObject
 from meshproof.model.formatting import format_list
 from meshproof.model.measurements import format_counts, format_groups, format_values
@@ -413,9 +413,7 @@ def _check_admission(admission: Admission) -> Findings:
     if not admission.accepted:
         cause = "the manifest is not valid for this API version"
         return Findings(
-            violations=[
-                Finding(subject, "to be accepted", f"rejected: {without_markup(admission.message)}", cause=cause)
-            ]
+            violations=[Finding(subject, "to be accepted", f"rejected: {quoted(admission.message)}", cause=cause)]
         )
     if admission.dropped:
         cause = "the API server silently prunes unknown or misspelt fields"

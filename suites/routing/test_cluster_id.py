@@ -6,8 +6,9 @@ from dataclasses import replace
 
 from meshproof import ClusterRef, NodeRef, RegionRef, requirement
 from meshproof.analysis.routing.calico_objects import as_number_advice
-from meshproof.model.advice import NextCheck
+from meshproof.model.advice import Advice, NextCheck
 from meshproof.model.facts import (
+    Inventory,
     MeshConfiguration,
     MeshIdentity,
 )
@@ -28,7 +29,7 @@ _NO_BGP = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.NONE, "cn
 
 
 @requirement("NET-ROUTE-001", skip_if=[_NO_BGP])
-def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfiguration) -> Verdict:
+def test_cluster_identifiers_are_unique(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
     """Verify that every cluster has its planned identifiers and shares only a planned ASN (NET-ROUTE-001)."""
     planned = {region.name: region for region in plan.regions}
     # A cluster can appear twice: with its agents' running values, and with those that apply after a restart.
@@ -37,7 +38,7 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
     violations: list[Finding] = []
     clusters_by_id: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     for identity in identities:
-        violations += _unplanned_identifiers(plan, identity, configuration)
+        violations += _unplanned_identifiers(plan, identity, configuration, inventory)
         for kind, value in _observed_identity(identity).items():
             clusters_by_id[kind, str(value)].add(identity.region)
     violations += _overridden_asns(planned, configuration)
@@ -54,7 +55,9 @@ def test_cluster_identifiers_are_unique(plan: Plan, configuration: MeshConfigura
     )
 
 
-def _unplanned_identifiers(plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Iterator[Finding]:
+def _unplanned_identifiers(
+    plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration, inventory: Inventory
+) -> Iterator[Finding]:
     region = plan.region(identity.region)
     actual = _observed_identity(identity)
     for kind, value in _planned_identity(plan, region).items():
@@ -64,7 +67,9 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity, configuration: Me
                 ClusterRef(region.name), f"{kind} {value}", observed, cause=_mismatch_cause(region, kind), refutes=()
             )
             if kind == AS:
-                yield _with_as_advice(finding, plan, identity, configuration)
+                yield _with_as_advice(
+                    finding, plan, identity, as_number_advice(plan, identity, configuration, inventory)
+                )
             elif (kind, actual.get(kind)) in _UNSET:
                 cause = "that is Cilium's default, with which a cluster cannot join a mesh"
                 yield replace(finding, cause=cause, refutes=None, correction=Correction(SetupStep.CLUSTER_IDS))
@@ -72,12 +77,11 @@ def _unplanned_identifiers(plan: Plan, identity: MeshIdentity, configuration: Me
                 yield finding
 
 
-def _with_as_advice(finding: Finding, plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Finding:
+def _with_as_advice(finding: Finding, plan: Plan, identity: MeshIdentity, advice: Advice) -> Finding:
     if identity.has_default_as:
         cause = "no BGPConfiguration sets an ASN, so the cluster has Calico's default"
     else:
         cause = f"its BGPConfiguration differs from the planned AS {plan.region(identity.region).as_number}"
-    advice = as_number_advice(plan, identity, configuration)
     return replace(finding, cause=cause, advice=advice, correction=Correction(SetupStep.AS_NUMBERS))
 
 

@@ -6,6 +6,8 @@ from dataclasses import replace
 from ipaddress import IPv4Network, collapse_addresses
 from itertools import chain
 
+import yaml
+
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, requirement
 from meshproof.analysis.routing.calico_objects import (
     Spec,
@@ -164,7 +166,7 @@ def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding
         advice = NextCheck(f"Check whether pods of {pool.region} have addresses of the IPPool {pool.name}.")
         return replace(finding, advice=advice, correction=Correction(SetupStep.IP_POOLS))
     fields = {"vxlanMode": "Never"} | {key: value for key, value in spec.items() if key not in ("cidr", "disabled")}
-    values = format_list((f"`{key}: {str(value).replace('False', 'false')}`" for key, value in fields.items()))
+    values = format_list(f"`{line}`" for line in yaml.safe_dump(fields, sort_keys=False).splitlines())
     commands = patch_calico_object(pool, "IPPool", pool.name, fields, pool.resource_version)
     fix = Fix(FixKind.REMOTE_POOL_SETTINGS, f"Give the IPPool {pool.name} in {pool.region} {values}.", commands)
     return replace(finding, advice=fix, correction=Correction(SetupStep.IP_POOLS))
@@ -418,7 +420,10 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     fix, correction = tunnel_sources_fix(identity, list(missing)), Correction(SetupStep.TUNNEL_FIREWALL)
     corrected = [replace(each, advice=fix, correction=correction) for each in findings[: len(missing)]]
     excess = findings[len(missing) :]
-    return [_suspect_file(each, "node_cidr") if excess else each for each in corrected] + excess
+    addresses = (node.internal_ip for node in inventory.registered_nodes)
+    drops_a_node = any(covers(missing, address) and not covers(accepted, address) for address in addresses)
+    is_proven = drops_a_node and not excess
+    return [finding if is_proven else _suspect_file(finding, "node_cidr") for finding in corrected] + excess
 
 
 def _node_setting_deviations(

@@ -38,7 +38,9 @@ Files = dict[str, str]
 def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
     """Return ADDRESS[:PORT] of a region's DNS for other clusters. If nothing exposes it, `NODE_PORT` is assumed."""
     if plan.services_routed:
-        return [str(plan.region(owner).dns_address)]
+        cluster_ip = plan.region(owner).dns_address
+        exists = any((frontend.region, frontend.address) == (owner, cluster_ip) for frontend in dns.frontends)
+        return [str(cluster_ip)] if exists else []
     exposed = _exposed_frontends(dns, owner)
     preferred = [each for each in exposed if each.balancer] or exposed
     planned = [(address, NODE_PORT) for region, address in dns.nodes if region == owner]

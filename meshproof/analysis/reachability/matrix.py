@@ -360,7 +360,7 @@ class MatrixView:
             )
         if node := self._node_without_traffic(nodes):
             return _Hint(
-                f"every path to and from the pods of {node} fails",
+                f"no TCP connection works between the pods of {node} and those of any other node",
                 f"On {node}, check `sysctl net.ipv4.ip_forward`, the tunnel device, the routes and the packet filters.",
             )
         if hosts_connect == {True}:

@@ -86,7 +86,9 @@ def patch_calico_object(
     return patch_object(cluster.region, resource, name, {"spec": spec}, resource_version=resource_version)
 
 
-def as_number_advice(plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration) -> Advice:
+def as_number_advice(
+    plan: Plan, identity: MeshIdentity, configuration: MeshConfiguration, inventory: Inventory
+) -> Advice:
     """Return the advice for a cluster without its planned ASN. It is a fix only if no peer can need the present one.
 
     A peer refuses a session with another ASN than it has configured (RFC 4271, 6.2).
@@ -107,7 +109,7 @@ def as_number_advice(plan: Plan, identity: MeshIdentity, configuration: MeshConf
         return Fix(FixKind.AS_NUMBER, text, _patch_bgp_configuration(identity, spec))
     # The object keeps the node-to-node mesh, which may be all that connects the nodes so far.
     text = f"Create the BGPConfiguration default of {region.name} with `asNumber: {planned}`"
-    if plan.services_routed:
+    if plan.services_routed and _has_planned_services(region, inventory):
         spec["serviceClusterIPs"] = [{"cidr": str(region.service_cidr)}]
         text += f", and {region.service_cidr} in `serviceClusterIPs`"
     return Fix(FixKind.AS_NUMBER, f"{text}.", (create_calico_object(identity, "BGPConfiguration", "default", spec),))
@@ -147,15 +149,16 @@ def _is_within_mesh(plan: Plan, peering: BgpPeering, configuration: MeshConfigur
 
 def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory) -> Advice:
     """Return the advice for a cluster that does not advertise its service CIDR."""
-    cidr = plan.region(identity.region).service_cidr
+    region = plan.region(identity.region)
+    cidr = region.service_cidr
     if advertised := identity.advertised_service_cidrs:
         return NextCheck(
             f"Compare `regions[].service_cidr` in the environment file with {format_list(advertised)}, which "
             f"{identity.region} advertises instead."
         )
-    services = (service for service in inventory.services if service.region == identity.region)
-    addresses = [service.cluster_ip for service in services if service.cluster_ip]
-    if not (addresses and all(address in cidr for address in addresses)):
+    if not identity.has_bgp_configuration and identity.as_number != region.as_number:
+        return NextCheck(f"See the AS number of {region.name} first (NET-ROUTE-001): one BGPConfiguration has both.")
+    if not _has_planned_services(region, inventory):
         return NextCheck(
             f"Compare `regions[].service_cidr` in the environment file with the Services of {identity.region}."
         )
@@ -167,6 +170,13 @@ def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory
         commands = _patch_bgp_configuration(identity, spec)
     text = f"Add {cidr} to `serviceClusterIPs` in the BGPConfiguration default of {identity.region}."
     return Fix(FixKind.SERVICE_CIDR, text, commands)
+
+
+def _has_planned_services(region: RegionPlan, inventory: Inventory) -> bool:
+    """Return whether a cluster's Services confirm the service CIDR of the environment file."""
+    services = (service for service in inventory.services if service.region == region.name)
+    addresses = [service.cluster_ip for service in services if service.cluster_ip]
+    return bool(addresses) and all(address in region.service_cidr for address in addresses)
 
 
 def tunnel_sources_fix(identity: MeshIdentity, missing: Sequence[IPv4Network]) -> Fix:

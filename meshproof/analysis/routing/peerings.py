@@ -143,7 +143,7 @@ class Peerings:
             return False
         if identity.as_number == region.as_number:
             return True
-        return isinstance(as_number_advice(self.plan, identity, self.configuration), Fix)
+        return isinstance(as_number_advice(self.plan, identity, self.configuration, self.inventory), Fix)
 
     def patch_command(self, peering: BgpPeering, spec: Spec) -> tuple[Kubectl, ...]:
         """Return the command that sets some fields of a BGPPeer; none if that cannot be made safe."""

@@ -9,6 +9,7 @@ from http import HTTPStatus
 
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import suppress_status
+from meshproof.model.availability import quoted
 from meshproof.model.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import VXLAN_PORT
@@ -96,7 +97,7 @@ def read_tigera_status(region: str, item: KubeObject) -> Component:
     conditions = {entry["type"]: entry for entry in (item.get("status") or {}).get("conditions") or ()}
     states = {kind: condition.get("status") for kind, condition in conditions.items()}
     messages = (
-        f"{kind}: {conditions[kind].get('message') or conditions[kind].get('reason', '')}"
+        f"{kind}: {quoted(conditions[kind].get('message') or conditions[kind].get('reason', ''))}"
         for kind in ("Degraded", "Progressing")
         if states.get(kind) == "True"
     )

@@ -45,7 +45,7 @@ def failing_causes(report):
     [
         ("headless-service-deleted", "Create the headless Service cockroachdb in us-east-1 again"),
         ("dns-service-deleted", "Create the Service kube-system/kube-dns in us-east-1 again"),
-        ("own-pool-deleted", "Create the IPPool for 192.168.0.0/18 in us-east-1 again"),
+        ("own-pool-deleted", "Create the IPPool for the pods of us-east-1 again"),
     ],
 )
 def test_a_deleted_object_is_the_only_cause(run, recording, fix):
@@ -73,7 +73,7 @@ def test_the_database_tells_a_machine_that_is_down_from_a_kubelet_that_hangs(run
 def test_a_node_that_does_not_forward_is_named(run):
     cause = run("forwarding-off")["root_cause"]
 
-    assert cause["text"] == "every path to and from the pods of us-east-1-node-2 fails"
+    assert cause["text"] == "no TCP connection works between the pods of us-east-1-node-2 and those of any other node"
     assert "net.ipv4.ip_forward" in cause["remedy"]
 
 
@@ -201,6 +201,16 @@ def test_a_corefile_is_changed_only_for_an_address_that_the_run_knows(run, tmp_p
     assert (cause["fix"], '"resourceVersion": "7"' in cause["apply"]) == (fix, bool(fix))
     assert 'Corefile":' not in (tmp_path / "reports/latest/summary.md").read_text()
     assert ("GitOps" in (tmp_path / "reports/latest/compliance.md").read_text()) is bool(fix)
+
+
+def test_no_zone_is_forwarded_to_an_address_that_only_the_file_has(run):
+    def move_dns(dns):
+        moved = (
+            replace(item, address=item.address + 1) if item.region == "us-west-1" else item for item in dns.frontends
+        )
+        return replace(dns, frontends=tuple(moved))
+
+    assert run("../setup/aws-calico/setup-dns", "NET-DNS-001", dns=move_dns)["root_cause"]["fix"] is None
 
 
 def test_the_text_of_an_event_is_only_quoted(run, tmp_path):

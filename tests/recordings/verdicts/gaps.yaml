@@ -101,7 +101,7 @@ NET-POL-015 test_policy_applies_to_changed_pods: {examined: 30, enforcement: '* 
 NET-POL-016 test_remote_endpoints_are_known: {examined: 12, policies: '* endpoints remotes'}
 NET-POL-019 test_selectors_name_their_cluster_and_namespace: {examined: 33, policies: '* namespaces objects'}
 NET-POL-022 test_policies_pass_dry_run: {examined: 24, policies: '* admissions objects'}
-NET-ROUTE-001 test_cluster_identifiers_are_unique: {examined: 3, configuration: all}
+NET-ROUTE-001 test_cluster_identifiers_are_unique: {examined: 3, configuration: all, inventory: none}
 NET-ROUTE-002 test_full_mesh_is_disabled: {examined: 3, configuration: all, routing: '* sessions'}
 NET-ROUTE-003 test_clusters_have_reflectors: {examined: 6, configuration: all, inventory: all}
 NET-ROUTE-004 test_clustermesh_apiserver_is_redundant: {examined: 3, components: all, inventory: none}

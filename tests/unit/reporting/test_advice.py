@@ -25,7 +25,8 @@ from meshproof.reporting.confirm import fix_script
 from meshproof.storage.facts import read_facts
 from meshproof.suites.addressing.test_allocation import NODE_CHECKS
 from tests.paths import ROOT
-from tests.unit.analysis.world import address, healthy_world, network
+from tests.unit.analysis.judges import verdicts
+from tests.unit.analysis.world import address, healthy_world, network, where
 
 WORLD = healthy_world(nodes=3)
 EAST, _, WEST = WORLD.plan.regions
@@ -148,21 +149,39 @@ def peering(region, subnet_of, as_number):
     ],
 )
 def test_an_as_number_changes_only_if_no_peer_can_depend_on_it(configuration, is_fix):
-    advice = as_number_advice(WORLD.plan, configuration.identity(WEST.name), configuration)
+    advice = as_number_advice(WORLD.plan, configuration.identity(WEST.name), configuration, WORLD.inventory)
 
     assert isinstance(advice, Fix) is is_fix
 
 
 def test_advertising_the_service_cidr_leaves_the_as_number_alone():
-    (command,) = service_cidr_advice(WORLD.plan, with_default_as().identity(WEST.name), WORLD.inventory).commands
+    unplanned, planned = (with_default_as(as_number=number).identity(WEST.name) for number in (64500, WEST.as_number))
+
+    (command,) = service_cidr_advice(WORLD.plan, planned, WORLD.inventory).commands
 
     assert "asNumber" not in command.stdin
+    assert isinstance(service_cidr_advice(WORLD.plan, unplanned, WORLD.inventory), NextCheck)
 
 
 def test_a_service_cidr_without_the_clusters_services_is_not_advertised():
     plan = replace(WORLD.plan, regions=(*WORLD.plan.regions[:2], replace(WEST, service_cidr=network("10.201.0.0/16"))))
+    identity = with_default_as().identity(WEST.name)
 
-    assert isinstance(service_cidr_advice(plan, with_default_as().identity(WEST.name), WORLD.inventory), NextCheck)
+    assert isinstance(
+        service_cidr_advice(plan, replace(identity, as_number=WEST.as_number), WORLD.inventory), NextCheck
+    )
+    assert "10.201" not in str(as_number_advice(plan, identity, with_default_as(), WORLD.inventory))
+
+
+@pytest.mark.parametrize(("accepted", "kind"), [((), Fix), ((next(WEST.node_cidr.subnets()),), NextCheck)])
+def test_a_tunnel_source_is_added_only_for_a_node_that_is_dropped(accepted, kind):
+    def without_west(identity):
+        kept = [cidr for cidr in identity.accepted_tunnel_sources if cidr != WEST.node_cidr]
+        return replace(identity, accepted_tunnel_sources=(*kept, *accepted))
+
+    world = WORLD.edit("configuration", "identities", without_west, where(region=EAST.name))
+
+    assert {type(finding.advice) for finding in verdicts(world)["NET-ROUTE-015"].violations if finding.advice} == {kind}
 
 
 @pytest.mark.parametrize(("has_default_as", "kind"), [(True, Fix), (False, NextCheck)])
@@ -226,15 +245,30 @@ def test_an_event_counts_only_in_the_time_of_the_state_and_for_a_mounted_secret(
 
 @pytest.mark.parametrize(
     "target",
-    ["tcp(db:3306)/shop", "unix(/run/db.sock)", "(db:3306)/shop", "/shop", "db.example:5432", "[fd00::1]:5432"],
+    [
+        "tcp(db:3306)/shop",
+        "unix(/run/db.sock)",
+        "(db:3306)/shop",
+        "/shop",
+        "db.example:5432",
+        "db.example/shop",
+        "[fd00::1]:5432",
+    ],
 )
-def test_a_password_without_a_scheme_is_masked(target):
-    assert redact(f"dsn app:s3cret@{target}") == f"dsn app:REDACTED@{target}"
+@pytest.mark.parametrize("password", ["s3cret", "s3,c@(ret", "x" * 200], ids=len)
+def test_a_password_without_a_scheme_is_masked(target, password):
+    assert redact(f"dsn app:{password}@{target}") == f"dsn app:REDACTED@{target}"
 
 
 @pytest.mark.parametrize(
     "text",
-    ["cilium:v1.19.4@sha256:0123abcd", "oidc:alice@example.org", "oidc:alice@prod/eu", "a.b:26257,root@e.f:26257"],
+    [
+        "cilium:v1.19.4@sha256:0123abcd",
+        "oidc:alice@example.org",
+        "oidc:alice@prod/eu",
+        "listen:unix:@/run/x",
+        "a.b:26257,root@e.f:26257",
+    ],
 )
 def test_a_digest_and_a_user_name_are_not_passwords(text):
     assert redact(text) == text
