@@ -112,21 +112,21 @@ class FixKind(str, Enum):
         return f"https://www.cockroachlabs.com/docs/stable/{page}" if page else ""
 
 
-_MESH_RESTART = (
-    "It restarts clustermesh-apiserver, and can restart Cilium's agents. Until they have reconnected, which can take "
-    "four minutes, the cluster learns of no new remote pods."
-)
 _IMPACTS = {
     FixKind.AS_NUMBER: "It restarts the cluster's BGP sessions, so traffic between its nodes can stop for seconds.",
     FixKind.ROUTE_REFLECTORS: "A new reflector restarts its BGP sessions, so its pods can lose traffic for seconds.",
     FixKind.REMOTE_POOL: "Traffic to that CIDR is no longer masqueraded, so connections that rely on that end.",
     FixKind.REMOTE_POOL_SETTINGS: "Connections to that CIDR that rely on the present settings end.",
     FixKind.MESH_CA: (
-        f"{_MESH_RESTART} Hubble's certificates change too, and the release's values then have the CA's key. "
-        "It does not help if cert-manager issues the certificates."
+        "While an agent restarts, its node starts no pod, and connections through its proxy end. Hubble's certificates "
+        "change too, and the release's values then have the CA's key. It does not help if cert-manager issues the "
+        "certificates."
     ),
     FixKind.MESH_API_SERVER: "It can restart Cilium's agents. The clusters can take four minutes to connect.",
-    FixKind.MESH_CONNECTION: _MESH_RESTART,
+    FixKind.MESH_CONNECTION: (
+        "It restarts clustermesh-apiserver, and can restart Cilium's agents. Until they have reconnected, which can "
+        "take four minutes, the cluster learns of no new remote pods."
+    ),
     FixKind.DNS_FORWARD: "The DNS pods restart, and lose their caches.",
     FixKind.MISSING_POLICY: "Traffic that the policy does not allow stops.",
     FixKind.NODE_CERTIFICATE: "It restarts nothing: a member that runs already loads it on SIGHUP.",

@@ -40,18 +40,22 @@ class MeshFixes:
         """Return the fix for a cluster whose certificates are from another CA than those of `source`.
 
         The upgrade reissues the certificates, unless a CronJob is to do that, as after `cilium clustermesh enable`.
-        etcd loads a new certificate by itself, but keeps its trusted CA until it restarts.
+        etcd loads a new certificate by itself, but keeps its trusted CA until it restarts. So does an agent that
+        reconnects before the kubelet has updated its Secret.
         """
         namespace = self._namespace(region)
         read_ca = Kubectl(
             source, ("get", "secret", "cilium-ca", "-o", f"go-template={_CA_AS_VALUES}"), self._namespace(source)
         )
         restart = (
-            Kubectl(region, ("rollout", verb, f"deployment/{KVSTORE}"), namespace) for verb in ("restart", "status")
+            Kubectl(region, ("rollout", verb, workload), namespace)
+            for workload in (f"deployment/{KVSTORE}", "daemonset/cilium")
+            for verb in ("restart", "status")
         )
         text = (
             f"In {region}, set the Helm values `tls.ca.cert` and `tls.ca.key` to the Secret cilium-ca of {source}, "
-            f"with `--reuse-values`. Run the CronJob {_CERTGEN}, if there is one. Then restart {KVSTORE}."
+            f"with `--reuse-values`. Run the CronJob {_CERTGEN}, if there is one. Then restart {KVSTORE}, and "
+            "after it the agents."
         )
         upgrade = CiliumUpgrade(region, namespace, values_from=read_ca)
         commands = self._guarded(region, upgrade, RunCronJob(region, namespace, _CERTGEN), *restart)

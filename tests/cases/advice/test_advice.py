@@ -97,7 +97,7 @@ def test_another_ca_is_replaced_in_the_values_and_etcd_restarts(run):
     report = run("own-ca")
 
     script = report["root_cause"]["apply"]
-    steps = ("--reuse-values -f -", "--from=cronjob/", "rollout restart deployment/clustermesh-apiserver")
+    steps = ("--reuse-values -f -", "--from=cronjob/", "restart deployment/clustermesh-apiserver", "restart daemonset/")
     assert sorted(steps, key=script.index) == list(steps)
     assert not [line for line in report["screen"] if line.startswith("  traced")]
 
