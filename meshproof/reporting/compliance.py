@@ -188,6 +188,7 @@ def _data(report: Report) -> dict[str, Any]:
     violated = {row.requirement.id for row in gate.results.rows if row.verdict is Outcome.VIOLATED}
     traced = report.family(TRACES, Traces()) if violated else Traces()
     traces = write_traces(run, traced, violated)
+    causes = _distinct_causes(report)
     return {
         "schema_version": 1,
         "summary": report.headline,
@@ -227,8 +228,8 @@ def _data(report: Report) -> dict[str, Any]:
         "counts": gate.results.counts,
         "areas": _areas(gate.results.rows),
         "requirements": [_row(row, report, (*_trace_files(row, traces), *plan)) for row in gate.results.rows],
-        "root_cause": _cause_data(gate.causes[0], report) if gate.causes else None,
-        "other_causes": [_cause_data(cause, report) for cause in gate.causes[1:]],
+        "root_cause": causes[0] if causes else None,
+        "other_causes": causes[1:],
         "contradictions": _contradictions(report, fleet, traced) if fleet and gate.results.root_cause else (),
         "traces": traces,
         "untraced": list(dict.fromkeys(gap.error for gap in traced.gaps)),
@@ -394,6 +395,19 @@ def _row_advice(row: RequirementResult) -> str:
         return ""
     violations = row.deciding_check.violations if row.deciding_check else ()
     return row.requirement.advice_for(violations[0].finding if violations else None).text
+
+
+def _distinct_causes(report: Report) -> list[dict[str, Any]]:
+    """Return the root causes. Two with the same fix are one: its script would fail when it is run again."""
+    causes: list[dict[str, Any]] = []
+    for cause in report.gate.causes:
+        data = _cause_data(cause, report)
+        same = (earlier for earlier in causes if data["fix"] and earlier.get("changes") == data["changes"])
+        if earlier := next(same, None):
+            earlier["explains"] = list(dict.fromkeys((*earlier["explains"], *data["explains"])))
+        else:
+            causes.append(data)
+    return causes
 
 
 def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:

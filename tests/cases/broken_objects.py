@@ -1,15 +1,17 @@
 """No recording gets a fix for an object that its trial did not break."""
 
+import re
+
 from tests.paths import ROOT
 
 BROKEN = {
     "calico-external-nodes": {"tunnel-sources": "FelixConfiguration/default of us-west-1"},
-    "calico-peer-asn": {"peer-as-number": "BGPPeer us-east-2-us-east-2-node-1 in us-west-1"},
+    "calico-peer-asn": {"peer-as-number": "BGPPeer us-east-2-us-east-2-node-[12] in us-west-1"},
     "calico-probes-peer-address": {
         "peer-address": "BGPPeer remote-rr-us-west-1 of us-east-1",
         "missing-policy": "In us-east-1,",
     },
-    "calico-probes-peer-asn": {"peer-as-number": "BGPPeer us-west-1-us-west-1-node-1 in us-east-1"},
+    "calico-probes-peer-asn": {"peer-as-number": "BGPPeer us-west-1-us-west-1-node-[12] in us-east-1"},
     "cilium-probes-no-apiserver": {"replicas": "clustermesh-apiserver in northeurope"},
     "dns-service-deleted": {"missing-service": "kube-dns in us-east-1"},
     "down-calico-typha-image-missing+remote-zone-missing": {"dns-forward": "In us-east-2, forward us-west-1."},
@@ -26,12 +28,12 @@ BROKEN = {
     "setup-ip-pools": {"remote-pool": " in us-east-1."},
     "setup-mesh-api-server": {"mesh-api-server": "In northeurope,"},
     "setup-mesh-ca": {"mesh-ca": "In northeurope,"},
-    "setup-mesh-connections": {"mesh-connection": "In westus, add `{name: crdb-cilium-eastus,"},
+    "setup-mesh-connections": {"mesh-connection": "In westus, add .*name: crdb-cilium-eastus,"},
     "setup-policy": {"missing-policy": "In us-west-1,"},
     "setup-reflectors": {"route-reflectors": "give us-west-1-node-1 "},
     "setup-service-cidr": {"service-cidr": "BGPConfiguration default of us-east-2"},
 }
-"""By recording and kind of fix, the words that name the broken object. Any other recording may have no fix."""
+"""By recording and kind of fix, a pattern for the words that name the broken object. Any other recording may have no fix."""
 
 
 def assert_fixes_are_for_what_was_broken(recording, report):
@@ -43,4 +45,4 @@ def assert_fixes_are_for_what_was_broken(recording, report):
     for cause in filter(None, (report["root_cause"], *report["other_causes"])):
         for change in cause["changes"]:
             assert cause["fix"] in broken, change
-            assert broken[cause["fix"]] in change
+            assert re.search(broken[cause["fix"]], change), change

@@ -68,5 +68,5 @@ def test_the_limit_of_connected_clusters(limit, expected):
 
     plan = perfect_cilium().plan
     configuration = MeshConfiguration(tuple(map(identity, plan.regions)))
-    verdict = test_cluster_id.test_cluster_identifiers_are_unique(plan, configuration)
+    verdict = test_cluster_id.test_cluster_identifiers_are_unique(plan, perfect_cilium().inventory, configuration)
     assert [each.subject for each in verdict.violations] == expected

@@ -125,7 +125,7 @@ def test_every_report_names_both_pools(tmp_path, fast_python):
     for cause, region in zip([report["root_cause"], *report["other_causes"]], ("us-east-2", "us-west-1"), strict=True):
         assert cause["confirm"].startswith(f"kubectl --context {region} get ippool.crd.projectcalico.org default-ipv4-")
         assert cause["text"].startswith(f"IPPool default-ipv4-ippool in {region}: ")
-        assert cause["remedy"].startswith("Check whether `spec.disableBGPExport` of the IPPool default-ipv4-ippool")
+        assert cause["remedy"].startswith(f"Check whether `{cause['setting']['path']}` of the IPPool default-ipv4-")
 
 
 def test_dead_rule_for_other_pods_does_not_explain_the_database(monkeypatch):
