@@ -88,7 +88,6 @@ class FixKind(str, Enum):
     DNS_FORWARD = "dns-forward"
     REPLICAS = "replicas"
     MISSING_SERVICE = "missing-service"
-    MISSING_POOL = "missing-pool"
     MISSING_POLICY = "missing-policy"
     NODE_CERTIFICATE = "node-certificate"
     JOIN_LIST = "join-list"

@@ -16,6 +16,7 @@ from meshproof.model.plan import Cni, Plan
 from meshproof.model.subjects import NodeRef, Place, PodRef
 from meshproof.reporting.database_state import PresentState
 
+_POOL_COLUMNS = "NAME:.metadata.name,CIDR:.spec.cidr,DISABLED:.spec.disabled"
 _TO_CHECK = {
     Layer.FIB: "the routes (`ip route show table all`) and routing rules (`ip rule`)",
     Layer.POLICY: "the packet filters (`nft list ruleset`, `iptables-save`)",
@@ -54,8 +55,13 @@ class Advisor:
         finding = located.finding
         place = next(iter(located.location.places), None)
         if place and finding.state is State.NO_SANDBOX and self._lacks_pool(place.region):
-            return Fix(
-                FixKind.MISSING_POOL, f"Create the IPPool for the pods of {place.region} again, from its manifest."
+            # No fix: on Calico 3.33, the operator could not create the pool again, as Calico's API server was down.
+            return NextCheck(
+                f"{place.region} has no IPPool for its pods. Find out what removed it. Calico's API server may not "
+                "answer without it, and then neither the operator nor kubectl can use projectcalico.org/v3.",
+                Kubectl(
+                    place.region, ("get", "ippools.crd.projectcalico.org", "-o", f"custom-columns={_POOL_COLUMNS}")
+                ),
             )
         if place and place.node and finding.state in (State.NODE_NOT_READY, State.KUBELET_SILENT):
             text = self._check_node(place) or requirement.advice_for(finding).text

@@ -20,7 +20,6 @@ BROKEN = {
     "headless-service-deleted": {"missing-service": "cockroachdb in us-east-1"},
     "no-api-server": {"mesh-api-server": "In westus,"},
     "own-ca": {"mesh-ca": "In northeurope,"},
-    "own-pool-deleted": {"missing-pool": "the pods of us-east-1"},
     "setup-as-number": {"as-number": "BGPConfiguration default of us-west-1"},
     "setup-bgp-peers": {"bgp-peer": "Give us-east-1 "},
     "setup-certificates": {"node-certificate": "Secret us-west-1/cockroachdb.node"},
@@ -33,7 +32,7 @@ BROKEN = {
     "setup-reflectors": {"route-reflectors": "give us-west-1-node-1 "},
     "setup-service-cidr": {"service-cidr": "BGPConfiguration default of us-east-2"},
 }
-"""By recording and kind of fix, a pattern for the words that name the broken object. Any other recording may have no fix."""
+"""By recording and kind of fix, a pattern for the broken object. Any other recording may have no fix."""
 
 
 def assert_fixes_are_for_what_was_broken(recording, report):

@@ -156,7 +156,7 @@ def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory
             f"Compare `regions[].service_cidr` in the environment file with {format_list(advertised)}, which "
             f"{identity.region} advertises instead."
         )
-    if not identity.has_bgp_configuration and identity.as_number != region.as_number:
+    if identity.as_number != region.as_number:
         return NextCheck(f"See the AS number of {region.name} first (NET-ROUTE-001): one BGPConfiguration has both.")
     if not _has_planned_services(region, inventory):
         return NextCheck(

@@ -45,7 +45,7 @@ def failing_causes(report):
     [
         ("headless-service-deleted", "Create the headless Service cockroachdb in us-east-1 again"),
         ("dns-service-deleted", "Create the Service kube-system/kube-dns in us-east-1 again"),
-        ("own-pool-deleted", "Create the IPPool for the pods of us-east-1 again"),
+        ("own-pool-deleted", "us-east-1 has no IPPool for its pods."),
     ],
 )
 def test_a_deleted_object_is_the_only_cause(run, recording, fix):

@@ -1,0 +1,48 @@
+"""Every kind of fix has been applied as it is printed, and the next run passed.
+
+A folder has the recording of a run with a fault, and `trial.json`: what that run printed, and what followed.
+"""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from meshproof.model.advice import FixKind
+from tests.cases.real_faults.test_real_faults import replay
+from tests.paths import ROOT
+
+TRIALS = {path.parent: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("*/trial.json"))}
+
+
+@pytest.mark.parametrize("kind", FixKind)
+def test_a_kind_of_fix_has_a_trial_or_cites_its_source(kind):
+    is_tried = any(fix["kind"] == kind.value for trial in TRIALS.values() for fix in trial["fixes"])
+
+    assert is_tried != bool(kind.source)
+
+
+def test_the_manual_says_which_kinds_are_not_tried():
+    tables = (ROOT / "docs/reference/advice.md").read_text().partition("## The fixes")[2]
+    tried, untried = tables.split("**not tried**")
+
+    assert set(re.findall(r"(?m)^\| `([a-z-]+)` \|", tried)) == {kind.value for kind in FixKind if not kind.source}
+    assert set(re.findall(r"\((https://\S+)\)", untried)) == {kind.source for kind in FixKind if kind.source}
+
+
+@pytest.mark.parametrize("recording", TRIALS, ids=lambda path: path.name)
+def test_a_fix_is_printed_as_it_was_tried(recording, tmp_path, fast_python):
+    trial = TRIALS[recording]
+
+    report = replay(recording, "", tmp_path)
+
+    printed = [cause for cause in (report["root_cause"], *report["other_causes"]) if cause["fix"]]
+    assert [(cause["fix"], cause["changes"], cause["apply"]) for cause in printed] == [
+        (fix["kind"], fix["changes"], fix["script"]) for fix in trial["fixes"]
+    ], "try what is printed now, and record that trial"
+    assert trial["exit_code_after"] == 0
+    assert [fix["kind"] for fix in trial["fixes"] if fix["confirm_showed_fault"] is False] == []
+    # kubectl accepts a label or an annotation that a node has already, and changes nothing.
+    repeatable = {fix["kind"] for fix in trial["fixes"] if fix["exit_code_pasted_again"] == 0}
+    assert repeatable <= {"route-reflectors"}
