@@ -92,6 +92,7 @@ def test_a_pool_that_is_wider_than_the_remote_cidr_is_not_patched():
 )
 def test_a_list_is_replaced_only_if_all_of_it_is_known(field, bgp, felix, environment):
     def printed(identity):
+        identity = replace(identity, as_number=WEST.as_number)
         identity = replace(identity, bgp_resource_version=RESOURCE_VERSION, felix_resource_version=RESOURCE_VERSION)
         world = WORLD.edit("configuration", "identities", lambda _: identity, where(region=WEST.name))
         return [each for each in commands(world) if field in each]
