@@ -413,13 +413,14 @@ class TrialLab:
         if not (run.causes and (steps := printed_steps(run.causes[0], self._topology))):
             return
         cause, remedy = run.causes[0], PlantedFault(replace(fault, steps=tuple(steps)), self.control)
-        with_fault = run_confirm(cause["confirm"])
+        with_fault = self._run_confirms(run).get(cause["confirm"])
         try:
             remedy.apply()
             self.control.wait_healthy(HEAL_TIMEOUT)
             await_database(self.control)
             after = self.run_suites()
             if cause["apply"]:
+                self._await_probe_pods()
                 trial = describe_trial(fault, cause, with_fault, after.report["run"]["exit"])
                 (evidence / RECORDING / "trial.json").write_text(json.dumps(trial, indent=1) + "\n")
         finally:
@@ -430,16 +431,19 @@ class TrialLab:
         print(f"{fault.name}: the run after the printed remedy passed", flush=True)
 
     def _run_confirms(self, run: SuiteRun) -> dict[str, CommandOutput | None]:
-        """Wait for the end of the run's pods first: their routes and addresses would differ without any fault."""
+        commands = [cause["confirm"] for cause in run.blocking_causes if cause["confirm"]]
+        if commands:
+            self._await_probe_pods()
+        return {command: run_confirm(command) for command in commands}
+
+    def _await_probe_pods(self) -> None:
+        """Wait for the end of a run's pods: their routes and addresses would differ without any fault."""
 
         def has_probe_pods(region: LabRegion) -> bool:
             pods = self.control.get(region.name, f"/api/v1/pods?labelSelector={OWNED}%3Dtrue")
             return bool(pods and pods["items"])
 
-        commands = [cause["confirm"] for cause in run.blocking_causes if cause["confirm"]]
-        if commands:
-            wait_for(lambda: not any(map(has_probe_pods, self._topology.regions)), HEAL_TIMEOUT, "the probes to end")
-        return {command: run_confirm(command) for command in commands}
+        wait_for(lambda: not any(map(has_probe_pods, self._topology.regions)), HEAL_TIMEOUT, "the probes to end")
 
     def _extend_environment(self, fault: Fault) -> tuple[str, ...]:
         """Return pytest arguments for a copy of the environment file with the fault's flows and waivers, if any."""

@@ -32,8 +32,12 @@ class RunPrinted:
     script: str
 
     def apply(self, control: Control) -> None:
-        """Run it. Raises FaultError if it fails, or would leave the lab."""
-        _run(self.script)
+        """Run it. If it fails, or would leave the lab, delete what it has created and raise FaultError."""
+        try:
+            _run(self.script)
+        except FaultError:
+            self.heal(control, None)
+            raise
 
     def heal(self, control: Control, saved: None) -> None:
         """Delete the objects that it created."""
@@ -52,7 +56,8 @@ def _run(script: str) -> None:
 def printed_steps(cause: Mapping[str, Any], lab: LabTopology) -> list[Step]:
     """Return the steps that run the script of a cause in compliance.json, and add the rules that it says to check."""
     steps: list[Step] = []
-    if cause["apply"] and not SetupStep(cause["step"]).shares_identities:  # Cilium's stand-in has no Helm release
+    needs_helm = cause["step"] and SetupStep(cause["step"]).shares_identities  # Cilium's stand-in has no release
+    if cause["apply"] and not needs_helm:
         steps.append(RunPrinted(cause["apply"]))
     if cause["step"] not in (SetupStep.PEERINGS, SetupStep.POD_ROUTES):  # their rules are only the second guess
         for traffic, directions in _RULES.findall(cause["remedy"]):

@@ -119,7 +119,7 @@ _IMPACTS = {
     FixKind.MESH_CA: (
         "While an agent restarts, its node starts no pod, and connections through its proxy end. Hubble's certificates "
         "change too, and the release's values then have the CA's key. It does not help if cert-manager issues the "
-        "certificates."
+        "certificates. The script waits for every agent, and so does not end while a node is down."
     ),
     FixKind.MESH_API_SERVER: "It can restart Cilium's agents. The clusters can take four minutes to connect.",
     FixKind.MESH_CONNECTION: (

@@ -404,7 +404,9 @@ def _distinct_causes(report: Report) -> list[dict[str, Any]]:
         data = _cause_data(cause, report)
         same = (earlier for earlier in causes if data["fix"] and earlier.get("changes") == data["changes"])
         if earlier := next(same, None):
-            earlier["explains"] = list(dict.fromkeys((*earlier["explains"], *data["explains"])))
+            own = [] if data["requirement"] == earlier["requirement"] else [data["requirement"]]
+            earlier["explains"] = list(dict.fromkeys((*earlier["explains"], *own, *data["explains"])))
+            earlier["where"] = list(dict.fromkeys((*earlier["where"], *data["where"])))
         else:
             causes.append(data)
     return causes

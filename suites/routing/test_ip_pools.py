@@ -420,9 +420,9 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     fix, correction = tunnel_sources_fix(identity, list(missing)), Correction(SetupStep.TUNNEL_FIREWALL)
     corrected = [replace(each, advice=fix, correction=correction) for each in findings[: len(missing)]]
     excess = findings[len(missing) :]
-    addresses = (node.internal_ip for node in inventory.registered_nodes)
-    drops_a_node = any(covers(missing, address) and not covers(accepted, address) for address in addresses)
-    is_proven = drops_a_node and not excess
+    dropped = [node.internal_ip for node in inventory.registered_nodes if not covers(accepted, node.internal_ip)]
+    each_has_a_node = all(any(covers([cidr], address) for address in dropped) for cidr in missing)
+    is_proven = each_has_a_node and not excess
     return [finding if is_proven else _suspect_file(finding, "node_cidr") for finding in corrected] + excess
 
 
