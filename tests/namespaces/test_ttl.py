@@ -145,7 +145,8 @@ def test_reply_of_another_pod_cannot_be_followed(trace):
 @pytest.fixture
 def vxlan(mesh):
     mac = "02:00:00:00:00:0{}".format
-    with mesh.applied(*prepare_ends(mesh, device="type vxlan id 6 dstport 4789", port=4789, pod_mtu=1450)):
+    device = "type vxlan id 6 dstport 4789 nolearning"  # an entry learned from the first end would make `add` fail
+    with mesh.applied(*prepare_ends(mesh, device=device, port=4789, pod_mtu=1450)):
         for node, peer, own in ((A, B, 2), (B, A, 3)):
             mesh.ip(
                 node.netns,
