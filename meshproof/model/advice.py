@@ -157,7 +157,7 @@ class Fix:
 
 @dataclass(frozen=True)
 class NextCheck:
-    """What to look at, where the facts leave several causes or several ways to mend one. It changes nothing.
+    """What to look at, where the facts leave several causes or several ways to fix one. It changes nothing.
 
     Attributes:
         text: the candidates, in full sentences.

@@ -105,7 +105,7 @@ def _as_unobserved(gap: Finding, cluster: UnreachableCluster) -> Finding:
 def _with_attributed_violations(verdict: Verdict, cluster: UnreachableCluster) -> Verdict:
     violations = [_attributed(each, cluster) for each in verdict.violations]
     verdict = with_findings(verdict, violations, verdict.gaps)
-    if all(each.advice == cluster.next_check for each in violations):
+    if all(finding.advice == cluster.next_check for finding in violations):
         return replace(verdict, cause=violations[0].cause)
     return verdict
 

@@ -40,7 +40,8 @@ class Advisor:
 
     def advise(self, cause: RootCause, requirement: Requirement) -> list[Advice]:
         """Return the distinct advice for a cause's findings, in their order. There is at least one."""
-        advice = (self._advise(located, cause, requirement) for located in cause.findings)
+        at_hop = self._check_hop(cause, requirement)
+        advice = (self._advise(located, at_hop, requirement) for located in cause.findings)
         return list(dict.fromkeys(advice)) or [requirement.advice_for(None)]
 
     def impact(self, kind: FixKind) -> str:
@@ -51,7 +52,7 @@ class Advisor:
             return f"{kind.impact} The run does not know whether the database tolerates that."
         return f"{kind.impact} {'; '.join(filter(None, (self.database.summary, self.database.next_loss)))}."
 
-    def _advise(self, located: LocatedFinding, cause: RootCause, requirement: Requirement) -> Advice:
+    def _advise(self, located: LocatedFinding, at_hop: NextCheck | None, requirement: Requirement) -> Advice:
         finding = located.finding
         place = next(iter(located.location.places), None)
         if place and finding.state is State.NO_SANDBOX and self._lacks_pool(place.region):
@@ -68,7 +69,7 @@ class Advisor:
             return NextCheck(text, Kubectl(place.region, ("describe", "node", place.node)))
         if finding.advice or finding.setting:
             return requirement.advice_for(finding)
-        return self._check_hop(cause, requirement) or requirement.advice_for(finding)
+        return at_hop or requirement.advice_for(finding)
 
     def _lacks_pool(self, region: str) -> bool:
         """Return whether Calico's pools were read, and none allocates addresses or has any of the planned ones."""

@@ -431,7 +431,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "where": list(dict.fromkeys(each.subject for each in findings if each.subject)),
         "confirm": report.confirm(row, cause.findings),
         "explains": list(cause.explains),
-        **_step_data([each.correction for each in findings if each.correction], report),
+        **_step_data([finding.correction for finding in findings if finding.correction], report),
         **_advice_data(cause, row.requirement, report),
     }
 

@@ -406,7 +406,7 @@ def _unreachable_clusters(compliance: Compliance) -> list[Finding]:
     """Return the gaps for API servers that the run gave up on. No other failed request has advice of its own."""
     checks = (check for row in compliance.requirements if row.id == REQUIREMENT for check in row.tests)
     findings = dict.fromkeys(each for check in checks for each in check.findings)
-    return [each for each in findings if each.reason is GapReason.UNOBSERVED and each.advice]
+    return [gap for gap in findings if gap.reason is GapReason.UNOBSERVED and gap.advice]
 
 
 def _investigation(compliance: Compliance, row: RequirementEntry) -> str:

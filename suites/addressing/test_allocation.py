@@ -7,6 +7,7 @@ from ipaddress import IPv4Network
 from itertools import combinations
 
 from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
+from meshproof.analysis.policy.cluster_dns import DNS_PORT
 from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
@@ -54,7 +55,6 @@ OVERLAP_EFFECTS = {
     "service CIDR": "the same ClusterIP can refer to two Services",
 }
 
-DNS_PORT = 53
 DISTINCT_CIDRS = Correction(SetupStep.CIDRS)
 
 MAX_ABSENT_SHARE = 0.2

@@ -475,7 +475,7 @@ def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: Remote
         address = _check_upstream_address(plan, dns, owner, path, rule.forward, target)
         found.warnings += address.warnings
         if address.violations:
-            found.violations += (_with_upstream_advice(plan, dns, client, owner, each) for each in address.violations)
+            found.violations += (_with_upstream_advice(plan, dns, client, owner, wrong) for wrong in address.violations)
             continue
         query = _check_direct_query(path, rule.forward, direct.get((client, target), []))
         if _is_closed_node_port(dns, client, owner, rule.forward):

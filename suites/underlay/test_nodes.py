@@ -316,7 +316,7 @@ def _blame_dead_paths(
         return [_as_symptom_of_pod_traffic(each) for each in violations]
     failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
     if failed.issubset(dead):
-        return [replace(each, cause=_PATH_DOWN, advice=_CHECK_PATH) for each in violations]
+        return [replace(finding, cause=_PATH_DOWN, advice=_CHECK_PATH) for finding in violations]
     return violations
 
 

@@ -124,7 +124,7 @@ class RegionTraffic:
         within = sorted(region for region in self._without_local_traffic if any(region in pair for pair in pairs))
         traffic = tunnel_traffic(self.plan)
         cause = f"a firewall drops the tunnel ({traffic}): the nodes of these regions reach each other, but no pods do"
-        check = check_rules(self.plan, traffic, [*((each, each) for each in within), *self._directions(pairs)])
+        check = check_rules(self.plan, traffic, [*((region, region) for region in within), *self._directions(pairs)])
         pairs |= {frozenset([each]) for each in within}
         return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 

@@ -156,11 +156,14 @@ def is_third(node, region):
 
 
 def steps_of(mesh, requirement="NET-ROUTE-006"):
-    return {(each.correction and each.correction.step, each.advice) for each in mesh.verdict(requirement).violations}
+    return {
+        (finding.correction and finding.correction.step, finding.advice)
+        for finding in mesh.verdict(requirement).violations
+    }
 
 
 def dropped(mesh, *pairs, address=None):
-    names = {each.name: mesh_name(each) for each in mesh.plan.regions}
+    names = {region.name: mesh_name(region) for region in mesh.plan.regions}
     probes = (
         DatastoreProbe(one, "n", names[other], address or node_address(mesh, other), 32379, ProbeOutcome.DROPPED)
         for one, other in pairs

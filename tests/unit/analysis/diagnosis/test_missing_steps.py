@@ -36,7 +36,7 @@ def natively_routed(world):
 
 def infer(world):
     traffic = RegionTraffic(world.plan, world.inventory, world.reachability, world.routing, Underlay())
-    return {each.step: each.next_check for each in traffic.infer_steps()}
+    return {inferred.step: inferred.next_check for inferred in traffic.infer_steps()}
 
 
 def test_a_working_mesh_lacks_no_step():
