@@ -392,7 +392,7 @@ class TrialLab:
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
                 if fault.left_out:
                     self._follow_remedy(fault, run, self._save_evidence(run, fault.name, run.blocking))
-            if self.access and not fault.names:
+            if self.access:
                 self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
             error = str(failure)
@@ -488,6 +488,7 @@ class TrialLab:
         if fault.names:
             is_named, others = review_incident(fault, run.report)
             trial = replace(trial, detected=is_named, unexpected=others, layer_named=None, placement="")
+            trial = replace(trial, confirms=dict(self._compare_confirms(fault)))
         elif self.access:
             trial = self._evaluate_as_user(trial, fault, run)
         if fault.names or not trial.passed or trial.misdiagnosed:
