@@ -155,7 +155,9 @@ class Delete:
         return before
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
-        """Recreate the object without its status and server-set metadata."""
+        """Recreate the object without its status and server-set metadata, unless a controller has done so."""
+        if control.get(self.region, self.path):
+            return
         manifest = {key: value for key, value in saved.items() if key != "status"}
         manifest["metadata"] = {
             key: value

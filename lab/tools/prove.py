@@ -342,7 +342,7 @@ class TrialLab:
                 run = self.run_suites("-m", "not disruptive")
             self.control.wait_healthy(HEAL_TIMEOUT)
         if failing := run.blocking if self.access else run.failing:
-            directory = self._save_evidence(run, "baseline", failing)
+            directory = self.save_evidence(run, "baseline", failing)
             raise FaultError(f"the baseline run on {self.profile} failed: {failing}; see {directory}")
         return {} if self.access else run.checks(Outcome.MET)
 
@@ -391,7 +391,7 @@ class TrialLab:
             with self._events(fault.name), self.as_user() if fault.left_out else nullcontext():
                 run = self.run_suites(*self._selection(fault), *fault.options, *self._extend_environment(fault))
                 if fault.left_out:
-                    self._follow_remedy(fault, run, self._save_evidence(run, fault.name, run.blocking))
+                    self._follow_remedy(fault, run, self.save_evidence(run, fault.name, run.blocking))
             if self.access:
                 self._confirm_results = self._run_confirms(run)
         except FaultError as failure:
@@ -426,7 +426,7 @@ class TrialLab:
         finally:
             remedy.heal()
         if after.report["run"]["exit"]:
-            directory = self._save_evidence(after, f"{fault.name}-corrected", after.blocking)
+            directory = self.save_evidence(after, f"{fault.name}-corrected", after.blocking)
             raise FaultError(f"the run after the printed remedy failed: {after.blocking}; see {directory}")
         print(f"{fault.name}: the run after the printed remedy passed", flush=True)
 
@@ -492,7 +492,7 @@ class TrialLab:
         elif self.access:
             trial = self._evaluate_as_user(trial, fault, run)
         if fault.names or not trial.passed or trial.misdiagnosed:
-            self._save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
+            self.save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
         return trial
 
     def _evaluate_as_user(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:
@@ -544,7 +544,7 @@ class TrialLab:
         plugin = ("-p", "meshproof.lab.tools.trial_selection", "--disruptive-of", fault.requirement)
         return (*plugin, *(f"--follows={each}" for each in sorted(fault.follows)), *ports, *without)
 
-    def _save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
+    def save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
         """Save a run's output and the lab's logs, because the result may not be reproducible."""
         directory = self._evidence / self.profile / name
         shutil.rmtree(directory, ignore_errors=True)

@@ -22,6 +22,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import GateScope
 from meshproof.model.setup import SetupStep
 from meshproof.model.subjects import InOutage
+from meshproof.model.unreachable import REQUIREMENT as NODES_REQUIREMENT
 from meshproof.model.verdict import Finding, Outcome, Setting
 from meshproof.storage.evidence import EvidenceRecord
 
@@ -424,6 +425,13 @@ class Compliance(_Model):
         """Whether a violation fails the gate."""
         violated = (row for row in self.requirements if row.verdict is Outcome.VIOLATED)
         return any(row.id in self.gate.blocking and row.mark != "undecided" for row in violated)
+
+    @property
+    def obstacles(self) -> list[Finding]:
+        """The gaps that say what prevents observation of a cluster or a node, and what to check."""
+        checks = (check for row in self.requirements if row.id == NODES_REQUIREMENT for check in row.tests)
+        findings = dict.fromkeys(finding for check in checks for finding in check.findings)
+        return [gap for gap in findings if gap.reason and gap.advice]
 
     @property
     def cause_label(self) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from meshproof.kube.objects import is_ready
 from meshproof.lab.faults.control import wait_for
-from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter, RunCommand
+from meshproof.lab.faults.model import PLANTED_TABLE, Confirm, Control, Delete, NftFilter, RunCommand
 from meshproof.lab.runtime.namespace_exec import command_at
 from meshproof.lab.topology import INTERNET, LabNode, LabRegion
 from meshproof.probes.runtime.deploy import INIT_SCRIPT
@@ -34,10 +34,48 @@ def run_in_node(node: LabNode, inject: Sequence[str], revert: Sequence[str]) -> 
     return RunCommand(node_location(node), in_node(node, *inject), in_node(node, *revert))
 
 
-def hang_process(node: LabNode, name: str) -> RunCommand:
-    """Return a step that suspends a program, such as "kubelet". A node has its own PID namespace."""
-    pids = f"$(grep -lsx {name} /proc/[0-9]*/comm | cut -d / -f 3)"
+def hang_process(node: LabNode, name: str, pod_uid: str = "") -> RunCommand:
+    """Return a step that suspends a program, such as "kubelet": in one pod, or wherever it runs on the node."""
+    files = f"$(grep -lsx {name} /proc/[0-9]*/comm | sed s/comm/mountinfo/)"
+    mount = f"/pods/{pod_uid}/containers/" if pod_uid else "/"  # only a container has its termination log mounted
+    pids = f"$(grep -ls {mount} /dev/null {files} | cut -d / -f 3)"
     return run_in_node(node, ("sh", "-c", f"kill -STOP {pids}"), ("sh", "-c", f"kill -CONT {pids}"))
+
+
+@dataclass(frozen=True)
+class DeviceDown:
+    """Take a network device down, which also deletes its routes."""
+
+    location: str
+    device: str
+
+    def apply(self, control: Control) -> list[str]:
+        """Take it down, and return the routes that neither the kernel nor BIRD would add again."""
+        routes = control.run(self.location, ["ip", "route", "show", "dev", self.device]).out.splitlines()
+        control.run(self.location, ["ip", "link", "set", self.device, "down"])
+        return [route for route in routes if "proto bird" not in route]
+
+    def heal(self, control: Control, saved: list[str]) -> None:
+        """Bring it up with those routes. One through a gateway needs the route to that gateway first."""
+        control.run(self.location, ["ip", "link", "set", self.device, "up"])
+        for route in sorted(saved, key=lambda route: " via " in route):
+            control.run(self.location, ["ip", "route", "replace", *route.split(), "dev", self.device])
+
+
+@dataclass(frozen=True)
+class RegisterAgain:
+    """Replace a Node by a copy, whose `creationTimestamp` is now. Its pods stay."""
+
+    node: LabNode
+
+    def apply(self, control: Control) -> None:
+        """Delete the Node, and create it before the pod garbage collector notices."""
+        before = Delete(self.node.region, node_path(self.node)).apply(control)
+        metadata = {key: before["metadata"][key] for key in ("name", "labels", "annotations")}
+        control.create(self.node.region, "/api/v1/nodes", before | {"metadata": metadata})
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Do nothing: the Node gets old by itself."""
 
 
 def node_is_not_ready(node: LabNode) -> Confirm:

@@ -1,0 +1,182 @@
+"""Measure what works in a lab with plain sockets and the administrator's access, without any code of the suites."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+
+from urllib3.exceptions import HTTPError
+
+from meshproof.analysis.formation.members import database_of
+from meshproof.concurrency import map_concurrently
+from meshproof.kube.transport import Transport
+from meshproof.lab import state
+from meshproof.lab.access import LabAccess, environment
+from meshproof.lab.faults.control import LabControl
+from meshproof.lab.faults.model import FaultError
+from meshproof.lab.faults.steps.database_client import call_patroni, run_sql
+from meshproof.lab.faults.steps.node import node_path, python, start_process, stop_process
+from meshproof.lab.faults.steps.objects import PODS, pause_pod
+from meshproof.lab.topology import LabNode, LabRegion
+
+ECHO_PORT = 26000
+TIMEOUT = timedelta(seconds=3)
+
+_ECHO = """
+import socket, sys, threading
+def echo(connection):
+    with connection:
+        while data := connection.recv(65536):
+            connection.sendall(data)
+def echo_datagrams():
+    udp = socket.socket(type=socket.SOCK_DGRAM)
+    udp.bind(("", int(sys.argv[1])))
+    while True:
+        udp.sendto(*udp.recvfrom(1))
+threading.Thread(target=echo_datagrams).start()
+tcp = socket.create_server(("", int(sys.argv[1])))
+while True:
+    threading.Thread(target=echo, args=tcp.accept()[:1]).start()
+"""
+_MEASURE = """
+import json, socket, struct, sys
+from concurrent.futures import ThreadPoolExecutor
+addresses, port, resolver, names, timeout = json.loads(sys.argv[1])
+def transfer(address):
+    with socket.create_connection((address, port), timeout) as tcp:
+        tcp.sendall(bytes(30000))
+        assert len(tcp.makefile("rb").read(30000)) == 30000
+def exchange(address, port, request):
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.settimeout(timeout)
+        udp.connect((address, port))
+        udp.send(request)
+        return udp.recv(512)
+def resolve(name):
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    response = exchange(resolver, 53, struct.pack("!6H", 1, 256, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1))
+    assert response[3] & 15 == 0 and response[7]
+with ThreadPoolExecutor(40) as pool:
+    traffic = [pool.submit(transfer, address) for address in addresses]
+    traffic += [pool.submit(exchange, address, port, b"x") for address in addresses]
+    queries = [pool.submit(resolve, name) for name in names * 6]  # the Service has several backends
+print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, queries)]))
+"""
+
+
+@dataclass(frozen=True)
+class LabHealth:
+    """What works at one time.
+
+    Attributes:
+        traffic: TCP with full-sized segments, and UDP, pass between the pods of all nodes.
+        dns: those pods resolve the database's name in every region.
+        members: the database's members that Patroni lists as running, and that answer a query.
+        silent_clusters: the regions whose API servers do not answer.
+        is_observable: every API server answers, admits a pod and reaches all its kubelets.
+        is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
+    """
+
+    traffic: bool
+    dns: bool
+    members: int
+    silent_clusters: tuple[str, ...]
+    is_observable: bool
+    is_ready: bool
+
+
+class Reference:
+    """Measures `LabHealth`. It finds its pods while the lab is healthy, and then needs no API server to enter them."""
+
+    def __init__(self, control: LabControl) -> None:
+        self._control = control
+        access = LabAccess(state.find_lab(control.topology.name))
+        self._entries = {
+            node: access.command(_pod_location(node), (), network_only=True) for node in control.topology.nodes
+        }
+        self._addresses = [
+            control.run(_pod_location(node), ["hostname", "-I"]).out.split()[0] for node in self._entries
+        ]
+
+    @contextmanager
+    def listening(self) -> Iterator[None]:
+        """Run the echo servers during a block."""
+        with ExitStack() as cleanup:
+            for node in self._entries:
+                pid = start_process(self._control, _pod_location(node), python(_ECHO, str(ECHO_PORT)))
+                cleanup.callback(stop_process, self._control, pid)
+            yield
+
+    def measure(self) -> LabHealth:
+        """Return the present state, after about `TIMEOUT` for each of its three stages."""
+        regions = self._control.topology.regions
+        results = [result for _, result in map_concurrently(self._send_from, self._entries)]
+        lists_nodes = partial(self._succeeds, method="GET", path="/api/v1/nodes")
+        answering = [region for region, answers in map_concurrently(lists_nodes, regions) if answers]
+        is_observable = len(answering) == len(regions)
+        is_observable = is_observable and all(result for _, result in map_concurrently(self._can_probe, regions))
+        traffic, dns = (all(column) for column in zip(*results, strict=True))
+        return LabHealth(
+            traffic=traffic,
+            dns=dns,
+            members=self._count_members(answering),
+            silent_clusters=tuple(region.name for region in regions if region not in answering),
+            is_observable=is_observable,
+            is_ready=is_observable and traffic and dns and self._is_ready(),
+        )
+
+    def _send_from(self, node: LabNode) -> list[bool]:
+        plan, database = self._control.plan, database_of(self._control.plan)
+        names = [database.pod_fqdn(region.name, f"{database.service}-0") for region in plan.regions]
+        resolver = str(plan.region(node.region).dns_address)
+        arguments = json.dumps([self._addresses, ECHO_PORT, resolver, names, TIMEOUT.total_seconds()])
+        command = [*self._entries[node], sys.executable, "-I", "-S", "-c", _MEASURE, arguments]
+        result = subprocess.run(command, capture_output=True, text=True, env=environment(), check=False)
+        if result.returncode:
+            raise FaultError(f"the reference cannot measure from {node.name}: {result.stderr.strip()[-500:]}")
+        return list(json.loads(result.stdout))
+
+    def _can_probe(self, region: LabRegion) -> bool:
+        if not all(self._succeeds(region, "GET", f"{node_path(node)}/proxy/healthz") for node in region.nodes):
+            return False
+        return self._succeeds(region, "POST", PODS, pause_pod(region.nodes[0], "reference"))
+
+    def _succeeds(self, region: LabRegion, method: str, path: str, body: object = None) -> bool:
+        transport = Transport(str(self._control.folder.admin_kubeconfig), region.name)
+        query = {"dryRun": "All"} if body else {}
+        try:
+            return transport.request(method, path, query, body, timeout=TIMEOUT.total_seconds()).status < 300
+        except HTTPError:
+            return False
+        finally:
+            transport.close()
+
+    def _count_members(self, regions: Sequence[LabRegion]) -> int:
+        """A member whose cluster's API server is silent cannot be entered, so there Patroni's word has to do."""
+        listed: set[str] = set()
+        for region in regions:
+            with suppress(FaultError):  # it has no pod
+                members = call_patroni(self._control, region.name, "/cluster").get("members", ())
+                listed |= {member["name"] for member in members if member.get("state") in ("running", "streaming")}
+        running = {name.partition(".")[2] for name in listed}
+        silent = [name for name, answers in map_concurrently(self._answers_query, running) if not answers]
+        return len(running - {region.name for region in regions if region.name in silent})
+
+    def _answers_query(self, region: str) -> bool:
+        with suppress(FaultError):
+            return run_sql(self._control, region, "SELECT 1", check=False).code == 0
+        return False
+
+    def _is_ready(self) -> bool:
+        with suppress(FaultError):
+            self._control.wait_healthy(TIMEOUT)
+            return True
+        return False
+
+
+def _pod_location(node: LabNode) -> str:
+    return f"{node.region}/demo-{node.number}-1"

@@ -1,0 +1,166 @@
+"""List the failures that a running lab can have, from its processes, ports, devices and objects.
+
+No requirement is consulted, so the list also has failures that no check was written for.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import product
+
+from meshproof.analysis.scope import mesh_namespaces
+from meshproof.kube.availability import workload_of
+from meshproof.kube.objects import KubeObject
+from meshproof.lab.faults.model import Control, Delete, NftFilter, Step
+from meshproof.lab.faults.steps.admission import OBSTRUCTIONS
+from meshproof.lab.faults.steps.node import (
+    DeviceDown,
+    RegisterAgain,
+    chain,
+    hang_process,
+    in_node,
+    node_location,
+    run_in_node,
+)
+from meshproof.lab.topology import LabNode, LabRegion
+
+LOW_MTU = 1280
+PROTOCOLS = ("icmp", "tcp", "udp", "ipencap")
+
+_HELPERS = frozenset({"catatonit", "containerd-shim", "systemctl", "sh", "sleep", "tail"})
+"""Processes that only wait for another."""
+
+_NAMESPACED = {
+    "/api/v1": ("services", "configmaps", "secrets"),
+    "/apis/apps/v1": ("daemonsets", "deployments", "statefulsets"),
+    "/apis/policy/v1": ("poddisruptionbudgets",),
+    "/apis/networking.k8s.io/v1": ("networkpolicies",),
+}
+_CNI_GROUPS = ("/apis/crd.projectcalico.org/v1", "/apis/cilium.io/v2")
+_NOT_OF_THE_MESH = re.compile(r"kube-root-ca|bootstrap-token|kubeadm-|kubelet-|apiserver-(authentication|legacy)")
+_ALLOCATIONS = re.compile(r"ipam|blockaffinities|ciliumendpoints|ciliumidentities|ciliumnodes")
+"""Resources that a CNI writes itself. A saved copy would be out of date when it is restored."""
+
+_PROCESSES = r"""for path in /proc/[0-9]*; do
+    echo "$(cat $path/comm) $(grep -om1 '/pods/[0-9a-f-]*/containers/' $path/mountinfo | cut -d / -f 3)"
+done 2>/dev/null"""
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A change to one region of a lab. Its effect is not known beforehand, but measured.
+
+    Attributes:
+        name: kebab case, unique in its region.
+        names: those of the broken node or object. A report has to use one of them.
+        is_latent: an object or a daemon is missing, which can matter although no traffic fails yet.
+    """
+
+    name: str
+    region: str
+    steps: tuple[Step, ...]
+    names: tuple[str, ...]
+    is_latent: bool = False
+
+
+def list_failures(control: Control, region: LabRegion) -> list[Failure]:
+    """Return the failures of a healthy region, sorted by name. Raises FaultError."""
+    pods = _items(control, region.name, "/api/v1/pods")
+    failures = [*_deletions(control, region), *_obstructions(region)]
+    for node in region.nodes:
+        own = [pod for pod in pods if pod["spec"].get("nodeName") == node.name]
+        failures += _frozen_processes(control, node, own)
+        failures += _closed_ports(control, node, node_location(node), node.alias, (node.name,))
+        failures += _of_network(control, node)
+        for pod in own:
+            if not pod["spec"].get("hostNetwork"):
+                namespace, name = pod["metadata"]["namespace"], pod["metadata"]["name"]
+                label, names = f"{workload_of(pod)}-{node.alias}", (node.name, name, pod["status"]["podIP"])
+                failures += _closed_ports(control, node, f"{region.name}/{namespace}/{name}", label, names)
+    return sorted({failure.name: failure for failure in failures}.values(), key=lambda failure: failure.name)
+
+
+def _frozen_processes(control: Control, node: LabNode, pods: list[KubeObject]) -> Iterator[Failure]:
+    # The kubelet knows a static pod by its hash, and not by the UID of its mirror.
+    by_uid = {
+        pod["metadata"].get("annotations", {}).get("kubernetes.io/config.hash", pod["metadata"]["uid"]): pod
+        for pod in pods
+    }
+    for line in control.run(node_location(node), in_node(node, "sh", "-c", _PROCESSES)).out.splitlines():
+        program, _, uid = line.partition(" ")
+        if not program or program in _HELPERS:
+            continue
+        pod = by_uid.get(uid)
+        workload = (workload_of(pod) or program) if pod else program
+        label = program if workload in (program, node.name) else f"{program}-of-{workload}"
+        names = (node.name, pod["metadata"]["name"]) if pod else (node.name,)
+        step = hang_process(node, program, pod_uid=uid)
+        yield Failure(f"freeze-{label}-{node.alias}", node.region, (step,), names, is_latent=program != "sshd")
+
+
+def _closed_ports(
+    control: Control, node: LabNode, location: str, label: str, names: tuple[str, ...]
+) -> Iterator[Failure]:
+    for line in control.run(location, ["ss", "--no-header", "--listening", "--numeric", "-tu"]).out.splitlines():
+        protocol, _, _, _, local, *_ = line.split()
+        address, _, port = local.rpartition(":")
+        if address.startswith(("127.", "[::1]")):
+            continue
+        refusal = "reject with tcp reset" if protocol == "tcp" else "reject"
+        for verb, action in (("drop", "drop"), ("refuse", refusal)):
+            step = NftFilter(location, chain("input", f"{protocol} dport {port} {action}"))
+            yield Failure(f"{verb}-{protocol}-{port}-{label}", node.region, (step,), names)
+
+
+def _of_network(control: Control, node: LabNode) -> Iterator[Failure]:
+    location = node_location(node)
+    steps: dict[str, Step] = {}
+    for protocol, (hook, device) in product(PROTOCOLS, (("input", "iifname"), ("output", "oifname"))):
+        rule = f'{device} != "lo" meta l4proto {protocol} drop'
+        steps[f"drop-{protocol}-{hook}"] = NftFilter(location, chain(hook, rule))
+    for link in json.loads(control.run(location, ["ip", "-j", "link"]).out):
+        device = link["ifname"]
+        if link["operstate"] == "DOWN" or device == "lo" or device.startswith(("cali", "lxc")):  # of a single pod
+            continue
+        set_mtu = ("ip", "link", "set", device, "mtu")
+        steps[f"down-{device}"] = DeviceDown(location, device)
+        steps[f"low-mtu-{device}"] = run_in_node(node, (*set_mtu, str(LOW_MTU)), (*set_mtu, str(link["mtu"])))
+    forwarding = "echo {} > /proc/sys/net/ipv4/ip_forward"
+    steps["forwarding-off"] = run_in_node(node, ("sh", "-c", forwarding.format(0)), ("sh", "-c", forwarding.format(1)))
+    for name, step in steps.items():
+        yield Failure(f"{name.replace('_', '-')}-{node.alias}", node.region, (step,), (node.name,))
+
+
+def _deletions(control: Control, region: LabRegion) -> Iterator[Failure]:
+    collections = [
+        (group, resource, f"{group}/namespaces/{namespace}/{resource}")
+        for namespace in sorted(mesh_namespaces(control.plan, region.name))
+        for group, resources in _NAMESPACED.items()
+        for resource in resources
+    ]
+    for group in _CNI_GROUPS:
+        served = (control.get(region.name, group) or {}).get("resources", ())
+        resources = (resource["name"] for resource in served if "/" not in resource["name"])
+        collections += ((group, name, f"{group}/{name}") for name in resources if not _ALLOCATIONS.search(name))
+    for group, resource, collection in collections:
+        for item in _items(control, region.name, collection):
+            name, namespace = item["metadata"]["name"], item["metadata"].get("namespace")
+            if _NOT_OF_THE_MESH.search(name) or item["metadata"].get("ownerReferences"):
+                continue
+            scope = f"{group}/namespaces/{namespace}" if namespace else group
+            step = Delete(region.name, f"{scope}/{resource}/{name}")
+            label = re.sub(r"[^a-z0-9]+", "-", f"delete-{resource}-{name}")
+            yield Failure(label, region.name, (step,), (name, item.get("kind") or name), is_latent=True)
+
+
+def _obstructions(region: LabRegion) -> Iterator[Failure]:
+    """Nodes that have just registered may be those of an autoscaler, so each obstruction also comes with such nodes."""
+    for name, create in OBSTRUCTIONS.items():
+        steps = create(region, name)
+        yield Failure(name, region.name, steps, (name,))
+        yield Failure(f"{name}-young-nodes", region.name, (*map(RegisterAgain, region.nodes), *steps), (name,))
+
+
+def _items(control: Control, region: str, collection: str) -> list[KubeObject]:
+    return list((control.get(region, collection) or {}).get("items") or ())

@@ -1,0 +1,189 @@
+"""Draw failures from what runs in a lab, run the suites as a user does during each, and judge the run by properties.
+
+Each trial's screen, report and recording go to `reports/draw/PROFILE/REGION.FAILURE/`, and its result is appended to
+`reports/draw/trials.jsonl`. See docs/internals/fault-injection.md.
+
+Exit code: 0 if all properties held in all trials, 1 if not, 4 for an unknown failure or a lab that cannot be used.
+"""
+
+import argparse
+import json
+import sys
+import tempfile
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
+from dataclasses import asdict, dataclass, field
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+
+from meshproof.lab.faults import CATALOGUES
+from meshproof.lab.faults.model import Fault, FaultError, PlantedFault
+from meshproof.lab.faults.reference import Reference
+from meshproof.lab.faults.survey import Failure, list_failures
+from meshproof.lab.runtime import speed
+from meshproof.lab.tools.properties import Trial, broken_properties, named_failures
+from meshproof.lab.tools.prove import HEAL_TIMEOUT, REPORTS, SCRATCH_PREFIX, TrialLab, await_database, temporary_lab
+from meshproof.model.layer import Layer
+from meshproof.provision.errors import ProvisionError
+from meshproof.provision.lab_options import AWS_CALICO
+from meshproof.reporting.model import Compliance
+
+SETTLE_TIME = timedelta(seconds=2)
+"""For an API server to load an admission rule, and for a controller to react. The failure is otherwise new."""
+
+WORKERS = ("-n", "auto")
+
+
+@dataclass
+class Result:
+    """A line of `trials.jsonl`.
+
+    Attributes:
+        name: REGION.FAILURE, or two of them joined by "+".
+        slowdown: the duration of the run, divided by that of a run without a failure.
+        named: the failures that the report names.
+        broken: the properties that do not hold, or the error of the trial.
+    """
+
+    profile: str
+    name: str
+    exit: int | None = None
+    seconds: float = 0
+    slowdown: float = 0
+    named: list[str] = field(default_factory=list)
+    broken: list[str] = field(default_factory=list)
+    health: list[dict[str, object]] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        outcome = "; ".join(self.broken) or "all properties hold"
+        return f"{self.name}: exit {self.exit} in {self.seconds:.0f} s ({self.slowdown:.1f} x): {outcome}"
+
+
+def draw(names: Sequence[str], tried: set[str], options: argparse.Namespace) -> list[str]:
+    """Return the names of the trials. With `--pairs`, each has two failures in different regions."""
+    regions = options.region or [names[0].partition(".")[0]]
+    random = Random(options.seed)
+    shuffled = random.sample(names, len(names))
+    new = [name for name in shuffled if name.partition(".")[0] in regions and name.partition(".")[2] not in tried]
+    if not options.pairs:
+        return new[: options.sample]
+    others = iter(shuffled)
+    return [
+        f"{name}+{next(other for other in others if other.partition('.')[0] != name.partition('.')[0])}"
+        for name in new[: options.sample]
+    ]
+
+
+def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
+    """Pods get new names when they are replaced, so each trial needs a new list."""
+    surveyed = (region for region in lab.control.topology.regions if region.name in regions)
+    failures = (failure for region in surveyed for failure in list_failures(lab.control, region))
+    return {f"{failure.region}.{failure.name}": failure for failure in failures}
+
+
+def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
+    """Plant the failures, run the suites and heal the lab. Raises KeyError for an unknown failure."""
+    result = Result(lab.profile, name)
+    available = _survey(lab, {part.partition(".")[0] for part in name.split("+")})
+    failures = [available[part] for part in name.split("+")]
+    steps = tuple(step for failure in failures for step in failure.steps)
+    planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.control)
+    reference = Reference(lab.control)
+    try:
+        with reference.listening():
+            planted.apply()
+            time.sleep(SETTLE_TIME.total_seconds())
+            before, start = reference.measure(), time.monotonic()
+            run = lab.run_suites(*WORKERS)
+            result.seconds = round(time.monotonic() - start, 1)
+            after = reference.measure()
+        lab.save_evidence(run, name, run.blocking)
+        trial = Trial(failures, before, after, Compliance.model_validate(run.report), len(lab.control.plan.regions))
+        result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy_seconds, 2)
+        result.named, result.broken = named_failures(trial), broken_properties(trial)
+        result.health = [asdict(before), asdict(after)]
+    except FaultError as error:
+        result.broken = [f"error: {' '.join(str(error).split())}"]
+    finally:
+        try:
+            planted.heal()
+            lab.control.wait_healthy(HEAL_TIMEOUT)
+            await_database(lab.control)
+        except FaultError as error:
+            print(f"the lab has not recovered from {name}: {error}", file=sys.stderr, flush=True)
+            lab.reusable = False
+    return result
+
+
+def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterator[Result]:
+    """Yield the results. A temporary lab that does not recover from a failure is replaced."""
+    earlier = map(json.loads, log.read_text().splitlines()) if log.exists() else ()
+    profiles_and_names = [(entry["profile"], entry["name"]) for entry in earlier]
+    queue: deque[str] | None = None
+    while queue is None or queue:
+        kind = options.profile, True
+        with nullcontext(options.lab) if options.lab else temporary_lab(kind, slowdown=speed.host_slowdown()) as name:
+            lab = TrialLab(name, scratch, log.parent)
+            if queue is None:
+                names = list(_survey(lab, {region.name for region in lab.control.topology.regions}))
+                if options.list:
+                    print(*names, sep="\n")
+                    return
+                if unknown := {part for name in options.failure or () for part in name.split("+")} - set(names):
+                    raise ValueError(f"unknown failure {', '.join(sorted(unknown))}; see --list")
+                tried = {name.partition(".")[2] for profile, name in profiles_and_names if profile == lab.profile}
+                queue = deque(options.failure or draw(names, tried, options))
+            with lab.as_user():
+                start = time.monotonic()
+                if blocking := lab.run_suites(*WORKERS).blocking:
+                    raise FaultError(f"the run without a failure did not pass: {blocking}")
+                healthy_seconds = time.monotonic() - start
+                print(f"a run without a failure takes {healthy_seconds:.0f} s", flush=True)
+                while queue and lab.reusable:
+                    yield _run_trial(lab, queue.popleft(), healthy_seconds)
+        if options.lab and not lab.reusable:
+            raise FaultError(f"take lab {options.lab} down, and start it again")
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="draw", description="Judge the suites on failures that are drawn at random.")
+    where = parser.add_mutually_exclusive_group()
+    where.add_argument("--profile", choices=sorted(CATALOGUES), default=AWS_CALICO)
+    where.add_argument("--lab", metavar="NAME", help="use this running lab, which needs a database")
+    parser.add_argument("--region", action="append", help="where to plant the failures; default: the first")
+    parser.add_argument("--sample", type=int, default=20, metavar="N", help="draw N that --reports has no trial of")
+    parser.add_argument("--seed", default="1", help="of the draw")
+    parser.add_argument("--pairs", action="store_true", help="add a second failure in another region to each")
+    parser.add_argument("--failure", action="append", metavar="REGION.NAME", help="draw none; or A+B; repeatable")
+    parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")
+    parser.add_argument("--list", action="store_true", help="list the failures and exit")
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the trials, store their results and return the exit code."""
+    options = _parser().parse_args(arguments)
+    log = options.reports / "draw" / "trials.jsonl"
+    log.parent.mkdir(parents=True, exist_ok=True)
+    results = []
+    try:
+        with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
+            for result in _run_trials(options, Path(scratch), log):
+                results.append(result)
+                with log.open("a") as file:
+                    print(json.dumps(asdict(result)), file=file)
+                print(result, flush=True)
+    except (FaultError, ProvisionError, ValueError) as error:
+        print(error, file=sys.stderr)
+        return 4
+    passed = sum(not result.broken for result in results)
+    if results:
+        print(f"all properties hold in {passed} of {len(results)} trials: {log}")
+    return int(passed < len(results))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

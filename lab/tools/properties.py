@@ -1,0 +1,109 @@
+"""Judge a run during failures by properties that hold for any failure (docs/internals/fault-injection.md). Pure."""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from meshproof.lab.faults.reference import LabHealth
+from meshproof.lab.faults.survey import Failure
+from meshproof.model.verdict import Outcome
+from meshproof.reporting.model import Answer, Compliance, RootCauseEntry
+
+UNDECIDED = 11
+"""The exit code of a run that lacks facts, and has found no violation."""
+
+_LIVE_MEMBERS = re.compile(r"(\d+) of \d+ members (?:are|is) live")
+_NETWORK_POLICY = re.compile(r"delete-\w*networkpolicies")
+
+
+@dataclass(frozen=True)
+class Trial:
+    """A run with the lab's state before and after it. A property relies only on what both measurements agree on."""
+
+    failures: Sequence[Failure]
+    before: LabHealth
+    after: LabHealth
+    report: Compliance
+    members: int
+
+    @property
+    def causes(self) -> list[RootCauseEntry]:
+        """The causes that fail the gate, themselves or by their effects."""
+        blocking = set(self.report.gate.blocking)
+        causes = self.report.causes.values() if self.report.has_failing_violation else ()
+        return [cause for cause in causes if blocking & {cause.requirement, *cause.explains}]
+
+    @property
+    def items(self) -> list[str]:
+        """The text of each cause, and of each thing that the report says prevents observation."""
+        causes = [" ".join((*cause.where, cause.observed, cause.text)) for cause in self.causes]
+        return causes + [f"{gap.subject} {gap.observed}" for gap in self.report.obstacles]
+
+    def is_broken(self, health: LabHealth) -> bool:
+        """Return whether traffic, DNS or the database has a fault."""
+        return not (health.traffic and health.dns and health.members == self.members)
+
+    def names(self, failure: Failure, text: str) -> bool:
+        """Return whether a text has a failure's place. Of a cluster that is silent, a run knows no more than that."""
+        is_silent = failure.region in (*self.before.silent_clusters, *self.after.silent_clusters)
+        return failure.region in text and (is_silent or any(name in text for name in failure.names))
+
+
+def broken_properties(trial: Trial) -> list[str]:
+    """Return "PROPERTY: what was seen" for each property that does not hold."""
+    return [*_gate(trial), *_causes(trial), *_advice(trial), *_answers(trial)]
+
+
+def named_failures(trial: Trial) -> list[str]:
+    """Return the names of the failures that a cause or an obstacle names."""
+    return [failure.name for failure in trial.failures if any(trial.names(failure, text) for text in trial.items)]
+
+
+def _gate(trial: Trial) -> Iterator[str]:
+    code, measurements = trial.report.run.exit, (trial.before, trial.after)
+    is_latent = any(failure.is_latent for failure in trial.failures)
+    is_working = not any(map(trial.is_broken, measurements))
+    if all(map(trial.is_broken, measurements)) and code == 0:
+        yield "gate: traffic, DNS or the database is broken, and the run passed"
+    if is_working and not is_latent and all(health.is_ready for health in measurements) and code:
+        yield f"gate: nothing is harmed, and the run exited with {code}"
+    if not trial.report.gate.verified:
+        yield "coverage: no requirement was verified"
+
+
+def _causes(trial: Trial) -> Iterator[str]:
+    if not trial.report.run.exit:
+        return
+    if trial.report.run.exit == UNDECIDED and not trial.report.obstacles:
+        yield "obstacle: the report does not say what prevents observation"
+        return
+    for name in sorted({failure.name for failure in trial.failures} - set(named_failures(trial))):
+        yield f"place: no cause names {name}"
+    unexplained = [row.id for row in trial.report.unexplained(Outcome.VIOLATED) if row.id in trial.report.gate.blocking]
+    if len(trial.causes) > len(trial.failures) or unexplained:
+        yield f"one cause: {', '.join([*(cause.requirement for cause in trial.causes), *unexplained])}"
+    if len(trial.report.obstacles) > len(trial.failures):
+        yield f"obstacle: there are {len(trial.report.obstacles)} items"
+
+
+def _advice(trial: Trial) -> Iterator[str]:
+    for cause in trial.causes:
+        for change in cause.changes:
+            if not any(name in change for failure in trial.failures for name in failure.names):
+                yield f"advice: {change}"
+
+
+def _answers(trial: Trial) -> Iterator[str]:
+    answers = {answer.question: answer for answer in trial.report.answers}
+    measurements = trial.before, trial.after
+    works = {"pods": {health.traffic for health in measurements}, "dns": {health.dns for health in measurements}}
+    if not any(_NETWORK_POLICY.match(failure.name) for failure in trial.failures):
+        works["ports"] = {True}
+    for question in works.keys() & answers.keys():
+        untrue = {Answer.NO: {True}, Answer.YES: {False}}.get(answers[question].answer)
+        if works[question] == untrue:
+            yield f"answers: {answers[question].title}: {answers[question].answer.label}"
+    counts = sorted(health.members for health in measurements)
+    for answer in answers.values():
+        if (live := _LIVE_MEMBERS.search(answer.text)) and not counts[0] <= int(live[1]) <= counts[-1]:
+            yield f"answers: {live[0]}, but the lab counts {counts[-1]}"
