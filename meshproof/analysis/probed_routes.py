@@ -9,7 +9,7 @@ from meshproof.analysis.diagnosis.partition import cross_region_probes
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.facts import Inventory, ReachabilityMatrix
 from meshproof.model.facts.findings import node_gap
-from meshproof.model.formatting import NodeKey
+from meshproof.model.formatting import NodeKey, missing_region_gaps
 from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding
 
@@ -38,10 +38,15 @@ def probed_addresses(matrix: ReachabilityMatrix) -> defaultdict[NodeKey, ProbedA
 def probe_gaps(
     plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix, probed: Mapping[NodeKey, ProbedAddresses]
 ) -> Iterator[Finding]:
-    """Yield a gap for each node that has no conclusive probe with some other region."""
+    """Yield a gap for each node that has no conclusive probe with some other region.
+
+    If a region has no probe at all, the gap is only there.
+    """
     regions = {endpoint.address: endpoint.region for endpoint in matrix.endpoints if not endpoint.on_host}
-    for node in planned_nodes(plan, inventory):
+    nodes = planned_nodes(plan, inventory)
+    yield from missing_region_gaps(plan, (node.region for node in nodes), "its nodes")
+    for node in nodes:
         results = probed.get((node.region, node.name), ProbedAddresses())
         covered = {regions[address] for address in results.reached | results.failed}
-        if any(other.name not in covered for other in plan.others(node.region)):
+        if not covered or set(regions.values()) - covered - {node.region}:
             yield node_gap(node, "probes with every other cluster", matrix.gaps)

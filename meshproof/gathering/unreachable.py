@@ -9,12 +9,13 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from http import HTTPStatus
 
 from meshproof.concurrency import map_concurrently
 from meshproof.gathering.lifecycle import PROGRESS_DEADLINE
 from meshproof.gathering.on_demand import probe_pods
 from meshproof.kube.cluster import Cluster
-from meshproof.kube.errors import ApiUnreachable, ClusterUnreachable, ProbeError
+from meshproof.kube.errors import ApiError, ApiUnreachable, ClusterUnreachable, ProbeError
 from meshproof.kube.view import NODES
 from meshproof.logs import ignore_errors
 from meshproof.model.fleet import Capability, ClusterHandle, Fleet
@@ -35,7 +36,10 @@ RETRY_INTERVAL = timedelta(milliseconds=500)
 
 
 class Contact:
-    """Tries to reach an API server in a thread, until it is closed. A denial or a TLS error is a response too."""
+    """Tries to reach an API server in a thread, until it is closed.
+
+    A denial or a TLS error is a response too. An error of the server is none: without etcd, it has no other answer.
+    """
 
     def __init__(self, handle: ClusterHandle) -> None:
         self.handle = handle
@@ -63,7 +67,9 @@ class Contact:
     def _try(self, cluster: Cluster) -> bool:
         try:
             cluster.ping()
-        except ApiUnreachable as error:
+        except ApiError as error:
+            if not (isinstance(error, ApiUnreachable) or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR):
+                raise
             self.error = explain_error(error, cluster, self.handle, UnreachableError)
             return False
         return True

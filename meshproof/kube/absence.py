@@ -4,6 +4,7 @@ A run reports such a node once, and asks nothing of it. See docs/reference/chang
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from copy import copy
 
 from meshproof.analysis.routing.expected import is_reflector
 from meshproof.analysis.scope import component_of
@@ -100,6 +101,8 @@ class ObservedCluster(Cluster):
     def _require_kubelet(self, namespace: str, pod: str) -> None:
         if found := self.view.peek(PODS, pod, namespace):
             node = _node_of(found)
+            if error := self.unreachable_kubelets.get(node):
+                raise copy(error)  # threads must not share a traceback
             if node in self.silent_nodes or is_unreachable(self.view.peek(NODES, node) or {}):
                 raise NotRunning(f"{self.region}/{pod} is on node {node}, whose kubelet does not respond")
 

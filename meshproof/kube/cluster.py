@@ -25,6 +25,7 @@ from meshproof.kube.errors import (
     DeadlineExceeded,
     ExecFailed,
     KubeconfigError,
+    KubeletUnreachable,
     PodGone,
     RequestError,
     suppress_status,
@@ -85,6 +86,7 @@ class Cluster:
         before_delete: called with the path of each object that is about to be deleted.
         before_request: called before each attempt of a request or exec, and may raise `ClusterUnreachable`.
         policy: the timeout and retries of its requests.
+        unreachable_kubelets: by node, why no command or log is requested from it.
         view: its nodes, pods, Services and EndpointSlices, and their changes.
 
     Raises:
@@ -105,6 +107,7 @@ class Cluster:
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
         self.policy = RequestPolicy(handle.request_timeout, is_denied=self._confirm_denial)
         self.before_delete: Callable[[str], None] = lambda _path: None
+        self.unreachable_kubelets: dict[str, KubeletUnreachable] = {}
         self.view = ClusterView(self, mesh_namespaces)
         self._reads_view = bool(mesh_namespaces)
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
@@ -130,24 +133,35 @@ class Cluster:
         self.policy.cancel()
         self.abort_streams()
 
-    def abort_streams(self) -> None:
-        """Make the pending calls of `exec_persistent` fail."""
-        for stream in list(self._streams.values()):
-            stream.abort()
+    def abort_streams(self, only_pod: str = "") -> None:
+        """Make the pending calls of `exec_persistent` fail, in all pods or in the one with that name."""
+        for (_, pod), stream in list(self._streams.items()):
+            if only_pod in ("", pod):
+                stream.abort()
 
     def _raise_if_cancelled(self) -> None:
         if self._cancelled:
             raise CancelledError
 
     def _require_kubelet(self, namespace: str, pod: str) -> None:
-        """A subclass that follows the nodes may raise NotRunning."""
+        """A subclass that follows the nodes may raise NotRunning or KubeletUnreachable."""
 
     def _require_container(self, namespace: str, pod: str, container: str | None) -> None:
         """A subclass that follows the pods may raise NotRunning."""
 
     def ping(self) -> None:
-        """Send one request, without retries. Raises ApiError."""
-        self._send("GET", "/version", {}, None)
+        """Read one object, without retries. Unlike /version, that needs etcd. Raises ApiError."""
+        self._send("GET", "/api/v1/namespaces/kube-system", {}, None)
+
+    def ping_kubelet(self, namespace: str, pod: str, command: list[str], *, within: timedelta) -> None:
+        """Run a command that ends at once, without retries, and wait at most `within`. Raises as `ExecStream`."""
+        self.before_request()
+        path, deadline = f"/api/v1/namespaces/{namespace}/pods/{pod}/exec", deadline_in(within)
+        with (
+            timed(f"{self.region} exec {namespace}/{pod} {describe_command(command)}"),
+            closing(self._open(path, command, deadline, stdin=False)) as stream,
+        ):
+            stream.wait(deadline)
 
     def get(self, path: str, **query: str) -> KubeObject:
         """Return the object at an API path."""

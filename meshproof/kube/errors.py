@@ -84,8 +84,23 @@ class ApiTlsError(ApiError):
     """The TLS connection to the API server failed."""
 
 
-class AdmissionError(ProbeError):
-    """Admission control refused a pod. The message names the keys of the environment file to set."""
+class Obstacle(ProbeError):  # noqa: N818
+    """A probe pod cannot be used, for a reason that is known. The message is `reason`, followed by `next_check`."""
+
+    def __init__(self, reason: str, next_check: str, gap_reason: GapReason | None = None) -> None:
+        super().__init__(f"{reason}; {next_check}", gap_reason)
+        self.reason, self.next_check = reason, next_check
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.reason, self.next_check, self.gap_reason)
+
+
+class AdmissionError(Obstacle):
+    """Admission control refused a pod. `next_check` names the keys of the environment file to set."""
+
+
+class KubeletUnreachable(Obstacle):
+    """The API server answers, but runs no command in a pod that its kubelet has just started."""
 
 
 class NotRunning(ProbeError):  # noqa: N818

@@ -99,10 +99,8 @@ def explained_refusal(pod: KubeObject) -> Iterator[None]:
         added = pod["spec"]["containers"][0].get("securityContext", {}).get("capabilities", {}).get("add", ())
         unprivileged = next((_UNPRIVILEGED[name] for name in added), "set probes.namespace to another namespace")
         reason = " ".join(re.sub(r'^pods "[^"]*" is forbidden: ', "", error.reason).split())
-        raise AdmissionError(
-            f"namespace {pod['metadata']['namespace']} refused the pod: {reason}; "
-            + remedy.format(unprivileged=unprivileged)
-        ) from error
+        refusal = f"namespace {pod['metadata']['namespace']} refused the pod: {reason}"
+        raise AdmissionError(refusal, remedy.format(unprivileged=unprivileged)) from error
 
 
 def pull_failure(pod: KubeObject, key: str = "probes.image") -> str:

@@ -9,8 +9,7 @@ from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.layer import Layer
-from meshproof.model.unreachable import REQUIREMENT
-from meshproof.model.verdict import Finding, GapReason, Outcome, Verdict
+from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
 from meshproof.reporting.model import Answer, AnswerEntry, Compliance, RequirementEntry, RootCauseEntry, format_labels
@@ -233,7 +232,7 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
         yield from _inconclusive(compliance, _Priority.LOW)
     else:
         yield from _inconclusive(compliance, _Priority.HIGH)
-        yield from _untested(compliance, _Priority.HIGH)
+        yield from () if compliance.obstacles else _untested(compliance, _Priority.HIGH)
         yield from _causes(compliance)
     if rerun:
         yield _Field("Rerun", [rerun], 0, _Priority.NORMAL)
@@ -287,6 +286,8 @@ def _gate_note(compliance: Compliance) -> str:
     if gate.result != "FAILED" or compliance.run.problem:
         return ""
     if not gate.blocking:
+        return ""
+    if compliance.obstacles and not compliance.has_failing_violation:
         return ""
     if not compliance.has_failing_violation:
         return f"failed because it requires a verdict, and has none, for {format_list(gate.blocking)}"
@@ -385,11 +386,14 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
 
 
 def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
+    """Yield what prevents observation, which accounts for the missing verdicts; or else the reasons for these."""
+    if obstacles := compliance.obstacles:
+        by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in obstacles)
+        for advice, items in list(by_advice.items())[:SHOWN_ITEMS]:
+            yield _Field("Not observed", _first(items), None, colour="red")
+            yield _Field("  next check", [advice.text if advice else ""], None)
+        return
     rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
-    if clusters := _unreachable_clusters(compliance):
-        yield _Field("Unreachable", [f"{each.subject}: {each.observed}" for each in clusters], 3, colour="red")
-        yield _Field("  next check", [clusters[0].advice.text if clusters[0].advice else ""], 2)
-        rows = [row for row in rows if not row.unobserved]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
@@ -400,13 +404,6 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
         yield _Field("Not observed", [first, remedy], 2, priority, "yellow")
-
-
-def _unreachable_clusters(compliance: Compliance) -> list[Finding]:
-    """Return the gaps for API servers that the run gave up on. No other failed request has advice of its own."""
-    checks = (check for row in compliance.requirements if row.id == REQUIREMENT for check in row.tests)
-    findings = dict.fromkeys(each for check in checks for each in check.findings)
-    return [gap for gap in findings if gap.reason is GapReason.UNOBSERVED and gap.advice]
 
 
 def _investigation(compliance: Compliance, row: RequirementEntry) -> str:

@@ -74,6 +74,7 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
         ),
         gaps=tuple(gaps),
         unreachable=clusters.unreachable,
+        obstacles=probe_set.obstacles(),
     )
     return restrict_inventory(inventory, clusters.fleet.plan)
 

@@ -21,7 +21,7 @@ from typing import TypeVar
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.absence import read_unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, PodGone, ProbeError, suppress_status
+from meshproof.kube.errors import ApiError, Obstacle, PodGone, ProbeError, suppress_status
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
@@ -41,6 +41,7 @@ from meshproof.polling import poll
 from meshproof.probes.runtime import ops
 from meshproof.probes.runtime.agent_client import run_without_control
 from meshproof.probes.runtime.clusters import Clusters, region_pool
+from meshproof.probes.runtime.kubelets import watching_kubelet
 from meshproof.probes.runtime.namespace import ensure_namespace, release_namespace
 from meshproof.probes.runtime.permissions import own_priority_class
 from meshproof.probes.runtime.probe_pods import POD_TTL as POD_TTL
@@ -231,6 +232,8 @@ def _with_region_gaps(probe_set: ProbeSet) -> ProbeSet:
 
 def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
     gap = Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", error, node=pod.node)
+    if isinstance(error, Obstacle):
+        return replace(gap, next_check=error.next_check)
     return replace(gap, reason=GapReason.UNOBSERVED) if isinstance(error, PodGone) else gap
 
 
@@ -562,7 +565,9 @@ def _start_region(
 ) -> list[tuple[ProbePod, ProbePod | ProbeError]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region and not pod.ready]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
-    start = partial(_start_listeners, ttl=ttl)
+    start = partial(_start_listeners, ttl=ttl, since=datetime.now(UTC))
+    for pod in pods:
+        cluster.unreachable_kubelets.pop(pod.node, None)
     outcomes: list[tuple[ProbePod, ProbePod | ProbeError]] = []
     for namespace in dict.fromkeys(pod.namespace for pod in pods):
         faulty = _faulty_nodes({pod: each for pod, each in outcomes if isinstance(each, ProbeError)}, ready=())
@@ -645,7 +650,8 @@ def _watch_pods(cluster: Cluster, namespace: str, selector: str, within: timedel
     yield from watch()
 
 
-def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> ProbePod:
+def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta, since: datetime) -> ProbePod:
+    """Start a pod's listeners. The pod has been waited for `since` then, and a slow node gets as long again."""
     operation = ops.listen(
         name=pod.listener_name,
         identity=pod.identity,
@@ -655,7 +661,9 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> Prob
         sink=[SINK_PORT],
         lifetime=ttl.total_seconds(),
     )
-    result = run_without_control(cluster, pod, operation)
+    connect_timeout = cluster.policy.timeout / 3
+    with watching_kubelet(cluster, pod, within=max(connect_timeout, datetime.now(UTC) - since)):
+        result = run_without_control(cluster, pod, operation)
     ports = {kind: bound[0] for kind, bound in result["ports"].items()}
     return replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"])
 

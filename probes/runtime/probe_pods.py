@@ -173,6 +173,12 @@ class ProbeSet:
         """Return the problems of a region's unprobed nodes, by name."""
         return {each.name: each.problem for each in self.unprobed if each.region == region}
 
+    def obstacles(self) -> tuple[Gap, ...]:
+        """Return the first gap with a `next_check` of each node that has no probe in the pod network."""
+        probed = {pod.node_key for pod in self.on_pods()}
+        first = {(gap.region, gap.node): gap for gap in reversed(self.gaps) if gap.next_check}
+        return tuple(gap for node, gap in sorted(first.items()) if node not in probed)
+
     def silent_nodes(self, region: str) -> set[str]:
         """Return the names of a region's nodes whose kubelets have ignored a probe pod."""
         return {name for name, problem in self.problems(region).items() if problem.state is State.KUBELET_SILENT}

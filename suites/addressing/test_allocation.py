@@ -22,6 +22,7 @@ from meshproof.model.facts import (
     Service,
 )
 from meshproof.model.facts.availability import Problem, State
+from meshproof.model.facts.findings import describe_nodes
 from meshproof.model.facts.inventory import describe_node_problem
 from meshproof.model.formatting import (
     format_list,
@@ -35,7 +36,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
 from meshproof.model.plan import Encapsulation, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
-from meshproof.model.verdict import Findings
+from meshproof.model.verdict import Findings, GapReason
 from meshproof.suites import skips
 
 DNS_SERVICE = ("kube-system", "kube-dns")
@@ -474,11 +475,27 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
         + found.warnings
         + list(_changed_counts(plan, inventory)),
         violations=found.violations,
-        gaps=found.gaps
-        + gap_findings(inventory.gaps)
-        + _node_gaps(plan, inventory)
-        + _excluded_database_nodes(inventory),
+        gaps=[
+            *found.gaps,
+            *_obstacles(inventory),
+            *gap_findings(inventory.gaps),
+            *_node_gaps(plan, inventory),
+            *_excluded_database_nodes(inventory),
+        ],
     )
+
+
+def _obstacles(inventory: Inventory) -> Iterator[Finding]:
+    """Yield one gap for the nodes of a region that have no probe pod for the same kind of reason."""
+    alike = grouped(((gap.region, gap.next_check), gap) for gap in inventory.obstacles)
+    for (region, next_check), gaps in alike.items():
+        yield Finding(
+            describe_nodes([(region, gap.node) for gap in gaps], inventory),
+            "to run a probe pod",
+            gaps[0].error.removesuffix(f"; {next_check}"),
+            reason=GapReason.UNOBSERVED,
+            advice=NextCheck(f"{next_check[0].upper()}{next_check[1:]}."),
+        )
 
 
 def _changed_counts(plan: Plan, inventory: Inventory) -> Iterator[str]:

@@ -27,6 +27,7 @@ class Gap:
         node: the only node that it concerns, if any.
         flow: the only declared flow that it concerns, if any.
         shows_fault: set by `of`; see `MeshproofError.shows_fault`.
+        next_check: the end of `error`, if that says what keeps a node from being probed.
     """
 
     region: str
@@ -37,6 +38,7 @@ class Gap:
     node: str = ""
     flow: str = ""
     shows_fault: bool = False
+    next_check: str = ""
 
     @classmethod
     def of(cls, region: str, subject: str, error: object, parts: tuple[str, ...] = (), node: str = "") -> Gap:

@@ -147,6 +147,8 @@ class Inventory(FactFamily):
     other_pods: tuple[PodAddresses, ...] = ()
     unreachable: tuple[UnreachableCluster, ...] = ()
     """These clusters have only gaps, in every family."""
+    obstacles: tuple[Gap, ...] = ()
+    """For each node that works but has no probe pod, the known reason, with a `next_check`."""
 
     @property
     def unlisted_regions(self) -> set[str]:

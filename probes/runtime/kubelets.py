@@ -1,0 +1,85 @@
+"""Find out once that an API server cannot reach a kubelet, so that no further request waits for it."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from copy import copy
+from datetime import timedelta
+from functools import partial
+from http import HTTPStatus
+
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import DeadlineExceeded, KubeletUnreachable, ProbeError, RequestError
+from meshproof.kube.objects import is_ready
+from meshproof.logs import ignore_errors
+from meshproof.model.subjects import NodeRef
+from meshproof.model.verdict import GapReason
+from meshproof.polling import poll
+from meshproof.probes.runtime.probe_pods import ProbePod
+
+GRACE_PERIOD = timedelta(seconds=2)
+"""How long the first command in a pod may take before its kubelet is examined. It is still waited for meanwhile."""
+
+_NEXT_CHECK = (
+    "check that the kubelet's port, TCP 10250 by default, is open to the API server; "
+    "if the node is only slow, raise probes.request_timeout"
+)
+
+
+@contextmanager
+def watching_kubelet(cluster: Cluster, pod: ProbePod, within: timedelta) -> Iterator[None]:
+    """Examine a pod's kubelet, for at most `within`, if the first command in the pod fails or takes long.
+
+    Raises:
+        KubeletUnreachable: in place of that command's error. The cluster then has it in `unreachable_kubelets`.
+    """
+    has_succeeded, has_ended = threading.Event(), threading.Event()
+
+    def examine() -> None:
+        has_ended.wait(GRACE_PERIOD.total_seconds())
+        if has_succeeded.is_set() or pod.node in cluster.unreachable_kubelets:
+            return
+        with ignore_errors(f"examining the kubelet of {pod.node}", ProbeError):
+            if (error := _unreachable(cluster, pod, within)) and not has_succeeded.is_set():
+                cluster.unreachable_kubelets[pod.node] = error
+                cluster.abort_streams(pod.name)
+
+    examiner = threading.Thread(target=examine, name="kubelet", daemon=True)
+    examiner.start()
+    try:
+        yield
+        has_succeeded.set()
+        cluster.unreachable_kubelets.pop(pod.node, None)
+    except RequestError as failure:
+        has_ended.set()
+        examiner.join()
+        if known := cluster.unreachable_kubelets.get(pod.node):
+            raise copy(known) from failure
+        raise
+    finally:
+        has_succeeded.set()
+        has_ended.set()
+
+
+def _unreachable(cluster: Cluster, pod: ProbePod, within: timedelta) -> KubeletUnreachable | None:
+    """Return the error if no command runs, although the API server answers and the pod is Ready. Raises ApiError."""
+    ping = partial(cluster.ping_kubelet, pod.namespace, pod.name, ["python3", "-V"], within=within)
+    try:
+        poll(ping, until=lambda _: True, within=within, wait=1, transient=_may_be_restart)
+    except DeadlineExceeded:
+        detail = f"no answer within {within.total_seconds():.0f} s"
+    except RequestError as error:
+        if not _may_be_restart(error):
+            return None
+        detail = str(error)
+    else:
+        return None
+    if not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
+        return None
+    reason = f"the API server cannot run a command through the kubelet of {NodeRef(pod.region, pod.node)} ({detail})"
+    return KubeletUnreachable(reason, _NEXT_CHECK, GapReason.UNOBSERVED)
+
+
+def _may_be_restart(error: BaseException) -> bool:
+    """A denial, or a server that throttles, says nothing about the kubelet."""
+    return isinstance(error, RequestError) and error.transient and error.status != HTTPStatus.TOO_MANY_REQUESTS
