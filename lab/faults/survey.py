@@ -11,6 +11,7 @@ from itertools import product
 
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.availability import workload_of
+from meshproof.kube.labels import OWNED
 from meshproof.kube.objects import KubeObject
 from meshproof.lab.faults.model import Control, Delete, NftFilter, Step
 from meshproof.lab.faults.steps.admission import OBSTRUCTIONS
@@ -66,7 +67,7 @@ class Failure:
 
 def list_failures(control: Control, region: LabRegion) -> list[Failure]:
     """Return the failures of a healthy region, sorted by name. Raises FaultError."""
-    pods = _items(control, region.name, "/api/v1/pods")
+    pods = _items(control, region.name, f"/api/v1/pods?labelSelector=!{OWNED}")
     failures = [*_deletions(control, region), *_obstructions(region)]
     for node in region.nodes:
         own = [pod for pod in pods if pod["spec"].get("nodeName") == node.name]
