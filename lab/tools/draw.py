@@ -20,10 +20,11 @@ from pathlib import Path
 from random import Random
 
 from meshproof.lab.faults import CATALOGUES
-from meshproof.lab.faults.model import Fault, FaultError, PlantedFault
+from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault
 from meshproof.lab.faults.reference import Reference
 from meshproof.lab.faults.survey import Failure, list_failures
 from meshproof.lab.runtime import speed
+from meshproof.lab.tools.cause_review import run_confirm
 from meshproof.lab.tools.properties import Trial, broken_properties, named_failures
 from meshproof.lab.tools.prove import HEAL_TIMEOUT, REPORTS, SCRATCH_PREFIX, TrialLab, await_database, temporary_lab
 from meshproof.model.layer import Layer
@@ -46,6 +47,8 @@ class Result:
         slowdown: the duration of the run, divided by that of a run without a failure.
         named: the failures that the report names.
         broken: the properties that do not hold, or the error of the trial.
+        health: the `LabHealth` before and after the run.
+        confirms: the result of `judge_confirm` for each command that the report printed.
     """
 
     profile: str
@@ -56,6 +59,7 @@ class Result:
     named: list[str] = field(default_factory=list)
     broken: list[str] = field(default_factory=list)
     health: list[dict[str, object]] = field(default_factory=list)
+    confirms: dict[str, str] = field(default_factory=dict)
 
     def __str__(self) -> str:
         outcome = "; ".join(self.broken) or "all properties hold"
@@ -92,6 +96,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
     steps = tuple(step for failure in failures for step in failure.steps)
     planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.control)
     reference = Reference(lab.control)
+    outputs: dict[str, CommandOutput | None] = {}
     try:
         with reference.listening():
             planted.apply()
@@ -100,6 +105,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
             run = lab.run_suites(*WORKERS)
             result.seconds = round(time.monotonic() - start, 1)
             after = reference.measure()
+        outputs = {cause["confirm"]: run_confirm(cause["confirm"]) for cause in run.blocking_causes if cause["confirm"]}
         lab.save_evidence(run, name, run.blocking)
         trial = Trial(failures, before, after, Compliance.model_validate(run.report), len(lab.control.plan.regions))
         result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy_seconds, 2)
@@ -112,6 +118,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
             planted.heal()
             lab.control.wait_healthy(HEAL_TIMEOUT)
             await_database(lab.control)
+            result.confirms = dict(lab.compare_confirms(name, outputs))
         except FaultError as error:
             print(f"the lab has not recovered from {name}: {error}", file=sys.stderr, flush=True)
             lab.reusable = False

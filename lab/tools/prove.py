@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -488,7 +488,7 @@ class TrialLab:
         if fault.names:
             is_named, others = review_incident(fault, run.report)
             trial = replace(trial, detected=is_named, unexpected=others, layer_named=None, placement="")
-            trial = replace(trial, confirms=dict(self._compare_confirms(fault)))
+            trial = replace(trial, confirms=dict(self.compare_confirms(fault.name, self._confirm_results)))
         elif self.access:
             trial = self._evaluate_as_user(trial, fault, run)
         if fault.names or not trial.passed or trial.misdiagnosed:
@@ -510,15 +510,15 @@ class TrialLab:
             unexpected=[],  # most `follows` leave out the database and the policy checks, which this run has
             layer_named=next(iter(other_layers), trial.layer if layers else None),
             wrong_places=[] if trial.placement else wrong_places(fault, self._topology, texts),
-            confirms=dict(self._compare_confirms(fault)),
+            confirms=dict(self.compare_confirms(fault.name, self._confirm_results)),
         )
 
-    def _compare_confirms(self, fault: Fault) -> Iterator[tuple[str, str]]:
+    def compare_confirms(self, name: str, outputs: Mapping[str, CommandOutput | None]) -> Iterator[tuple[str, str]]:
         """Run each command again, without the fault. Keep the difference, which a reader may find to be incidental."""
-        for number, (command, with_fault) in enumerate(self._confirm_results.items(), start=1):
+        for number, (command, with_fault) in enumerate(outputs.items(), start=1):
             without_fault = run_confirm(command)
             if with_fault and without_fault:
-                file = self._evidence / self.profile / f"{fault.name}.confirm-{number}.diff"
+                file = self._evidence / self.profile / f"{name}.confirm-{number}.diff"
                 file.parent.mkdir(parents=True, exist_ok=True)
                 file.write_text("\n".join([command, *stable_difference(without_fault, with_fault), ""]))
             yield command, judge_confirm(with_fault, without_fault)

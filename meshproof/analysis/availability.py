@@ -23,7 +23,7 @@ _NEXT_CHECKS = {
     State.INITIALIZING: "Read what it waits for.",
     State.NOT_READY: "Find out why its readiness probe fails.",
     State.UNINITIALIZED: "Check whether the database exists, and whether this node's `--join` list leads to it.",
-    State.NO_ROUTING_DAEMON: "Read why BIRD does not run.",
+    State.NO_ROUTING_DAEMON: "Check whether BIRD hangs or has exited. In the second case, the pod's log says why.",
 }
 
 
@@ -71,9 +71,12 @@ def _advice(down: Down) -> Advice:
     problem = down.problem
     if problem.state is State.ZERO_REPLICAS:
         return restore_replicas(down.region, down.kind, down.name)
+    command: Kubectl | None
     if problem.state is State.CRASHING and problem.container:
         command = read_log(down.region, down.namespace, down.name, problem.container)
-    elif problem.state in (State.INITIALIZING, State.NO_ROUTING_DAEMON):
+    elif problem.state is State.NO_ROUTING_DAEMON:
+        command = None  # a BIRD that hangs logs nothing, so the requirement's own command asks it
+    elif problem.state is State.INITIALIZING:
         arguments = ("logs", down.name, "--all-containers", "--ignore-errors", "--tail=50")
         command = Kubectl(down.region, arguments, down.namespace)
     else:

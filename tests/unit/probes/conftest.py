@@ -256,6 +256,7 @@ class RecordedCluster:
         self.denied = set()
         self.denied_in = set()  # with the namespace
         self.policy = RequestPolicy()
+        self.unreachable_kubelets = {}
         self.local = ForkingPod()
 
     def get(self, path, **query):
