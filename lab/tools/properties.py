@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from textwrap import shorten
 
 from meshproof.lab.faults.reference import LabHealth
 from meshproof.lab.faults.survey import Failure
@@ -79,6 +80,9 @@ def _causes(trial: Trial) -> Iterator[str]:
         return
     for name in sorted({failure.name for failure in trial.failures} - set(named_failures(trial))):
         yield f"place: no cause names {name}"
+    for text in trial.items:
+        if not any(trial.names(failure, text) for failure in trial.failures):
+            yield f"place: the report blames something else: {shorten(text, 100)}"
     unexplained = [row.id for row in trial.report.unexplained(Outcome.VIOLATED) if row.id in trial.report.gate.blocking]
     if len(trial.causes) > len(trial.failures) or unexplained:
         yield f"one cause: {', '.join([*(cause.requirement for cause in trial.causes), *unexplained])}"

@@ -57,7 +57,8 @@ class UnreachableCluster:
                 "Until it is back, no restart or drain in another region is safe."
             )
         return NextCheck(
-            f"Check the API server of {self.region}, its address in the kubeconfig, and any firewall, proxy or VPN."
+            f"Check the API server of {self.region} and its etcd, its address in the kubeconfig, and any firewall, "
+            "proxy or VPN."
         )
 
     def as_finding(self) -> Finding:

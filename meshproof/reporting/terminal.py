@@ -230,9 +230,11 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
         yield from _causes(compliance)
         yield _withheld(compliance)
         yield from _inconclusive(compliance, _Priority.LOW)
+    elif compliance.obstacles:
+        yield from _inconclusive(compliance, _Priority.HIGH)
     else:
         yield from _inconclusive(compliance, _Priority.HIGH)
-        yield from () if compliance.obstacles else _untested(compliance, _Priority.HIGH)
+        yield from _untested(compliance, _Priority.HIGH)
         yield from _causes(compliance)
     if rerun:
         yield _Field("Rerun", [rerun], 0, _Priority.NORMAL)

@@ -1,5 +1,6 @@
 """When a run goes on without a cluster, and what it then sends to it."""
 
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock
@@ -15,6 +16,7 @@ from meshproof.gathering.leftovers import leftover_objects
 from meshproof.gathering.live import LiveSource
 from meshproof.gathering.monitor import ChangeTracker
 from meshproof.gathering.on_demand import journal_probes
+from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ClusterUnreachable, ProbeError
 from meshproof.model.fleet import ClusterHandle, Fleet
 from meshproof.model.resources import KubeResource
@@ -142,6 +144,16 @@ def test_the_runs_own_outage_is_no_loss(monkeypatch):
 def test_wrong_credentials_are_left_to_the_provider(servers):
     servers[A].return_value.status = 401
     assert at_start() == []
+
+
+@pytest.mark.parametrize("status", [500, 504])
+def test_a_server_without_its_etcd_does_not_respond(servers, status):
+    def answer(_method, path, *_, **__):
+        return Mock(status=200 if path == "/version" else status, data=b"{}", headers={})
+
+    servers[A].side_effect = answer
+    with closing(unreachable.Contact(FLEET.cluster(A))) as contact:
+        assert not contact._try(Cluster(FLEET.cluster(A)))
 
 
 def test_a_contact_tries_again(servers, monkeypatch):
