@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel coverage check docs pictures dist image prove proof-table sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel coverage check docs pictures dist image prove draw proof-table sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -106,6 +106,10 @@ image: ## Build the container image meshproof:latest; needs Docker, and has neve
 prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
 	@.ci/setup.sh --all
 	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.prove $(ARGS)
+
+draw: ## Draw failures from what runs in a lab, and judge each run by properties (reports/draw/)
+	@.ci/setup.sh --all
+	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof.lab.tools.draw $(ARGS)
 
 proof-table: ## Add the trials of `make prove` to the manual's results: ARGS=reports/proof.json
 	@.ci/setup.sh --dev

@@ -14,7 +14,7 @@ from typing import Any
 
 from meshproof.lab.faults.control import LabControl, wait_for
 from meshproof.lab.faults.model import Control, Fault, FaultError, PlantedFault
-from meshproof.lab.faults.steps.node import hang_process, node_is_not_ready
+from meshproof.lab.faults.steps.node import DeviceDown, drop_on_node, hang_process, node_is_not_ready, node_location
 from meshproof.lab.faults.steps.region import PowerOff
 from meshproof.lab.tools.bench_checkout import BenchError, Checkout
 from meshproof.lab.tools.default_access import DefaultAccess, default_access
@@ -25,12 +25,15 @@ from meshproof.model.layer import Layer
 SETTLE_TIMEOUT = timedelta(minutes=5)
 """For a fault to take effect, and for the lab to recover, which may include the boot of a region."""
 
+KUBELET_PORT = 10250
+
 _WITH_TIMES = '{ echo; "$@" 2>&1; } | while IFS= read -r line; do echo "$(date +%s.%N) $line"; done'
 
 
 def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tuple[Checkout, dict[str, float]]]:
-    """Yield `runs` samples of each tree, in turns: healthy, and with a hung kubelet. Each fault is planted once.
+    """Yield `runs` samples of each tree, in turns: healthy, and with each failure of a worker.
 
+    A failure is planted once, except that the worker is unplugged just before each run.
     The last tree is the working tree. Only it also runs with a region powered off.
 
     Raises:
@@ -53,6 +56,15 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
 
             for tree in list(trees) * runs:
                 yield tree, {"down_healthy_s": run(tree, 0)[0]}
+            closed_port = drop_on_node(node, f"tcp dport {KUBELET_PORT}", "input")
+            with _planted(down("closed-port", "a kubelet's port is dropped", steps=(closed_port,)), control):
+                for tree in list(trees) * runs:
+                    yield tree, {"down_port_s": run(tree, 11)[0]}
+            for tree in list(trees) * runs:
+                no_link = DeviceDown(node_location(node), "eth0")
+                with _planted(down("unplugged", "a worker is unplugged", steps=(no_link,)), control):
+                    seconds = run(tree, 1)[0]
+                yield tree, {"down_unplugged_s": seconds}
             with _planted(
                 down("hung-kubelet", "a kubelet hangs", steps=steps, confirm=node_is_not_ready(node)), control
             ):
@@ -71,6 +83,8 @@ def down_ratios(before: dict[str, list[float]], after: dict[str, list[float]]) -
     """Compare the medians of the samples of `measure_down`. `before` is empty without a baseline."""
     pairs = {
         "down_healthy_share": (after["down_healthy_s"], before.get("down_healthy_s")),
+        "down_port_share": (after["down_port_s"], before.get("down_port_s")),
+        "down_unplugged_share": (after["down_unplugged_s"], before.get("down_unplugged_s")),
         "down_kubelet_share": (after["down_kubelet_s"], before.get("down_kubelet_s")),
         "down_kubelet_first_share": (after["down_kubelet_first_s"], before.get("down_kubelet_s")),
         "down_region_growth": (after["down_region_s"], after["down_healthy_s"]),

@@ -179,7 +179,7 @@ requirements:
         Also if a region answers neither the runner nor the other regions, although their control probes succeed.
       inconclusive: >-
         A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
-        database pod.
+        database pod, if admission refuses a node's probe pod, or if the API server cannot reach its kubelet.
     next_check: Compare `regions[].node_count` in the environment file with the cluster's nodes.
     remedy: >-
       Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes.

@@ -37,14 +37,17 @@ def test_nothing_is_compared_without_a_baseline(monkeypatch: pytest.MonkeyPatch)
 
 def test_runs_with_something_down_are_compared_by_their_medians() -> None:
     before = {"down_healthy_s": [100.0], "down_kubelet_s": [300.0, 400.0, 900.0]}
+    before |= {"down_port_s": [200.0], "down_unplugged_s": [150.0]}
     after = {
+        "down_port_s": [60.0],
+        "down_unplugged_s": [75.0],
         "down_healthy_s": [80.0],
         "down_kubelet_s": [100.0],
         "down_kubelet_first_s": [4.0],
         "down_region_s": [96.0],
     }
     ratios = down_ratios(before, after)
-    assert list(ratios.values()) == [0.8, 0.25, 0.01, 1.2]
+    assert list(ratios.values()) == [0.8, 0.3, 0.5, 0.25, 0.01, 1.2]
     assert ratios.keys() | after.keys() <= bench.METRICS.keys()
     assert down_ratios({}, after) == {"down_region_growth": 1.2}
 
