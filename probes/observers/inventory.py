@@ -126,15 +126,21 @@ def _unready_components(node: Node, pods: Sequence[KubeObject]) -> tuple[str, ..
 
 
 def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
-    """Return why a node is left out on purpose: a label, a cordon, or "autoscaling" if it joins or leaves."""
-    key = region.name, node["metadata"]["name"]
+    """Return why a node is left out on purpose: a label, a cordon, or "autoscaling" if it joins or leaves.
+
+    A Ready node is not joining, however young it is, if the probe set has a gap for it or for its whole region.
+    """
+    name = node["metadata"]["name"]
     if label := excluding_label(node, region.exclude_nodes):
         return label
-    if any(pod.node_key == key for pod in probe_set.pods):
+    if any(pod.node_key == (region.name, name) for pod in probe_set.pods):
         return None
     if not region.has_fixed_size:
         deployed = datetime.fromisoformat(probe_set.expires) - probe_set.ttl if probe_set.expires else datetime.now(UTC)
-        if is_leaving(node) or is_new(node, deployed):
+        has_gap = any(gap.region == region.name and gap.node in ("", name) for gap in probe_set.gaps)
+        is_unobserved = is_ready(node) and has_gap
+        is_joining = is_new(node, deployed) and not is_unobserved
+        if is_joining or is_leaving(node):
             return AUTOSCALING
     return CORDONED if probe_set.pods and is_cordoned(node) and is_ready(node) else None
 

@@ -3,6 +3,7 @@
 import json
 from contextlib import suppress
 from dataclasses import replace
+from datetime import timedelta
 from ipaddress import IPv4Network
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -15,7 +16,7 @@ from meshproof.kube.errors import ApiError, NotRunning
 from meshproof.kube.pod_status import problem_of
 from meshproof.kube.view import NODES, PODS
 from meshproof.model import disruption
-from meshproof.model.facts import Component, ExcludedNode, Node, Pod
+from meshproof.model.facts import Component, ExcludedNode, Gap, Node, Pod
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.findings import with_coverage
 from meshproof.model.layer import Layer
@@ -23,7 +24,7 @@ from meshproof.model.plan import DatabasePlan, RouteReflectors
 from meshproof.model.verdict import Outcome
 from meshproof.probes.observers import native
 from meshproof.probes.observers.calico.components import read_tigera_status
-from meshproof.probes.observers.inventory import observe_inventory
+from meshproof.probes.observers.inventory import exclusion_reason, observe_inventory
 from meshproof.probes.observers.reachability.database import _unprobed_members
 from meshproof.probes.runtime import deploy
 from meshproof.probes.runtime.probe_pods import ProbeSet, UnprobedNode
@@ -151,6 +152,22 @@ def test_database_pod_of_a_deleted_node_stays_and_fails_the_gate(connect):
     (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
     assert finding.observed == "is not Ready (the Node was deleted); it runs pod cockroachdb-0 of the database"
     assert (mesh.cluster("r1").items(PODS), [each.name for each in inventory.pods]) == ([MEMBER], ["cockroachdb-0"])
+
+
+@pytest.mark.parametrize(
+    ("ready", "gap", "reason"),
+    [
+        (True, Gap("r1", "probe pod", "refused", node="r1-3"), None),
+        (True, Gap("r1", "probe pods", "refused"), None),
+        (True, Gap("r1", "probe pod", "refused", node="r1-0"), "autoscaling"),
+        (True, Gap("r2", "probe pods", "refused"), "autoscaling"),
+        (False, Gap("r1", "probe pods", "refused"), "autoscaling"),
+    ],
+)
+def test_young_node_whose_probe_pod_failed_is_not_joining(ready, gap, reason):
+    region = replace(PLAN.regions[0], max_node_count=5)
+    node, _ = managed.node_and_pod(region, 3, ready=ready, age=timedelta())
+    assert exclusion_reason(region, node, ProbeSet("run", "meshproof", "", (), (gap,))) == reason
 
 
 def test_connections_of_a_database_pod_on_an_unprobed_node_are_unknown():
