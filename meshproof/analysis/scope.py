@@ -80,11 +80,12 @@ def is_declared_service(plan: Plan, namespace: str, name: str) -> bool:
     return of_mesh or (namespace, name) == API_SERVICE or is_flow_target(plan, namespace, name)
 
 
-def restrict_inventory(inventory: Inventory, plan: Plan) -> Inventory:
+def restrict_inventory(inventory: Inventory, plan: Plan, unobserved: Iterable[Pod] = ()) -> Inventory:
     """Omit other teams' Services, and reduce their pods to addresses.
 
     Whoever owns it, an object stays if its address is outside the planned CIDRs, which is a fault of the cluster's
     IPAM, or if it can interfere with a node: the agent of a CNI plugin, or a pod with a host port of etcd.
+    The `unobserved` pods, of nodes that are excluded or down, are also reduced to their addresses.
     """
     namespaces = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}
     namespaces |= {
@@ -99,6 +100,7 @@ def restrict_inventory(inventory: Inventory, plan: Plan) -> Inventory:
             kept.append(pod)
         else:
             others.append(pod)
+    others += (pod for pod in unobserved if covers(plan.region(pod.region).pod_cidrs, pod.ip))
     services = tuple(
         each
         for each in inventory.services

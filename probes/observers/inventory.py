@@ -54,19 +54,27 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
         objects[region, collection] = response
     nodes: list[Node | ExcludedNode] = []
     pods: list[Pod] = []
+    unobserved: list[Pod] = []
     plan = clusters.fleet.plan
     for region in clusters.regions:
         listed = objects[region, "nodes"], objects[region, "pods"]
         is_complete = not any(gap.region == region for gap in gaps)
         unavailable = unavailable_nodes(plan, region, *listed, probe_set.problems(region)) if is_complete else {}
-        nodes += _select_nodes(plan, region, *listed, unavailable=unavailable, probe_set=probe_set)
-        pods += (read_pod(region, pod) for pod in observed_pods(plan, region, *listed, probe_set.silent_nodes(region)))
-    excluded = tuple(each for each in nodes if isinstance(each, ExcludedNode))
-    unplanned = {(each.node.region, each.node.name) for each in excluded if not (each.planned or each.problem)}
+        selected = list(_select_nodes(plan, region, *listed, unavailable=unavailable, probe_set=probe_set))
+        nodes += selected
+        excluded = (node for node in selected if isinstance(node, ExcludedNode))
+        unplanned = {node.node.name for node in excluded if not (node.planned or node.problem)}
+        observed = set(map(_pod_key, observed_pods(plan, region, *listed, probe_set.silent_nodes(region))))
+        for item in objects[region, "pods"]:
+            pod = read_pod(region, item)
+            if pod.phase in TERMINAL_PHASES:
+                continue
+            is_observed = _pod_key(item) in observed and pod.node not in unplanned
+            (pods if is_observed else unobserved).append(pod)
     inventory = Inventory(
         nodes=tuple(node for node in nodes if isinstance(node, Node)),
-        excluded_nodes=excluded,
-        pods=tuple(pod for pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in unplanned),
+        excluded_nodes=tuple(node for node in nodes if isinstance(node, ExcludedNode)),
+        pods=tuple(pods),
         services=tuple(
             read_service(region, item, resolve=item["metadata"]["name"] == CLUSTERMESH_SERVICE)
             for region in clusters.regions
@@ -76,7 +84,11 @@ def observe_inventory(clusters: Clusters, probe_set: ProbeSet) -> Inventory:
         unreachable=clusters.unreachable,
         obstacles=probe_set.obstacles(),
     )
-    return restrict_inventory(inventory, clusters.fleet.plan)
+    return restrict_inventory(inventory, plan, unobserved)
+
+
+def _pod_key(pod: KubeObject) -> tuple[str, str]:
+    return pod["metadata"]["namespace"], pod["metadata"]["name"]
 
 
 def _select_nodes(

@@ -284,7 +284,7 @@ def _renewal_remarks(plan: Plan, certificates: Iterable[DatastoreCertificate]) -
 def test_etcd_tolerates_member_loss(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that all k3s servers are etcd voters and that quorum survives the loss of one (MESH-CP-019)."""
     expected = "all k3s servers are voting etcd members, and quorum survives the loss of one"
-    nodes = inventory.counted_nodes
+    nodes = inventory.present_nodes
     listed = {node.region for node in nodes}
     found = Findings(gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, listed, "its nodes"))
     for region in plan.regions:

@@ -218,7 +218,7 @@ def _wrong_outer_headers(
     plan: Plan, inventory: Inventory, tunnels: Sequence[TunnelInterface], probes: Iterable[_ProbePacket]
 ) -> Iterator[Finding]:
     encapsulation = plan.encapsulation
-    nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+    nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
     devices = grouped(((device.region, device.node), device) for device in tunnels)
     other_port = unplanned_tunnel_port(plan, (each for each in tunnels if each.kind == encapsulation.value))
     deviations: defaultdict[tuple[str, bool, Setting | None], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)

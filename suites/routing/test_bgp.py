@@ -99,7 +99,7 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
     peerings = Peerings(plan, inventory, configuration)
     for region in plan.regions:
-        nodes = [node for node in inventory.counted_nodes if node.region == region.name]
+        nodes = [node for node in inventory.present_nodes if node.region == region.name]
         reflectors = [node for node in nodes if is_reflector(region, node)]
         if nodes and not reflectors:
             found.violations.append(_no_reflector(region, len(nodes), peerings))
@@ -265,7 +265,7 @@ def test_ebgp_sessions_are_established(
 ) -> Verdict:
     """Verify that every route reflector, or one node of a full mesh, peers with each remote cluster (NET-ROUTE-006)."""
     index = _SessionIndex(Peerings(plan, inventory, configuration), routing)
-    peerings = list(_cluster_peerings(plan, inventory, index))
+    peerings = list(_cluster_peerings(plan, index))
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for sessions in peerings:
@@ -326,7 +326,7 @@ def _connection_findings(
 ) -> Iterator[Finding]:
     """Report the faulty sessions, then the pairs of clusters whose sessions are up but carry no routes."""
     by_pair = grouped(((each.node.region, each.peer.region), each) for each in dict.fromkeys(faults))
-    down = _pairs_without_session(plan, inventory, index, by_pair)
+    down = _pairs_without_session(index, by_pair)
     filtered = {pair: via for pair, via in transit_only(plan, inventory, index.routing) if pair not in down}
     disconnected = down | filtered.keys()
     refutes = {pair: refuted_questions(plan, pair, disconnected) for pair in (*by_pair, *filtered)}
@@ -344,23 +344,21 @@ def _connection_findings(
         )
 
 
-def _pairs_without_session(
-    plan: Plan, inventory: Inventory, index: _SessionIndex, pairs: Iterable[RegionPair]
-) -> set[RegionPair]:
+def _pairs_without_session(index: _SessionIndex, pairs: Iterable[RegionPair]) -> set[RegionPair]:
     """Return those of the pairs of clusters between which every session is down, in both orders."""
-    down = {pair for pair in pairs if _has_no_session(plan, inventory, index, pair)}
+    down = {pair for pair in pairs if _has_no_session(index, pair)}
     return down | {(remote, local) for local, remote in down}
 
 
-def _has_no_session(plan: Plan, inventory: Inventory, index: _SessionIndex, pair: RegionPair) -> bool:
-    nodes, peers = (list_border_nodes(plan, inventory, region) for region in pair)
+def _has_no_session(index: _SessionIndex, pair: RegionPair) -> bool:
+    nodes, peers = map(index.border_nodes, pair)
     return all(index.is_down(node, peer) or index.is_down(peer, node) for node, peer in product(nodes, peers))
 
 
-def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
+def _cluster_peerings(plan: Plan, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
     """Yield groups of cross-cluster sessions. One session of each group must be Established."""
     for region, remote in plan.ordered_pairs():
-        nodes, peers = (list_border_nodes(plan, inventory, each.name) for each in (region, remote))
+        nodes, peers = index.border_nodes(region.name), index.border_nodes(remote.name)
         groups = [[ExpectedSession(node, peer, remote.as_number) for peer in peers] for node in nodes]
         if plan.bgp is BgpTopology.FULL_MESH:
             groups = [_configured_sessions(index, list(chain(*groups)))]
@@ -380,8 +378,6 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
     owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
     topology = Peerings(plan, inventory, configuration)
     border = {node for region in plan.regions for node in _possible_peers(topology, region)}
-    unverified = (excluded.node for excluded in inventory.excluded_nodes if not excluded.is_down)
-    border |= {node for node in unverified if is_reflector(plan.region(node.region), node)}
     role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
     peerings = _cross_cluster_peerings(plan, configuration, owners)
     peered, wrong_peer_ips = _check_peer_ips(inventory, peerings, owners, border, role)
@@ -404,8 +400,14 @@ def test_peer_ips_are_current(plan: Plan, inventory: Inventory, configuration: M
 
 
 def _possible_peers(topology: Peerings, region: RegionPlan) -> Sequence[Node]:
-    """A BGPPeer is not wrong because its node has yet to become a route reflector; NET-ROUTE-003 reports that."""
-    return list_border_nodes(topology.plan, topology.inventory, region.name) or topology.speakers(region)
+    """Return the nodes that a BGPPeer may name, whether or not they are verified or up.
+
+    A BGPPeer is not wrong because its node has yet to become a route reflector; NET-ROUTE-003 reports that.
+    """
+    nodes = [node for node in topology.inventory.registered_nodes if node.region == region.name]
+    if topology.plan.bgp is BgpTopology.FULL_MESH:
+        return nodes
+    return [node for node in nodes if is_reflector(region, node)] or topology.speakers(region)
 
 
 def _cross_cluster_peerings(
@@ -496,6 +498,16 @@ class _SessionIndex:
         self._with_routes = reporting_nodes(routing.routes)
         self._gaps = routing.gaps_in("sessions")
         self.routing = routing
+
+    def border_nodes(self, region: str) -> Sequence[Node]:
+        """Return a region's border nodes, and in a full mesh also the excluded nodes that a BGPPeer names."""
+        inventory = self._topology.inventory
+        border = list_border_nodes(self._plan, inventory, region)
+        if self._plan.bgp is not BgpTopology.FULL_MESH:
+            return border
+        named = {peering.peer_ip for peering in self._peerings if peering.peer_ip}
+        peers = (node for node in inventory.registered_nodes if node.region == region and node.internal_ip in named)
+        return tuple(dict.fromkeys((*border, *peers)))
 
     def gap(self, node: Node) -> Finding:
         """Return the finding for a node whose sessions are needed, but were not read."""

@@ -387,7 +387,7 @@ _SourceSets = dict[NodeKey, dict[str, list[IPv4Network]]]
 
 def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding, names: set[str]) -> _SourceSets:
     # The BPF route map lists every address of a node.
-    public = {IPv4Network(node.external_ip) for node in inventory.nodes if node.external_ip}
+    public = {IPv4Network(node.external_ip) for node in inventory.registered_nodes if node.external_ip}
     remote: dict[str, list[IPv4Network]] = {}
     for region in plan.regions:
         remote[region.name] = [cidr for other in plan.others(region.name) for cidr in other.node_cidrs]

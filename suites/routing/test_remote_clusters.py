@@ -1,6 +1,5 @@
 """Verify clustermesh-apiserver, and the Cilium agents' connections to their own and remote clusters (NET-ROUTE)."""
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -145,17 +144,17 @@ def _is_replicated(deployment: Component) -> bool:
 
 
 def _check_replica_spread(deployments: Sequence[Component], inventory: Inventory) -> Findings:
-    hosts: defaultdict[str, set[str]] = defaultdict(set)
-    for pod in inventory.pods:
-        if ("k8s-app", CLUSTERMESH_APISERVER) in pod.labels and pod.node and pod.ready and not pod.terminating:
-            hosts[pod.region].add(pod.node)
+    replicas = grouped((pod.region, pod) for pod in inventory.pods if ("k8s-app", CLUSTERMESH_APISERVER) in pod.labels)
     found = Findings()
     for item in filter(_is_replicated, deployments):
-        nodes = hosts[item.region]
-        if not nodes:
-            expected = f"the nodes of {CLUSTERMESH_APISERVER}"
-            found.gaps.append(Finding(ClusterRef(item.region), expected, "no ready pod was listed"))
-        elif len(nodes) == 1:
+        pods = replicas.get(item.region, [])
+        nodes = {pod.node for pod in pods if pod.node and pod.ready and not pod.terminating}
+        if len(nodes) >= RECOMMENDED_REPLICAS:
+            continue
+        if not nodes or len(pods) < (item.ready or 0):  # the inventory omits the pods of some excluded nodes
+            observed = f"only {len(pods)} of {item.ready} pods were listed" if nodes else "no ready pod was listed"
+            found.gaps.append(Finding(ClusterRef(item.region), f"the nodes of {CLUSTERMESH_APISERVER}", observed))
+        else:
             found.violations.append(
                 Finding(
                     ClusterRef(item.region),
@@ -375,7 +374,7 @@ def _wrong_addresses(
     inventory: Inventory, federation: Federation, setting: RemoteClusterConfig, remote: str
 ) -> Iterator[tuple[str, str]]:
     """Yield the observation and the likely cause for each address that does not lead to the remote region."""
-    owners = {node.internal_ip: node for node in inventory.nodes if node.internal_ip is not None}
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
     opened = {(probe.address, probe.port) for probe in federation.connects if probe.outcome is ProbeOutcome.OPEN}
     for address in setting.addresses:
         resolution = f"{setting.host} resolves to {address}"

@@ -684,9 +684,12 @@ class _Fib:
     def _borrowed_addresses(self) -> defaultdict[str, list[RemoteBlock]]:
         """Return, by local region, the remote addresses that are hosted outside their block's node."""
         leaving = _terminating_addresses(self.inventory)
+        absent = {excluded.node for excluded in self.inventory.absent_nodes}
         borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
         for region, (_, blocks) in self._remote.items():
             for address, hosts in self.address_hosts.items():
+                if absent and absent.issuperset(self.hosts[host] for host in hosts):
+                    continue
                 lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
                 if lenders and address.network_address not in leaving:  # it may already be released
                     owners = tuple(sorted(self.hosts[host].name for host in hosts))

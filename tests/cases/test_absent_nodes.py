@@ -141,6 +141,13 @@ def test_needed_node_fails_the_gate(connect, node, pods, ready, reason, maximum)
     assert mesh.cluster("r1").items(PODS) == [each for each in pods if each is not AGENT or not ready]
 
 
+@pytest.mark.parametrize("node", [old(), LEAVING], ids=["down", "leaving"])
+def test_addresses_of_the_pods_on_an_absent_node_are_kept(connect, node):
+    address = PLAN.regions[0].pod_cidrs[0][9]
+    inventory = inventory_of(connect([node], [AGENT | {"status": {"podIP": str(address)}}]))
+    assert (inventory.pods, [pods.addresses for pods in inventory.other_pods]) == ((), [(address,)])
+
+
 def test_pods_stay_if_the_nodes_are_unknown(connect):
     mesh = connect(ApiError("r1", "GET", 500, "down"), [AGENT])
     assert (mesh.cluster("r1").items(PODS), inventory_of(mesh).absent_nodes) == ([AGENT], ())

@@ -60,7 +60,7 @@ def is_reflector(region: RegionPlan, node: Node) -> bool:
 def list_reflectors(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
     """Return the route reflectors of a cluster."""
     planned = plan.region(region)
-    return tuple(node for node in inventory.counted_nodes if node.region == region and is_reflector(planned, node))
+    return tuple(node for node in inventory.present_nodes if node.region == region and is_reflector(planned, node))
 
 
 def list_border_nodes(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
@@ -132,12 +132,12 @@ def natively_routed_cidrs(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, 
 def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv4Address]]:
     """Map each pod or tunnel address in its cluster's pod CIDR, as a /32, to the InternalIPs of its nodes."""
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
-    nodes = {(node.region, node.name): node.internal_ip for node in planned_nodes(plan, inventory)}
+    nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes if node.region in cidrs}
     used = [(pod.region, pod.node or "", pod.ip) for pod in inventory.pods]
     used += [(each.region, each.node, address) for each in inventory.other_pods for address in each.addresses]
     used += [
         (node.region, node.name, parse_ipv4(value))
-        for node in inventory.nodes
+        for node in inventory.registered_nodes
         for key, value in node.annotations
         if key in TUNNEL_ADDRESS_ANNOTATIONS
     ]

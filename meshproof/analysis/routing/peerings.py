@@ -101,7 +101,7 @@ class Peerings:
 
     def has_other_reflectors(self, region: RegionPlan) -> bool:
         """Return whether only nodes that are not the `speakers` have a cluster id. The plan may then be wrong."""
-        nodes = (node for node in self.inventory.nodes if node.region == region.name)
+        nodes = (node for node in self.inventory.present_nodes if node.region == region.name)
         actual = set(filter(self._has_cluster_id, nodes))
         return bool(actual) and actual.isdisjoint(self.speakers(region))
 

@@ -126,7 +126,7 @@ class Service:
 
 @dataclass(frozen=True)
 class PodAddresses:
-    """The addresses of other teams' pods on one node. They explain /32 routes."""
+    """The addresses of one node's pods that the inventory omits, such as other teams'. They explain /32 routes."""
 
     region: str
     node: str
@@ -165,6 +165,12 @@ class Inventory(FactFamily):
         """The verified nodes, and the other planned ones that are up or needed."""
         planned = (each for each in self.excluded_nodes if each.planned)
         return (*self.nodes, *(each.node for each in planned if each.node.needed_because or not each.is_down))
+
+    @property
+    def present_nodes(self) -> tuple[Node, ...]:
+        """The counted nodes, and the unplanned ones that are up. An excluded node keeps its role, as a reflector."""
+        unplanned = (excluded for excluded in self.excluded_nodes if not excluded.planned)
+        return (*self.counted_nodes, *(excluded.node for excluded in unplanned if not excluded.is_down))
 
     @property
     def running_nodes(self) -> tuple[Node, ...]:
