@@ -1,17 +1,21 @@
 """Create a global (Cilium) or federated (Calico) Service and observe changes to its backends."""
 
 from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import ProbeError
 from meshproof.model.formatting import pluralize
+from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.cni import GLOBAL_SERVICE_KINDS
 from meshproof.probes.observers.control_plane.global_service import (
+    TIMEOUT_S,
     GlobalTestService,
     connection_errors,
     create_global_service,
     delete_global_service,
 )
 from meshproof.probes.runtime import ops
-from meshproof.probes.runtime.agent_client import run_operation
+from meshproof.probes.runtime.agent_client import column, run_operation
 from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.deploy import TCP_PORT
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.scenarios.pod_churn import Condition, PodChurn
 
@@ -36,6 +40,11 @@ class GlobalServiceScenario:
             self._churn.record_gap(gap.region, gap.subject, gap.as_error())
         return not self._service.gaps
 
+    @property
+    def may_lack_listeners(self) -> bool:
+        """Whether the Service may select a probe pod whose listeners did not start, so that waiting is futile."""
+        return any(gap.node for gap in self._probe_set.gaps)
+
     def has_backend(self, pod: ProbePod) -> Condition:
         """Return a condition: the observer's node lists `pod` as a backend."""
 
@@ -46,16 +55,34 @@ class GlobalServiceScenario:
         return condition
 
     def loses_connections(self, pod: ProbePod) -> Condition:
-        """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend."""
+        """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend.
+
+        A failure counts only if every other backend answers directly; otherwise the condition raises ProbeError.
+        """
         backends = (*self._churn.probe_pods(on_host=False, outside=pod.region), pod)
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             operation = ops.probe(batches=[self._service.connections(observer, backends)])
             (batch,) = run_operation(cluster, observer, operation)["batches"]
             lost = connection_errors(batch)
+            if lost:
+                self._require_other_backends(cluster, observer, pod)
             return bool(lost), f"{len(lost)} of {batch['count']}: {lost[0]}" if lost else ""
 
         return condition
+
+    def _require_other_backends(self, cluster: Cluster, observer: ProbePod, pod: ProbePod) -> None:
+        """The Service also selects a probe pod that is Ready although the run could not start its listeners."""
+        addresses = sorted(address for address in self._service.backends(cluster, observer) if address != pod.address)
+        if not addresses:
+            return
+        control = BatchSpec(
+            kind="tcp", targets=[(str(address), TCP_PORT, "") for address in addresses], timeout=TIMEOUT_S
+        )
+        (batch,) = run_operation(cluster, observer, ops.probe(batches=[control]))["batches"]
+        for address, answer in zip(addresses, column(batch, "answer"), strict=True):
+            if not answer:
+                raise ProbeError(f"control failed: the backend {address} does not answer a direct connection either")
 
     def close(self) -> None:
         """Delete the Service from every cluster."""

@@ -353,7 +353,7 @@ requirements:
         use too long.
       inconclusive: >-
         Services or backends could not be read, the test Service could not be created, or no remote cluster is connected
-        and reachable.
+        and reachable. Also if connections fail after the deletion while another backend does not answer directly.
     next_check: Check that the Service has the same name, namespace and annotations in every cluster.
     remedy: Create and share the Service under the same name and namespace in every cluster.
     cni_remedy:

@@ -442,8 +442,12 @@ def delete_backend(
     if not churn.check_baseline(pod.region, observers, has_backend, what=subject, within=budget):
         return
     regions = (pod.region, *(observer.region for observer in observers))
-    wait = timedelta(0) if churn.has_dead_path(observers, *regions) else budget
-    failed_before = poll(lambda: churn.holds_anywhere(observers, fails), until=lambda fail: not fail, within=wait)
+    cannot_recover = service.may_lack_listeners or churn.has_dead_path(observers, *regions)
+    failed_before = poll(
+        lambda: churn.holds_anywhere(observers, fails, if_unknown=True),
+        until=lambda fail: not fail,
+        within=timedelta(0) if cannot_recover else budget,
+    )
     churn.stop(pod)
     deleted_at = time.monotonic()
     cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"
@@ -452,7 +456,7 @@ def delete_backend(
     ):
         return
     if failed_before:
-        churn.remark("connections to the Service already failed before the deletion, so they were not verified")
+        churn.remark("connections to the Service did not all succeed before the deletion, so they were not verified")
         return
     subject = Subject("failing connections to the global test Service", RegionRef(pod.region))
     cause = "the datapath still uses the deleted backend"

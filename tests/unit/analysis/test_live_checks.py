@@ -100,6 +100,7 @@ STEPS = {
         ({}, "start c3, delete, absent, absent"),
         ({"converges": False}, "start c3, delete, absent"),
         ({"create": False}, "start c3"),
+        ({"holds_anywhere": True}, "start c3, delete, absent, remark"),
     ],
     "pod_ip_is_released_and_reused": [
         ({}, "start a3, present bc, delete, absent bc, start a3, present bc"),

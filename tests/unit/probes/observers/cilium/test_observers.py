@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
-from meshproof.kube.errors import ExecFailed, PodGone
+from meshproof.kube.errors import ExecFailed, PodGone, ProbeError
 from meshproof.model.facts import (
     AccessKind,
     CredentialKind,
@@ -655,6 +655,11 @@ def test_scenario_detects_backend_and_failures(cilium_mesh, probe_cluster):
     fails, remark = service.loses_connections(pod)(cluster, pod)
     assert fails
     assert remark.startswith("1 of 1: ")
+
+    known[0]["spec"]["backend-addresses"].append({"ip": "127.2.1.2"})  # a probe pod without a listener
+    cluster.exec_outputs["cilium-e1"] = framed(services=command_output(json.dumps(known)))
+    with pytest.raises(ProbeError, match=r"the backend 127\.2\.1\.2 does not answer"):
+        service.loses_connections(pod)(cluster, pod)
 
 
 def test_without_ipam_settings_the_blocks_are_the_pools():
