@@ -13,6 +13,7 @@ from meshproof.kube.objects import is_ready
 from meshproof.kube.owners import jobs_path, owner_job
 from meshproof.kube.pods import dry_run_pod, explained_refusal
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.formatting import pluralize
 from meshproof.model.quantity import parse_quantity
 from meshproof.probes.observers.policy.pods import matrix_manifests
 from meshproof.probes.runtime import deploy
@@ -131,9 +132,23 @@ def _check_quotas(cluster: Cluster, namespace: str, pod: KubeObject, counts: Map
                 yield Diagnostic(
                     "error",
                     f"a run needs up to {name}={float(usage[name]):.12g} in namespace {namespace}, which exceeds "
-                    f"ResourceQuota {quota['metadata']['name']} ({used} of {hard} used); raise it, or reduce "
-                    "probes.resources or probes.per_node",
+                    f"ResourceQuota {quota['metadata']['name']} ({used} of {hard} used); "
+                    + _quota_advice(cluster, namespace, quota),
                 )
+
+
+def _quota_advice(cluster: Cluster, namespace: str, quota: KubeObject) -> str:
+    """The API server charges a quota, but only the controller manager releases it."""
+    used = quota.get("status", {}).get("used", {})
+    charged = parse_quantity(used.get("pods") or used.get("count/pods") or "0")
+    with suppress_status(HTTPStatus.FORBIDDEN):
+        existing = len(cluster.items(f"{NAMESPACES}/{namespace}/pods"))
+        if charged > existing:
+            return (
+                f"it counts {pluralize(int(charged), 'pod')}, but the namespace has {existing}: "
+                "check that kube-controller-manager, which releases a quota, is running"
+            )
+    return "raise it, or reduce probes.resources or probes.per_node"
 
 
 def _quota_usage(pod: KubeObject, counts: Mapping[str, int]) -> dict[str, Fraction]:

@@ -111,6 +111,15 @@ def test_quota_must_fit_a_whole_run(fleet_with, hard, scope, level):
     assert list(check_admission(fleet_with(), cluster_with(quotas=[quota])))[-1].level == level
 
 
+@pytest.mark.parametrize(("pods", "advice"), [(0, "has 0: check that kube-controller-manager"), (17, "raise it")])
+def test_a_quota_that_is_not_released_need_not_be_raised(fleet_with, pods, advice):
+    quota = {"metadata": {"name": "q"}, "spec": {"hard": {"pods": "18"}}, "status": {"used": {"pods": "17"}}}
+    cluster = cluster_with()
+    lists = {"nodes": [NODE], "resourcequotas": [quota], "pods": [{}] * pods}
+    cluster.items = lambda path: lists[path.rpartition("/")[2]]
+    assert advice in list(check_admission(fleet_with(), cluster))[-1].text
+
+
 @pytest.mark.parametrize(
     ("chosen", "admitted", "refused"),
     [(None, "50m", True), (None, "2", False), ("0.5", "500m", False), (2, "0.1", True)],
