@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import copy
 
 from meshproof.analysis.routing.expected import is_reflector
-from meshproof.analysis.scope import component_of
+from meshproof.analysis.scope import component_of, mesh_namespaces
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import controller_of, may_be_member
 from meshproof.kube.errors import ApiError, NotRunning
@@ -23,6 +23,8 @@ from meshproof.model.fleet import ClusterHandle
 from meshproof.model.plan import Plan
 
 CONTROL_PLANE_LABELS = frozenset(f"node-role.kubernetes.io/{role}" for role in ("control-plane", "master", "etcd"))
+DNS_SERVERS = ("kube-dns", "coredns")
+"""The values of `component_of` for the pods behind a cluster's DNS Service."""
 
 
 def unavailable_nodes(
@@ -42,6 +44,8 @@ def unavailable_nodes(
         reasons[_node_of(pod)] = reasons[_node_of(pod)] or f"runs the last replica of {_shared_component(pod)}"
     for pod in reversed(_members(plan, region, pods, available)):
         reasons[_node_of(pod)] = f"runs pod {pod['metadata']['name']} of the database"
+    for pod in _stale_dns_endpoints(plan, region, nodes, pods):
+        reasons[_node_of(pod)] = ", and ".join(filter(None, (reasons[_node_of(pod)], _describe_dns_endpoint(pod))))
     return reasons
 
 
@@ -159,6 +163,28 @@ def _last_replicas(pods: Sequence[KubeObject], available: set[str]) -> list[Kube
     running = (pod for pod in pods if _node_of(pod) in available and pod.get("status", {}).get("phase") == "Running")
     elsewhere = set(map(_shared_component, running))
     return [pod for pod in stranded if _shared_component(pod) not in elsewhere]
+
+
+def _stale_dns_endpoints(
+    plan: Plan, region: str, nodes: Sequence[KubeObject], pods: Iterable[KubeObject]
+) -> Iterator[KubeObject]:
+    """Yield the DNS pods that are still Ready on unreachable nodes, so that their Service still sends them queries.
+
+    See `down_nodes` for how that happens. A kubelet that still reports keeps the status of its pods true.
+    """
+    unreachable = {node["metadata"]["name"] for node in nodes if is_unreachable(node)}
+    for pod in pods:
+        if _node_of(pod) not in unreachable or component_of(_labels(pod)) not in DNS_SERVERS:
+            continue
+        is_endpoint = is_ready(pod) and not pod["metadata"].get("deletionTimestamp")
+        if is_endpoint and pod["metadata"]["namespace"] in mesh_namespaces(plan, region):
+            yield pod
+
+
+def _describe_dns_endpoint(pod: KubeObject) -> str:
+    name = f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"
+    address = pod["status"].get("podIP") or "no address"
+    return f"runs pod {name} ({address}), which stays Ready and gets DNS queries until it is deleted"
 
 
 def _name(pod: KubeObject) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from meshproof.kube.errors import ApiError, NotRunning
 from meshproof.kube.pod_status import problem_of
 from meshproof.kube.view import NODES, PODS
 from meshproof.model import disruption
+from meshproof.model.advice import NextCheck
 from meshproof.model.facts import Component, ExcludedNode, Gap, Node, Pod
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.facts.findings import with_coverage
@@ -146,6 +147,29 @@ def test_addresses_of_the_pods_on_an_absent_node_are_kept(connect, node):
     address = PLAN.regions[0].pod_cidrs[0][9]
     inventory = inventory_of(connect([node], [AGENT | {"status": {"podIP": str(address)}}]))
     assert (inventory.pods, [pods.addresses for pods in inventory.other_pods]) == ((), [(address,)])
+
+
+@pytest.mark.parametrize(
+    ("reason", "name", "ready", "metadata", "is_needed"),
+    [
+        ("NodeStatusUnknown", "kube-dns", "True", {}, True),
+        ("NodeStatusUnknown", "kube-dns", "False", {}, False),
+        ("NodeStatusUnknown", "kube-dns", "True", {"deletionTimestamp": "noon"}, False),
+        ("NodeStatusUnknown", "kube-dns-autoscaler", "True", {}, False),
+        ("KubeletNotReady", "kube-dns", "True", {}, False),
+    ],
+)
+def test_dns_pod_that_stays_ready_makes_its_dead_node_needed(connect, reason, name, ready, metadata, is_needed):
+    node = old() | {"status": {"conditions": [{"type": "Ready", "status": "Unknown", "reason": reason}]}}
+    server = pod(name, "ReplicaSet")
+    server["metadata"] |= {"name": "stale", **metadata}
+    server["status"] |= {"podIP": "10.64.1.3", "conditions": [{"type": "Ready", "status": ready}]}
+
+    inventory = inventory_of(connect([node], [server, pod(name, "ReplicaSet", "r1-0")]))
+
+    (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
+    says_so = "it runs pod kube-system/stale (10.64.1.3), which stays Ready and gets DNS queries" in finding.observed
+    assert (says_so, not finding.advisory, type(finding.advice)) == (is_needed, is_needed, NextCheck)
 
 
 def test_pods_stay_if_the_nodes_are_unknown(connect):
