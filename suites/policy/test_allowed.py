@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Hashable, Iterable, Iterator
 from dataclasses import replace
+from itertools import product
 
 from meshproof import Finding, PathRef, Plan, RegionRef, Verdict, not_applicable, not_tested, requirement
 from meshproof.analysis.formation.connections import declared_open_ports
@@ -15,6 +16,7 @@ from meshproof.analysis.policy.conformance.flows import (
 )
 from meshproof.analysis.policy.conformance.observed import (
     DNS_PROTOCOLS,
+    FlowResult,
     ObservedFlow,
     format_protocol_port,
     intent_of,
@@ -28,6 +30,7 @@ from meshproof.model.facts import (
     Policies,
 )
 from meshproof.model.fleet import Capability, Fleet
+from meshproof.model.layer import Layer
 from meshproof.model.plan import CLIENT, DATABASE
 from meshproof.model.subjects import locate
 from meshproof.suites import skips
@@ -60,7 +63,8 @@ def test_database_pods_reach_peers_and_dependencies(
         what="connections from database pods to peers and dependencies",
         denied=denied,
     )
-    if violations := [_with_refuted_answers(plan, each) for each in verdict.violations]:
+    connected = _connected_regions(plan, enforcement)
+    if violations := [_with_refuted_answers(plan, finding, connected) for finding in verdict.violations]:
         verdict = replace(verdict, findings=(*violations, *verdict.gaps))
     return replace(verdict, warnings=(*verdict.warnings, *_ambient_mode_remarks(plan, policies)))
 
@@ -85,12 +89,32 @@ def _regions_without_peer(enforcement: Enforcement) -> set[str]:
     return {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
 
 
-def _with_refuted_answers(plan: Plan, finding: Finding) -> Finding:
-    """Survival is refuted only if the RPC port fails between regions."""
+def _connected_regions(plan: Plan, enforcement: Enforcement) -> set[tuple[str, str]]:
+    """Return the (source, target) regions between which a real database pod accepted a peer on the RPC port.
+
+    A test pod's success does not count where a real pod has failed.
+    """
+    accepted, failed = set(), set()
+    for flow in _intended_flows_between(plan, enforcement, sources=[DATABASE], targets=[DATABASE]):
+        if flow.target.kind is not PeerKind.MEMBER or flow.trial.port != database_of(plan).rpc_port:
+            continue
+        pair = flow.source.region, flow.target.region
+        if flow.result is FlowResult.PASSED:
+            accepted.add(pair)
+        elif flow.source.kind is PeerKind.MEMBER:
+            failed.add(pair)
+    return accepted - failed
+
+
+def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tuple[str, str]]) -> Finding:
+    """Survival is refuted only if a policy denies the RPC port between regions, or it fails where none connects."""
     location = locate(finding.subject)
-    regions = {place.region for place in (*location.places, *location.targets)}
-    has_rpc = any(each.port == database_of(plan).rpc_port for each in location.traffic)
-    return finding if has_rpc and len(regions) > 1 else replace(finding, refutes=("pods",))
+    has_rpc = any(traffic.port == database_of(plan).rpc_port for traffic in location.traffic)
+    pairs = [(source.region, target.region) for source, target in product(location.places, location.targets)]
+    remote = [(source, target) for source, target in pairs if source != target]
+    is_denied = finding.layer is Layer.POLICY
+    is_cut = any(is_denied or pair not in connected for pair in remote)
+    return finding if has_rpc and is_cut else replace(finding, refutes=("pods",))
 
 
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:

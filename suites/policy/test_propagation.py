@@ -202,6 +202,7 @@ def _blocked_finding(group: list[ObservedFlow]) -> Finding:
         observed=f"{format_flows(group)} blocked",
         cause="the CNI agent has not processed the pod change",
         symptom_of="NET-POL-005",  # whatever blocks this flow for unchanged pods also blocks it here
+        refutes=(),  # a declared flow that is closed opens no port
     )
 
 
@@ -211,6 +212,7 @@ def _still_denied_finding(group: list[ObservedFlow]) -> Finding:
         expected=f"{format_flows(group)} to be allowed while the pod lacks the database labels",
         observed="blocked, although a pod without a role on the same node is reachable",
         cause="the CNI agent has not processed the removal of the labels",
+        refutes=(),
     )
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from meshproof.model.availability import State
-from meshproof.model.facts import BgpPeering, ProbeOutcome
+from meshproof.model.availability import Problem, State
+from meshproof.model.facts import BgpPeering, ExcludedNode, Node, PeerKind, ProbeOutcome, SampleKind
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts, write_facts
 from tests.cases.real_faults.test_real_faults import replay
@@ -68,6 +68,53 @@ def test_the_database_tells_a_machine_that_is_down_from_a_kubelet_that_hangs(run
 
     assert cause["remedy"].endswith(candidates)
     assert cause["confirm"].endswith("describe node us-east-1-node-2")
+
+
+def test_declared_connections_that_are_blocked_open_no_port(run):
+    answers = {answer["question"]: answer["answer"] for answer in run("node-unplugged")["answers"]}
+
+    assert (answers["ports"], answers["pods"]) == ("partly", "no")
+
+
+@pytest.mark.parametrize(("outcome", "is_refuted"), [(ProbeOutcome.OPEN, False), (ProbeOutcome.DROPPED, True)])
+def test_blocked_test_pods_refute_survival_only_if_no_real_pod_is_reached(run, outcome, is_refuted):
+    def set_outcome_at_real_pods(enforcement):
+        pods = enforcement.participants
+
+        def edited(trial):
+            is_peer = pods[trial.source].role == pods[trial.target].role == "database"
+            is_edited = is_peer and pods[trial.target].kind is PeerKind.MEMBER and trial.port == 26257
+            return replace(trial, outcome=outcome) if is_edited else trial
+
+        return replace(enforcement, trials=tuple(map(edited, enforcement.trials)))
+
+    report = run("node-unplugged", "NET-POL-005", enforcement=set_outcome_at_real_pods)
+
+    answers = {answer["question"]: answer["answer"] for answer in report["answers"]}
+    assert (answers["survival"] == "no") is is_refuted
+
+
+def test_a_dead_node_whose_dns_pod_stays_ready_is_the_only_cause(run):
+    dead = "us-east-1-node-3"
+    reason = "runs pod kube-system/coredns-1 (192.168.0.9), which stays Ready and gets DNS queries until it is deleted"
+
+    def add_dead_node(inventory):
+        node = Node("us-east-1", dead, IPv4Address("10.0.1.99"), ready=False, needed_because=reason)
+        excluded = ExcludedNode(node, "not Ready", planned=True, problem=Problem(State.NODE_NOT_READY))
+        return replace(inventory, excluded_nodes=(excluded,))
+
+    def lose_half(dns):
+        def edited(sample):
+            is_affected = sample.source[0] == "us-east-1" and sample.kind is SampleKind.RESOLVER
+            return replace(sample, rounds=((50, 100), (50, 100))) if is_affected else sample
+
+        return replace(dns, samples=tuple(map(edited, dns.samples)))
+
+    report = run(HEALTHY, "NET-ADDR-013 NET-DNS", inventory=add_dead_node, dns=lose_half)
+
+    (cause,) = failing_causes(report)
+    assert (cause["requirement"], cause["fix"], cause["explains"]) == ("NET-ADDR-013", None, ["NET-DNS-012"])
+    assert reason in " ".join(" ".join(report["screen"]).split())
 
 
 def test_a_node_that_does_not_forward_is_named(run):
