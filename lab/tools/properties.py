@@ -105,7 +105,8 @@ def _answers(trial: Trial) -> Iterator[str]:
         works["ports"] = {True}
     for question in works.keys() & answers.keys():
         untrue = {Answer.NO: {True}, Answer.YES: {False}}.get(answers[question].answer)
-        if works[question] == untrue:
+        is_limited = any(trial.names(failure, answers[question].text) for failure in trial.failures)
+        if works[question] == untrue and not (is_limited and answers[question].answer is Answer.YES):  # "not covering"
             yield f"answers: {answers[question].title}: {answers[question].answer.label}"
     counts = sorted(health.members for health in measurements)
     for answer in answers.values():

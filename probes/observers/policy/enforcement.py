@@ -102,7 +102,7 @@ def _probe_with_test_pods(
             facts = _probe_ipv4(clusters, matrix, budget)
             ipv6 = probe_ipv6(clusters, matrix, policies, budget) if plan.dual_stack else Enforcement((), ())
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
-        relabelling = probe_relabelling(clusters, matrix)
+        relabelling = probe_relabelling(clusters, matrix, facts.trials)
         facts = _with_scans(facts, scan_job.result())
     unused_gaps = _unused_gaps((each.participant.region, reason) for each, reason in unused.items())
     ipv4 = Enforcement(

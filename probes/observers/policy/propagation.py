@@ -40,6 +40,8 @@ STALLED_S = 1.0
 
 POLL_WAIT = timedelta(seconds=0.2)
 
+_BLOCKED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED)
+
 
 @dataclass(frozen=True)
 class _Case:
@@ -58,14 +60,19 @@ def new_pod_flows(matrix: FlowMatrix) -> list[FlowSpec]:
     return [flow for case in _cases(matrix) for flow in case.flows(ProbeMode.NEW_POD)]
 
 
-def probe_relabelling(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
+def probe_relabelling(clusters: Clusters, matrix: FlowMatrix, earlier: Sequence[FlowTrial]) -> TrialBatch:
     """Remove the database labels of one test pod per region and add them again. A failure becomes a gap.
 
+    A pod is left out if the `earlier` trials show that policy has not learned of it: each change would only time out.
     The pods may be left without their labels, so no other probe may use them from now on.
     """
+    new_pod_trials = [trial for trial in earlier if trial.mode is ProbeMode.NEW_POD]
+    dropped = {(trial.source, trial.target, trial.port) for trial in new_pod_trials if trial.outcome in _BLOCKED}
 
     def probe(case: _Case) -> TrialBatch:
         try:
+            if case.allowed and all((flow.source, flow.target, flow.port) in dropped for flow in case.allowed):
+                raise ProbeError("not attempted, because the pod gets no declared flow with its first labels")
             return TrialBatch(_probe_relabelled(clusters, matrix, case))
         except ProbeError as error:
             gap = Gap.of(case.target.region, "relabelled test pod", error, ("changes",))

@@ -7,6 +7,7 @@ from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from threading import Lock
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,7 +18,7 @@ from meshproof.model.facts import FlowTrial, PeerKind, Policies, PolicyObject, P
 from meshproof.model.fleet import Capability
 from meshproof.model.plan import AllowedFlow, PolicyPlan, PolicyRole
 from meshproof.model.verdict import Outcome
-from meshproof.probes.observers.policy import enforcement, flows
+from meshproof.probes.observers.policy import enforcement, flows, propagation
 from meshproof.probes.observers.policy.bypass import SPOOFING_DISABLED
 from meshproof.probes.observers.policy.endpoints import _in_cluster
 from meshproof.probes.observers.policy.enforcement import observe_enforcement
@@ -458,3 +459,18 @@ def test_no_intent_creates_no_pods(loopback_mesh):
     facts = observe_enforcement(mesh, probe_set)
     assert (facts.trials, len(facts.gaps)) == ((), 1)
     assert not mesh.cluster("us-east-1").created
+
+
+@pytest.mark.parametrize(("outcome", "is_relabelled"), [(ProbeOutcome.OPEN, True), (ProbeOutcome.DROPPED, False)])
+def test_a_pod_that_policy_has_not_learned_is_not_relabelled(loopback_mesh, monkeypatch, outcome, is_relabelled):
+    mesh, probe_set = loopback_mesh
+    relabel = Mock(return_value=())
+
+    def with_outcome(clusters, matrix, earlier):
+        return propagation.probe_relabelling(clusters, matrix, [replace(trial, outcome=outcome) for trial in earlier])
+
+    monkeypatch.setattr(enforcement, "scan_ingress", lambda *_: SweepResults(()))
+    monkeypatch.setattr(enforcement, "probe_relabelling", with_outcome)
+    monkeypatch.setattr(propagation, "_probe_relabelled", relabel)
+    facts = observe_enforcement(mesh, probe_set)
+    assert (relabel.called, not facts.gaps_naming("changes")) == (is_relabelled, is_relabelled)

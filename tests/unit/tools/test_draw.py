@@ -1,0 +1,96 @@
+"""The draw of failures, and the properties by which a run is judged. The reports are those of a recorded failure."""
+
+from argparse import Namespace
+from dataclasses import replace
+
+import pytest
+
+from meshproof.lab.faults.reference import LabHealth
+from meshproof.lab.faults.survey import Failure
+from meshproof.lab.tools.draw import draw
+from meshproof.lab.tools.properties import Trial, broken_properties
+from meshproof.reporting.model import Answer, Compliance
+from tests.cases.incidents.test_incidents import RECORDINGS
+from tests.cases.real_faults.test_real_faults import replay
+
+NAMES = [f"{region}.{name}" for region in "ab" for name in "wxyz"]
+HEALTHY = LabHealth(traffic=True, dns=True, members=3, silent_clusters=(), is_observable=True, is_ready=True)
+UNREADY = replace(HEALTHY, is_ready=False)
+KUBELET = Failure("freeze-kubelet-node-2", "us-east-1", (), ("us-east-1-node-2",))
+
+
+def options(**values):
+    return Namespace(**{"region": None, "seed": "1", "sample": 9, "pairs": False} | values)
+
+
+def test_a_draw_leaves_out_what_was_tried_in_any_region():
+    assert sorted(draw(NAMES, {"w"}, options())) == ["a.x", "a.y", "a.z"]
+    assert sorted(draw(NAMES, {"w"}, options(region=["b"]))) == ["b.x", "b.y", "b.z"]
+    assert draw(NAMES, set(), options(sample=2)) == draw(NAMES, set(), options())[:2]
+
+
+def test_the_failures_of_a_pair_are_in_different_regions():
+    pairs = [name.split("+") for name in draw(NAMES, set(), options(pairs=True))]
+    assert [(first[0], second[0]) for first, second in pairs] == [("a", "b")] * 4
+
+
+@pytest.fixture(scope="module")
+def trial(tmp_path_factory):
+    recording = next(path for path in RECORDINGS if path.match("aws-calico/down-kubelet-hangs"))
+    report = Compliance.model_validate(replay(recording, "", tmp_path_factory.mktemp("replay"), 1))
+    health = replace(UNREADY, members=2)
+    return Trial([KUBELET], UNREADY, health, report, members=3)
+
+
+def with_report(trial, **fields):
+    return replace(trial, report=trial.report.model_copy(update=fields))
+
+
+def with_exit(trial, code, **fields):
+    return with_report(trial, run=trial.report.run.model_copy(update={"exit": code}), **fields)
+
+
+def with_answer(trial, question, answer, figure=""):
+    entry = next(entry for entry in trial.report.answers if entry.question == question)
+    return with_report(trial, answers=(entry.model_copy(update={"answer": answer, "figure": figure, "notes": ()}),))
+
+
+def with_health(trial, health):
+    return replace(trial, before=health, after=health)
+
+
+def with_fix(trial, change):
+    return with_report(trial, root_cause=trial.report.root_cause.model_copy(update={"changes": (change,)}))
+
+
+CASES = {
+    "as recorded": (lambda trial: trial, ""),
+    "harmless but red": (lambda trial: with_health(with_report(trial, answers=()), HEALTHY), "gate"),
+    "latent and red": (
+        lambda trial: replace(
+            with_health(with_report(trial, answers=()), HEALTHY), failures=[replace(KUBELET, is_latent=True)]
+        ),
+        "",
+    ),
+    "broken but green": (
+        lambda trial: with_health(with_exit(trial, 0, answers=()), replace(UNREADY, dns=False)),
+        "gate",
+    ),
+    "nothing verified": (
+        lambda trial: with_report(trial, gate=trial.report.gate.model_copy(update={"verified": 0})),
+        "coverage",
+    ),
+    "undecided without a reason": (lambda trial: with_exit(trial, 11), "obstacle"),
+    "another node": (lambda trial: replace(trial, failures=[replace(KUBELET, names=("node-9",))]), "place"),
+    "two causes": (lambda trial: with_report(trial, other_causes=(trial.report.root_cause,)), "one cause"),
+    "a fix of the broken node": (lambda trial: with_fix(trial, "Label us-east-1-node-2."), ""),
+    "a fix of something else": (lambda trial: with_fix(trial, "Create the BGPPeer."), "advice"),
+    "ports": (lambda trial: with_answer(trial, "ports", Answer.NO), "answers"),
+    "pods": (lambda trial: with_answer(trial, "pods", Answer.NO), "answers"),
+    "members": (lambda trial: with_answer(trial, "survival", Answer.NO, "1 of 3 members are live"), "answers"),
+}
+
+
+@pytest.mark.parametrize(("change", "broken"), CASES.values(), ids=CASES)
+def test_each_property_can_fail(trial, change, broken):
+    assert {text.partition(":")[0] for text in broken_properties(change(trial))} == {broken} - {""}
