@@ -565,7 +565,13 @@ def _start_region(
 ) -> list[tuple[ProbePod, ProbePod | ProbeError]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region and not pod.ready]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
-    start = partial(_start_listeners, ttl=ttl, since=datetime.now(UTC))
+    began = datetime.now(UTC)
+
+    def start(cluster: Cluster, pod: ProbePod) -> ProbePod:
+        start_time = datetime.now(UTC) - began  # a node that is slow to start a pod is also slow to run a command
+        with watching_kubelet(cluster, pod, within=max(cluster.policy.timeout / 3, start_time)):
+            return _start_listeners(cluster, pod, ttl=ttl)
+
     for pod in pods:
         cluster.unreachable_kubelets.pop(pod.node, None)
     outcomes: list[tuple[ProbePod, ProbePod | ProbeError]] = []
@@ -650,8 +656,7 @@ def _watch_pods(cluster: Cluster, namespace: str, selector: str, within: timedel
     yield from watch()
 
 
-def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta, since: datetime) -> ProbePod:
-    """Start a pod's listeners. The pod has been waited for `since` then, and a slow node gets as long again."""
+def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> ProbePod:
     operation = ops.listen(
         name=pod.listener_name,
         identity=pod.identity,
@@ -661,9 +666,7 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta, since: 
         sink=[SINK_PORT],
         lifetime=ttl.total_seconds(),
     )
-    connect_timeout = cluster.policy.timeout / 3
-    with watching_kubelet(cluster, pod, within=max(connect_timeout, datetime.now(UTC) - since)):
-        result = run_without_control(cluster, pod, operation)
+    result = run_without_control(cluster, pod, operation)
     ports = {kind: bound[0] for kind, bound in result["ports"].items()}
     return replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"])
 
