@@ -35,7 +35,7 @@ questions:
       NET-POD-015: Packets between pods are lost
       NET-POD-022: Traffic to the database's ports is lost or late
       NET-POD-023: A node discards or diverts database traffic
-      NET-POL-005: Database pods do not reach a peer or a dependency
+      NET-POL-005: "{database_pods} do not reach a peer or a dependency"
     stand_ins: [calico, cilium]
   mtu:
     title: MTU and encapsulation
@@ -64,7 +64,7 @@ questions:
     refuted_by:
       NET-DNS-006: A database name does not resolve correctly
       NET-DNS-007: Database pods do not resolve each other
-      NET-POL-009: Database pods do not reach their DNS
+      NET-POL-009: "{database_pods} do not reach their DNS"
   survival:
     title: Quorum and survival
     essential:
@@ -87,7 +87,7 @@ questions:
       DB-FORM-002: The regions run separate databases
       NET-ROUTE-006: &split After a region's loss, two others would have no routes to each other
       NET-ROUTE-007: *split
-      NET-POL-005: The database pods of two regions cannot open connections to each other
+      NET-POL-005: "{database_pods} of two regions cannot open connections to each other"
     stand_ins: [database]
   ports:
     title: Only {ports}

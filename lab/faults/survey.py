@@ -56,6 +56,7 @@ class Failure:
         name: kebab case, unique in its region.
         names: those of the broken node or object. A report has to use one of them.
         is_latent: an object or a daemon is missing, which can matter although no traffic fails yet.
+        in_pod: it is in the network namespace of a pod, to which the reference sends no traffic.
     """
 
     name: str
@@ -63,6 +64,7 @@ class Failure:
     steps: tuple[Step, ...]
     names: tuple[str, ...]
     is_latent: bool = False
+    in_pod: bool = False
 
 
 def list_failures(control: Control, region: LabRegion) -> list[Failure]:
@@ -103,6 +105,7 @@ def _frozen_processes(control: Control, node: LabNode, pods: list[KubeObject]) -
 def _closed_ports(
     control: Control, node: LabNode, location: str, label: str, names: tuple[str, ...]
 ) -> Iterator[Failure]:
+    in_pod = location != node_location(node)
     for line in control.run(location, ["ss", "--no-header", "--listening", "--numeric", "-tu"]).out.splitlines():
         protocol, _, _, _, local, *_ = line.split()
         address, _, port = local.rpartition(":")
@@ -111,7 +114,7 @@ def _closed_ports(
         refusal = "reject with tcp reset" if protocol == "tcp" else "reject"
         for verb, action in (("drop", "drop"), ("refuse", refusal)):
             step = NftFilter(location, chain("input", f"{protocol} dport {port} {action}"))
-            yield Failure(f"{verb}-{protocol}-{port}-{label}", node.region, (step,), names)
+            yield Failure(f"{verb}-{protocol}-{port}-{label}", node.region, (step,), names, in_pod=in_pod)
 
 
 def _of_network(control: Control, node: LabNode) -> Iterator[Failure]:

@@ -25,8 +25,16 @@ from meshproof.lab.faults.reference import Reference
 from meshproof.lab.faults.survey import Failure, list_failures
 from meshproof.lab.runtime import speed
 from meshproof.lab.tools.cause_review import run_confirm
-from meshproof.lab.tools.properties import Trial, broken_properties, named_failures
-from meshproof.lab.tools.prove import HEAL_TIMEOUT, REPORTS, SCRATCH_PREFIX, TrialLab, await_database, temporary_lab
+from meshproof.lab.tools.properties import Trial, broken_properties, named_failures, store_trial
+from meshproof.lab.tools.prove import (
+    HEAL_TIMEOUT,
+    RECORDING,
+    REPORTS,
+    SCRATCH_PREFIX,
+    TrialLab,
+    await_database,
+    temporary_lab,
+)
 from meshproof.model.layer import Layer
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.lab_options import AWS_CALICO
@@ -47,7 +55,6 @@ class Result:
         slowdown: the duration of the run, divided by that of a run without a failure.
         named: the failures that the report names.
         broken: the properties that do not hold, or the error of the trial.
-        health: the `LabHealth` before and after the run.
         confirms: the result of `judge_confirm` for each command that the report printed.
     """
 
@@ -58,7 +65,6 @@ class Result:
     slowdown: float = 0
     named: list[str] = field(default_factory=list)
     broken: list[str] = field(default_factory=list)
-    health: list[dict[str, object]] = field(default_factory=list)
     confirms: dict[str, str] = field(default_factory=dict)
 
     def __str__(self) -> str:
@@ -106,11 +112,10 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
             result.seconds = round(time.monotonic() - start, 1)
             after = reference.measure()
         outputs = {cause["confirm"]: run_confirm(cause["confirm"]) for cause in run.blocking_causes if cause["confirm"]}
-        lab.save_evidence(run, name, run.blocking)
         trial = Trial(failures, before, after, Compliance.model_validate(run.report), len(lab.control.plan.regions))
         result.exit, result.slowdown = trial.report.run.exit, round(result.seconds / healthy_seconds, 2)
         result.named, result.broken = named_failures(trial), broken_properties(trial)
-        result.health = [asdict(before), asdict(after)]
+        store_trial(trial, lab.save_evidence(run, name, run.blocking) / RECORDING)
     except FaultError as error:
         result.broken = [f"error: {' '.join(str(error).split())}"]
     finally:

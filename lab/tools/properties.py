@@ -1,14 +1,19 @@
-"""Judge a run during failures by properties that hold for any failure (docs/internals/fault-injection.md). Pure."""
+"""Judge a run during failures by properties that hold for any failure (docs/internals/fault-injection.md)."""
 
+import json
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
 from textwrap import shorten
 
 from meshproof.lab.faults.reference import LabHealth
 from meshproof.lab.faults.survey import Failure
 from meshproof.model.verdict import Outcome
 from meshproof.reporting.model import Answer, Compliance, RootCauseEntry
+from meshproof.storage.files import write_json
+
+FILE = "failures.json"
 
 UNDECIDED = 11
 """The exit code of a run that lacks facts, and has found no violation."""
@@ -48,6 +53,20 @@ class Trial:
         """Return whether a text has a failure's place. Of a cluster that is silent, a run knows no more than that."""
         is_silent = failure.region in (*self.before.silent_clusters, *self.after.silent_clusters)
         return failure.region in text and (is_silent or any(name in text for name in failure.names))
+
+
+def store_trial(trial: Trial, recording: Path) -> None:
+    """Write what the lab knows of a trial beside its recording, so that a replay can be judged. Raises OSError."""
+    failures = [asdict(replace(failure, steps=())) for failure in trial.failures]
+    data = {"failures": failures, "health": [asdict(trial.before), asdict(trial.after)], "members": trial.members}
+    write_json(recording / FILE, data)
+
+
+def read_trial(recording: Path, report: Compliance) -> Trial:
+    """Return the trial of a recording, with the report of its replay. Raises OSError or ValueError."""
+    data = json.loads((recording / FILE).read_bytes())
+    before, after = (LabHealth(**health) for health in data["health"])
+    return Trial([Failure(**failure) for failure in data["failures"]], before, after, report, data["members"])
 
 
 def broken_properties(trial: Trial) -> list[str]:
@@ -101,6 +120,8 @@ def _answers(trial: Trial) -> Iterator[str]:
     answers = {answer.question: answer for answer in trial.report.answers}
     measurements = trial.before, trial.after
     works = {"pods": {health.traffic for health in measurements}, "dns": {health.dns for health in measurements}}
+    if any(failure.is_latent or failure.in_pod for failure in trial.failures) and works["pods"] == {True}:
+        del works["pods"]  # the reference has neither new pods nor the database's own flows
     if not any(_NETWORK_POLICY.match(failure.name) for failure in trial.failures):
         works["ports"] = {True}
     for question in works.keys() & answers.keys():

@@ -10,6 +10,7 @@ from meshproof.model.verdict import Finding
 
 _NEXT_CHECKS = {
     State.NODE_DOWN: "Check the machine, the network and the kubelet of node {node}.",
+    State.MISSING: "Find out what removed it, or whether it has another name.",
     State.NO_NODES: "Compare its node selector, affinity and tolerations with the nodes.",
     State.NO_PODS: "Look for a quota, an admission policy or a missing ServiceAccount in its events.",
     State.UNSCHEDULABLE: "Compare the pod's requests, selectors and volume claims with the scheduler's reason.",
@@ -76,6 +77,8 @@ def _advice(down: Down) -> Advice:
         command = read_log(down.region, down.namespace, down.name, problem.container)
     elif problem.state is State.NO_ROUTING_DAEMON:
         command = None  # a BIRD that hangs logs nothing, so the requirement's own command asks it
+    elif problem.state is State.MISSING:
+        command = Kubectl(down.region, ("get", f"{down.kind.lower()}s"), down.namespace)
     elif problem.state is State.INITIALIZING:
         arguments = ("logs", down.name, "--all-containers", "--ignore-errors", "--tail=50")
         command = Kubectl(down.region, arguments, down.namespace)

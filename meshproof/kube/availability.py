@@ -7,18 +7,19 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from functools import cache, partial
+from http import HTTPStatus
 
 from meshproof.analysis.scope import mesh_namespaces
 from meshproof.kube.absence import down_nodes, list_unfiltered
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.database import STATEFUL_SET, controller_of, list_stateful_sets, select_database_pods
-from meshproof.kube.errors import ApiError
+from meshproof.kube.errors import ApiError, suppress_status
 from meshproof.kube.objects import KubeObject, is_ready
 from meshproof.kube.pod_status import node_problem, pod_problem, warning_events, workload_problem
 from meshproof.kube.pods import has_terminated
 from meshproof.kube.view import NODES, PODS
 from meshproof.logs import ignore_errors
-from meshproof.model.availability import Down, State
+from meshproof.model.availability import Down, Problem, State
 from meshproof.model.plan import Cni, Plan
 
 DAEMON_SET, DEPLOYMENT = "DaemonSet", "Deployment"
@@ -50,7 +51,7 @@ def find_down(cluster: Cluster, plan: Plan, part: Part) -> list[Down]:
         if part is Part.DATABASE:
             return list(_of_database(cluster, plan, pods))
         if part is Part.DNS:
-            return list(_of_workloads(cluster, pods, [plan.dns.namespace], {plan.dns.deployment: DEPLOYMENT}))
+            return _of_dns(cluster, plan, pods)
         if part is Part.PROXY:
             return list(_of_workloads(cluster, pods, [PROXY_NAMESPACE], {PROXY: DAEMON_SET}))
         kinds = _CNI_WORKLOADS.get(plan.cni, {})
@@ -73,6 +74,19 @@ def _of_database(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterat
     if not members and plan.database.replicas_in(cluster.region):
         for stateful_set in list_stateful_sets(cluster, plan.database):
             yield _without_pods(cluster, STATEFUL_SET, stateful_set)
+
+
+def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Down]:
+    """The planned Deployment is missing only if no other workload serves DNS in its place."""
+    namespace, name = plan.dns.namespace, plan.dns.deployment
+    down = list(_of_workloads(cluster, pods, [namespace], {name: DEPLOYMENT}))
+    names = [pod["metadata"]["name"] for pod in pods if pod["metadata"]["namespace"] == namespace]
+    if down or any("dns" in pod or pod.startswith(name) for pod in names):
+        return down
+    with suppress_status(HTTPStatus.NOT_FOUND):
+        cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}")
+        return []
+    return [Down(cluster.region, DEPLOYMENT, namespace, name, Problem(State.MISSING), workload=name)]
 
 
 def _of_workloads(

@@ -26,6 +26,7 @@ class State(str, Enum):
 
     NODE_NOT_READY = "is not Ready"
     NODE_DOWN = "is on a node that is not Ready"
+    MISSING = "does not exist"
     ZERO_REPLICAS = "has 0 replicas"
     NO_NODES = "selects no node"
     NO_PODS = "has no pods"
@@ -95,6 +96,7 @@ class Down:
         kind: "pod", "Deployment", "DaemonSet" or "StatefulSet".
         workload: the name of the pod's workload, or its own.
         node: that of the pod, if it has one.
+        during_run: it may still have been in its Services when the run began.
     """
 
     region: str
@@ -104,6 +106,7 @@ class Down:
     problem: Problem
     workload: str = ""
     node: str = ""
+    during_run: bool = False
 
     def __str__(self) -> str:
         on_node = f" on {self.node}" if self.node else ""

@@ -9,7 +9,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.service.measure import coverage_remarks
 from meshproof.analysis.survival.outages import REGION_LOSS_MODES
 from meshproof.model.catalogue import FILE, Question
-from meshproof.model.facts import Enforcement, Inventory, Mtu, ProbeProtocol, ProbeScope, ReachabilityMatrix
+from meshproof.model.facts import Enforcement, Inventory, Mtu, PeerKind, ProbeProtocol, ProbeScope, ReachabilityMatrix
 from meshproof.model.fleet import Capability, reads_kernel_routes
 from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
@@ -46,6 +46,7 @@ class Measured:
         probed_nodes: those whose probe pods sent to another cluster.
         packet_size: the largest IP packet, in bytes, that passed every probed path between pods of two clusters.
         full_scan: whether every database pod that was scanned for ingress was scanned on all its TCP ports.
+        enters_pods: whether policy was probed from the database's own pods, and not only from test pods.
         pairs: whether the TCP and UDP probes between the pods of two regions passed, as distinct values.
     """
 
@@ -53,6 +54,7 @@ class Measured:
     probed_nodes: int = 0
     packet_size: int = 0
     full_scan: bool = False
+    enters_pods: bool = False
     pairs: Mapping[RegionPair, Collection[bool]] = field(default_factory=dict, compare=False)
 
     @classmethod
@@ -68,6 +70,8 @@ class Measured:
             probed_nodes=len({(each.region, each.node) for each in senders}),
             packet_size=min(sizes, default=0),
             full_scan=bool(ingress_scans) and not any(each.ports for each in ingress_scans),
+            enters_pods=PeerKind.MEMBER
+            in {enforcement.participants[trial.source].kind for trial in enforcement.trials},
             pairs=_results_by_pair(matrix) if probes.lost else {},
         )
 
@@ -336,7 +340,9 @@ def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str
     findings = [each for each in row.violations if each.finding.status is Status.FAILS] or list(row.violations)
     sentence = f"{identifier} is {row.verdict.value if row in basis.failed else 'violated'}"
     if row in basis.refuting or (row in basis.waived and _is_relevant(row, question)):
-        sentence = question.refuted_by.get(identifier, sentence)
+        # A test pod stands for a pod that starts now. Policy may still admit those that have been running.
+        database_pods = "Database pods" if run.measured.enters_pods else "New database pods"
+        sentence = question.refuted_by.get(identifier, sentence).format(database_pods=database_pods)
         findings = [each for each in findings if _can_refute(each.finding, question)]
     regions = [region.name for region in run.plan.regions]
     if identifier == BETWEEN_CLUSTERS and (partition := describe_partition(regions, run.measured.pairs)):

@@ -1,17 +1,32 @@
 """Ask every cluster which pods and workloads are down. Each fact family has those of its own subject."""
 
+from dataclasses import replace
+from datetime import datetime, timedelta
+
 from meshproof.kube.availability import PROXY, Part, find_down
 from meshproof.model.availability import Down, State
 from meshproof.model.formatting import format_list, grouped
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.permissions import RbacRule, events_rule
 
+ENDPOINT_DELAY = timedelta(seconds=5)
+"""How long a Service may go on using a pod that is not Ready."""
+
 
 def observe_down(clusters: Clusters, part: Part) -> tuple[Down, ...]:
     """Return the result of `find_down` for all regions."""
     plan = clusters.fleet.plan
     by_region = clusters.observe_regions(lambda cluster: find_down(cluster, plan, part), [], "pods")
-    return tuple(down for found in by_region.values() for down in found)
+    earliest = clusters.created - ENDPOINT_DELAY
+    return tuple(
+        replace(down, during_run=True) if _began_after(down, earliest) else down
+        for found in by_region.values()
+        for down in found
+    )
+
+
+def _began_after(down: Down, time: datetime) -> bool:
+    return bool(down.problem.since) and datetime.fromisoformat(down.problem.since) > time
 
 
 def describe_down(clusters: Clusters) -> list[str]:

@@ -16,7 +16,7 @@ from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
 from meshproof.analysis.scope import cni_plugin_of
 from meshproof.analysis.underlay.tunnel_port import unplanned_tunnel_port
-from meshproof.model.advice import Advice
+from meshproof.model.advice import Advice, NextCheck
 from meshproof.model.availability import Down, State, without_markup
 from meshproof.model.facts import (
     BgpSession,
@@ -109,7 +109,8 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
 
 
 def _missing_components(installed: Sequence[Component], observed: set[str], incomplete: set[str]) -> Iterator[Finding]:
-    """Report the clusters that lack a component which most clusters have."""
+    """Report the clusters that lack a component which most have. It is down if it is the agent, or is waited for."""
+    degraded = {item.region for item in installed if item.name == "tigerastatus/calico" and item.healthy is False}
     present: defaultdict[str, set[str]] = defaultdict(set)
     for item in installed:
         if not item.node:
@@ -118,12 +119,16 @@ def _missing_components(installed: Sequence[Component], observed: set[str], inco
         if 2 * len(regions) <= len(observed):
             continue
         for region in sorted(observed - regions - incomplete):
-            yield Finding(
+            finding = Finding(
                 f"{name} in " + RegionRef(region),
                 "installed, as in the other clusters",
                 "not found",
                 cause=f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
             )
+            if name in NEWEST_RELEASES or (name in CALICO_DATA_PATH and region in degraded):
+                advice = NextCheck("Find out what removed it, and why its operator or Helm has not restored it.")
+                finding = replace(finding, layer=Layer.AVAILABILITY, state=State.MISSING, advice=advice)
+            yield finding
 
 
 def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:

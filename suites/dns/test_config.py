@@ -435,7 +435,7 @@ def _down_server(dns: Dns, server: DnsServer) -> Finding | None:
     # The Service sends no query to a pod that is not Ready. Only another cluster can have its address.
     has_spare = any(each.ready for each in dns.servers if each.region == server.region)
     finding = down_finding(ClusterRef(server.region), down, symptom_of="NET-POD-006")
-    return replace(finding, effects=("NET-DNS-005", "NET-DNS-014")) if has_spare else finding
+    return replace(finding, effects=("NET-DNS-005", "NET-DNS-014")) if has_spare and not down.during_run else finding
 
 
 @requirement("NET-DNS-005", skip_if=[_NO_SERVERS, _NO_FORWARDING])

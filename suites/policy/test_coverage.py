@@ -353,7 +353,10 @@ def _unsynced_finding(subject: str, unsynced: Sequence[RemoteEndpoints]) -> Find
     on_nodes = f" on {format_list(view.node for view in unsynced)}" if first.node else ""
     observed = f"{first.source}{on_nodes} is not in sync: {first.detail or 'no reason reported'}"
     layer = Layer.CONTROL if first.source == FEDERATION else None
-    return Finding(subject, "to be in sync", observed, cause=_CAUSES[first.source], layer=layer)
+    has_own_reason = first.source == FEDERATION and first.detail
+    return Finding(
+        subject, "to be in sync", observed, cause=None if has_own_reason else _CAUSES[first.source], layer=layer
+    )
 
 
 def _is_admitted_by_sets(plan: Plan, policies: Policies, local: str, remote: str) -> bool:

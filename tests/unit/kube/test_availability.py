@@ -138,3 +138,14 @@ def test_workload_without_pods(replicas, text):
 
 def test_a_workload_that_cannot_be_read_is_not_down():
     assert states(Api()) == []
+
+
+@pytest.mark.parametrize(("other", "expected"), [("etcd-1", [State.MISSING]), ("rke2-coredns-1", [])])
+def test_the_dns_deployment_is_missing_unless_another_serves(other, expected):
+    class WithoutDeployment(Api):
+        def get(self, path, **query):
+            if path == COREDNS:
+                raise ApiError(self.region, path, HTTPStatus.NOT_FOUND, "not found")
+            return super().get(path, **query)
+
+    assert states(WithoutDeployment({"metadata": {"namespace": "kube-system", "name": other}})) == expected
