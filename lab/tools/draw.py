@@ -94,10 +94,13 @@ def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
     return {f"{failure.region}.{failure.name}": failure for failure in failures}
 
 
-def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
-    """Plant the failures, run the suites and heal the lab. Raises KeyError for an unknown failure."""
+def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Result]:
+    """Plant the failures, run the suites and heal the lab. Yield nothing if a pod has moved since the draw."""
     result = Result(lab.profile, name)
     available = _survey(lab, {part.partition(".")[0] for part in name.split("+")})
+    if not available.keys() >= set(name.split("+")):
+        print(f"{name} no longer exists", flush=True)
+        return
     failures = [available[part] for part in name.split("+")]
     steps = tuple(step for failure in failures for step in failure.steps)
     planted = PlantedFault(Fault(name, name, Layer.AVAILABILITY, "", steps), lab.control)
@@ -127,7 +130,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Result:
         except FaultError as error:
             print(f"the lab has not recovered from {name}: {error}", file=sys.stderr, flush=True)
             lab.reusable = False
-    return result
+    yield result
 
 
 def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterator[Result]:
@@ -155,7 +158,7 @@ def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterat
                 healthy_seconds = time.monotonic() - start
                 print(f"a run without a failure takes {healthy_seconds:.0f} s", flush=True)
                 while queue and lab.reusable:
-                    yield _run_trial(lab, queue.popleft(), healthy_seconds)
+                    yield from _run_trial(lab, queue.popleft(), healthy_seconds)
         if options.lab and not lab.reusable:
             raise FaultError(f"take lab {options.lab} down, and start it again")
 
