@@ -10,6 +10,7 @@ from meshproof.analysis.diagnosis.root_cause import (
     LocatedFinding,
     RootCause,
     Violation,
+    describe_links,
     divide_findings,
     find_causes,
     find_root_causes,
@@ -254,12 +255,17 @@ class RequirementResult:
 
 @dataclass(frozen=True)
 class RunResults:
-    """The results of all requirements, in catalogue order, and the questions that they answer."""
+    """The results of all requirements, in catalogue order, and the questions that they answer.
+
+    Attributes:
+        links: why each violation explains another, as sentences for the log.
+    """
 
     rows: tuple[RequirementResult, ...]
     root_cause: RootCause | None = None
     questions: tuple[Question, ...] = ()
     other_causes: tuple[RootCause, ...] = ()
+    links: tuple[str, ...] = ()
 
     @property
     def counts(self) -> dict[str, int]:
@@ -328,7 +334,8 @@ def aggregate_results(
     violated = _divide_violations(catalogue, rows, topology, losses, steps)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
     causes = find_root_causes(violated)
-    return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:])
+    links = tuple(dict.fromkeys(describe_links(violated)))
+    return RunResults(linked, next(iter(causes), None), catalogue.questions, other_causes=causes[1:], links=links)
 
 
 def _results_by_requirement(

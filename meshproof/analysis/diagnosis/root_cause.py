@@ -22,18 +22,20 @@ setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
+
+Each rule gives its reason in a `Link`. tests/cases/causes.txt shows what a change to a rule does to all recordings.
 """
 
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import product
+from itertools import combinations, product
 
 from meshproof.analysis.diagnosis.overlap import Extent, Pods, Topology, merge_extents
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.model.availability import State
 from meshproof.model.catalogue import Level, Requirement
 from meshproof.model.fleet import Capability
-from meshproof.model.formatting import grouped
+from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.setup import SetupStep
 from meshproof.model.subjects import Location, Traffic
@@ -84,6 +86,10 @@ class Violation:
     is_read: bool = False
     losses: frozenset[TracedLoss] = frozenset()
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
+
+    def __str__(self) -> str:
+        subjects = dict.fromkeys(located.finding.subject for located in self.findings if located.finding.subject)
+        return f"{self.requirement.id} ({format_list(subjects, limit=1)})" if subjects else self.requirement.id
 
     @property
     def regions(self) -> set[str]:
@@ -140,6 +146,14 @@ class RootCause:
     losses: frozenset[TracedLoss] = field(default=frozenset(), compare=False)
 
 
+@dataclass(frozen=True)
+class Link:
+    """Whether one violation explains another, and the rule that decided it as a clause that can follow "because"."""
+
+    holds: bool
+    reason: str
+
+
 def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     """Return one root cause per independent fault, the one to fix first in front. Input order breaks remaining ties."""
     causes = {item: set(_causes(item, violated)) for item in violated}
@@ -182,6 +196,18 @@ def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, 
     return _ids(sorted([*behind, *causes], key=lambda other: other.layer_index))
 
 
+def describe_links(violated: Sequence[Violation]) -> Iterator[str]:
+    """Yield a sentence for each link that holds, and for each pair of root causes that are taken for one fault."""
+    causes = {effect: _causes(effect, violated) for effect in violated}
+    for effect, reasons in causes.items():
+        for cause, reason in reasons.items():
+            yield f"{cause} explains {effect}, because {reason}"
+    unexplained = [violation for violation in violated if not causes[violation]]
+    for one, other in combinations(unexplained, 2):
+        if _may_be_same_fault(one, other) or _may_be_same_fault(other, one):
+            yield f"{one} and {other} may be one fault, because they are related and have the same layer and place"
+
+
 def divide_findings(
     violated: Mapping[Requirement, Sequence[LocatedFinding]], topology: Topology, losses: Sequence[TracedLoss] = ()
 ) -> list[Violation]:
@@ -205,12 +231,12 @@ def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool
         return False
     as_symptom = replace(pod, layer=None)
     others = (each for each in violated if each.requirement is not pod.requirement and not each.is_advisory)
-    return any(_explains(other, as_symptom) and _is_independent(other, pod) for other in others)
+    return any(_link(other, as_symptom).holds and _is_independent(other, pod) for other in others)
 
 
 def _is_independent(fault: Violation, pod: Violation) -> bool:
     """Return whether a fault would have been found even if a running pod were Ready."""
-    if not _explains(pod, fault):
+    if not _link(pod, fault).holds:
         return True
     if fault.is_down:
         return False
@@ -394,59 +420,80 @@ def _are_related(a: Requirement, b: Requirement) -> bool:
     return (a.area, a.affects_service) == (b.area, b.affects_service)
 
 
-def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:
-    """Return the violations that explain `effect`, which is inconclusive if it is not among `violated`."""
+def _causes(effect: Violation, violated: Sequence[Violation]) -> dict[Violation, str]:
+    """Return the violations that explain `effect`, with the reasons. It is inconclusive if not among `violated`."""
     if effect not in violated:
-        causes = [other for other in violated if _prevents_verdict(other, effect)]
-        return [each for each in causes if each.is_down or not _is_symptom(each, violated)]
-    if effect.setting:  # of the violations that name one setting, the first is the cause of the others
+        obstacles = [other for other in violated if _prevents_verdict(other, effect)]
+        obstacles = [other for other in obstacles if other.is_down or not _is_symptom(other, violated)]
+        return dict.fromkeys(obstacles, "it prevents the measurement")
+    if effect.setting:
         first = next(other for other in violated if other.setting == effect.setting)
-        return [] if first == effect else [first]
-    causes = []
+        return {} if first == effect else {first: "it is the first that names the same setting"}
+    causes = {}
     for other in violated:
-        if not _explains(other, effect):
+        link = _link(other, effect)
+        if not link.holds:
             continue
         if other.is_down or _directly_linked(other, effect) or not _is_symptom(other, violated):
-            causes.append(other)
+            causes[other] = link.reason
     return causes
 
 
 def _is_symptom(effect: Violation, violated: Sequence[Violation]) -> bool:
-    return any(_directly_linked(other, effect) and _explains(other, effect) for other in violated)
+    return any(_directly_linked(other, effect) and _link(other, effect).holds for other in violated)
 
 
 def _directly_linked(cause: Violation, effect: Violation) -> bool:
     return effect.requirement.id in cause.requirement.direct_effects
 
 
-def _explains(cause: Violation, effect: Violation) -> bool:
+def _link(cause: Violation, effect: Violation) -> Link:
+    """Return whether `cause` explains `effect`, and why. The first rule that matches decides."""
     if effect.setting:
-        return False
+        return Link(False, "a setting accounts for the effect")
     if effect.is_down:
-        return cause.is_down and _keeps_from_starting(cause, effect)
+        return _link_to_down(cause, effect)
     if effect.is_read and not _supplies_values(cause, effect):
-        return False
+        return Link(False, "an object accounts for the effect")
     if cause.is_down:
-        return _depends_on(effect, cause)
+        return _link_from_down(cause, effect)
     if not _may_affect(cause, effect):
-        return False
+        return Link(False, "they concern other paths or traffic, or the cause's finding rules the effect out")
     if cause.requirement is effect.requirement:
-        return cause.is_read
+        if cause.is_read:
+            return Link(True, "it names an object that is wrong for the same requirement")
+        return Link(False, "a requirement does not explain itself")
     if cause.is_advisory and not effect.is_advisory and not _is_evidence_of_harm(effect, cause):
-        return False
+        return Link(False, "the effect does not measure what the advisory puts at risk")
     if effect.symptom_of:
-        return effect.symptom_of in _broken_by(cause.requirement) and not _is_elsewhere(cause, effect)
-    return _is_upstream(cause, effect)
+        return _link_to_symptom(cause, effect)
+    return _link_in_catalogue(cause, effect)
 
 
-def _is_upstream(cause: Violation, effect: Violation) -> bool:
-    """Whether the cause precedes the effect, by a direct link or else by its layer."""
+def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
+    """Return the link to a violation whose findings name the only requirement that they can follow from."""
+    if effect.symptom_of not in _broken_by(cause.requirement):
+        return Link(False, f"the effect can follow only from {effect.symptom_of}")
+    if _is_elsewhere(cause, effect):
+        return Link(False, "a fault between two regions explains nothing within one")
+    return Link(True, f"the effect is a symptom of {effect.symptom_of}, which the cause is or can break")
+
+
+def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
+    """Return the link between two violations on the same path, by a direct link or else by their layers."""
     if _directly_linked(effect, cause):
-        return False
-    if _directly_linked(cause, effect) or _hides_new_pods(cause, effect):
-        return True
-    is_below = cause.is_read or cause.layer_index < effect.layer_index
-    return is_below and effect.requirement.id in cause.requirement.higher_layer_effects
+        return Link(False, "the catalogue links them the other way")
+    if _directly_linked(cause, effect):
+        return Link(True, "the catalogue links them directly, and they share a path")
+    if _hides_new_pods(cause, effect):
+        return Link(True, "policy does not learn of new pods")
+    if effect.requirement.id not in cause.requirement.higher_layer_effects:
+        return Link(False, "the catalogue does not link them, or a control rules the link out")
+    if cause.is_read:
+        return Link(True, "it names a wrong object that can have this effect, and they share a path")
+    if cause.layer_index < effect.layer_index:
+        return Link(True, "it is in a lower layer and can have this effect, and they share a path")
+    return Link(False, "the cause is not in a lower layer")
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
@@ -454,14 +501,18 @@ def _supplies_values(cause: Violation, step: Violation) -> bool:
     return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
-def _keeps_from_starting(cause: Violation, effect: Violation) -> bool:
-    """Of two things that are down, a node explains its pods, and the CNI explains what its agent provides."""
+def _link_to_down(cause: Violation, effect: Violation) -> Link:
+    """Return the link to something that is down. A node explains its pods, and the CNI what its agent provides."""
+    if not cause.is_down:
+        return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
-        return False
-    if cause.requirement.id == _NODES:
-        is_pod = effect.requirement.id != _NODES
-        return is_pod and effect.state.may_follow_from_node and not _lacks_agent(cause, effect)
-    return _lacks_agent(effect, cause)
+        return Link(False, "the effect has no state that can follow from the cause in its region")
+    if _lacks_agent(effect, cause):
+        return Link(True, "the effect needs the CNI's agent on its node")
+    is_pod_on_node = cause.requirement.id == _NODES and effect.requirement.id != _NODES
+    if is_pod_on_node and effect.state.may_follow_from_node and not _lacks_agent(cause, effect):
+        return Link(True, "a node that is down can put a pod in this state")
+    return Link(False, "the cause does not keep the effect from starting")
 
 
 def _lacks_agent(effect: Violation, cause: Violation) -> bool:
@@ -473,19 +524,23 @@ def _lacks_agent(effect: Violation, cause: Violation) -> bool:
     return needs_agent and any(a.shares_path(b) for a, b in product(cause.extents, effect.extents))
 
 
-def _depends_on(effect: Violation, down: Violation) -> bool:
-    """Return whether a violation is a symptom of something that is down."""
+def _link_from_down(down: Violation, effect: Violation) -> Link:
+    """Return the link from something that is down to a violation that is not."""
     if effect.requirement is down.requirement:
-        return effect.effects != () and effect.state is None and _overlaps(down, effect)
+        if effect.effects != () and effect.state is None and _overlaps(down, effect):
+            return Link(True, "the same requirement finds something down in the same place")
+        return Link(False, "the effect is a fault of its own")
     if not _may_affect(down, effect):
-        return False
+        return Link(False, "they concern other places, or the cause's finding rules the effect out")
     if _hides_new_pods(down, effect):
-        return True
+        return Link(True, "policy does not learn of new pods")
     if effect.requirement.id == _UNMATCHED_SELECTOR:
-        return True  # a pod without an address is no endpoint
+        return Link(True, "a pod without an address is no endpoint")
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
-    return not links.isdisjoint(_broken_by(down.requirement))
+    if links.isdisjoint(_broken_by(down.requirement)):
+        return Link(False, "the effect does not need what is down")
+    return Link(True, "the effect needs something that is down")
 
 
 def _hides_new_pods(cause: Violation, effect: Violation) -> bool:

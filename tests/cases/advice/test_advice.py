@@ -124,6 +124,13 @@ def test_a_node_that_does_not_forward_is_named(run):
     assert "net.ipv4.ip_forward" in cause["remedy"]
 
 
+def test_the_log_says_once_why_a_violation_explains_another(run, tmp_path):
+    run("headless-service-deleted")
+
+    link = "diagnosis: NET-DNS-009 (cluster us-east-1) explains DB-FORM-004 (us-east-1/cockroachdb-0), because the"
+    assert (tmp_path / "reports/latest/run.log").read_text().count(link) == 1
+
+
 def test_a_reflector_without_a_probe_pod_keeps_its_peers(run):
     report = run("webhook-young-nodes", exit_code=11)
 
