@@ -146,6 +146,8 @@ failure_modes:
     implies: [undeclared-ingress-allowed]
   undeclared-ingress-allowed:
     description: Unauthorized pods can connect to database pods.
+  pod-without-address:
+    description: A pod has no address, so it is no endpoint for policy.
   dns-failure:
     description: DNS queries fail or return wrong records.
     implies: [pod-records-missing, database-outage]

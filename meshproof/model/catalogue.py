@@ -72,6 +72,13 @@ class Ground(str, Enum):
     PROVEN = "proven"
 
 
+class Component(str, Enum):
+    """What a requirement reports as down, if pods need it to start."""
+
+    NODE = "node"
+    CNI = "cni"
+
+
 class CatalogueError(SuiteError):
     """The catalogue is invalid, or has no requirement with the requested id."""
 
@@ -125,6 +132,7 @@ class Requirement:
     affects_service: bool = True
     per_path: bool = False
     end_to_end: bool = False
+    component: Component | None = None
     symptom_of: tuple[str, ...] = ()
     causes: tuple[str, ...] = ()
     explains: tuple[str, ...] = ()
@@ -482,6 +490,7 @@ _ENTRY: _Parsers = {
     "level": partial(enum_member, Level),
     "ground": partial(enum_member, Ground),
     "layer": partial(enum_member, Layer),
+    "component": partial(enum_member, Component),
     "cni": partial(_names, known=set(map(_cni_name, Cni))),
     "cni_remedy": lambda data: _fields(data, dict.fromkeys(map(_cni_name, Cni), _text), ()),
     "cloud": partial(_name, known=("aws", "azure")),

@@ -184,7 +184,8 @@ requirements:
     remedy: >-
       Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes.
     layer: addressing
+    component: node
     # Each mode is named, because the probes between the other nodes would rule out those that are only implied.
     causes:
       [underlay-outage, pod-traffic-loss, slow-pod-traffic, remote-dns-unreachable, database-node-down, NET-DNS-004,
-       NET-DNS-014]
+       NET-DNS-014, pod-without-address]

@@ -33,6 +33,7 @@ requirements:
     symptom_of: [session-loss]
     # A pod whose agent has not programmed it reaches nothing.
     causes: [session-loss, NET-POD-009, NET-POD-008]
+    component: cni
 
   MESH-CP-002:
     title: Every cluster is connected to the datastore of every other cluster.

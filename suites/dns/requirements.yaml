@@ -87,7 +87,7 @@ requirements:
       Correct the reported line before restarting CoreDNS: running servers keep their previous configuration, but new
       ones cannot start. Inspect the pods with `kubectl -n kube-system logs -l k8s-app=kube-dns`.
     layer: dns
-    causes: [dns-failure, remote-dns-unreachable, NET-POD-008, NET-POL-009, NET-DNS-014]
+    causes: [dns-failure, remote-dns-unreachable, NET-POD-008, NET-POL-009, NET-DNS-014, pod-without-address]
 
   NET-DNS-005:
     title: Every upstream of a remote zone is a current DNS address of that cluster and responds.

@@ -109,7 +109,9 @@ requirements:
       environment file.
     layer: sql  # availability for a pod that is down; policy if only the kubelet gets no response
     symptom_of: [database-degraded]
-    causes: [database-outage, database-node-down, pod-records-missing, NET-POD-022, NET-POD-023, DB-FORM-017]
+    causes:
+      [database-outage, database-node-down, pod-records-missing, pod-without-address, NET-POD-022, NET-POD-023,
+       DB-FORM-017]
     explains: [sql-errors, DB-FORM-018]
     depends_on: [DB-FORM-001]
 

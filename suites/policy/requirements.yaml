@@ -97,6 +97,7 @@ requirements:
       Compare the selector with the labels of the intended pods (`kubectl get pods -A --show-labels`). Correct it, or
       delete the rule.
     layer: policy
+    symptom_of: [pod-without-address]
     causes: [database-outage]
     explains: [declared-flows-denied, undeclared-flows-allowed]
 

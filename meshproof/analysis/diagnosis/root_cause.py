@@ -33,7 +33,7 @@ from itertools import combinations, product
 from meshproof.analysis.diagnosis.overlap import Extent, Pods, Topology, merge_extents
 from meshproof.analysis.diagnosis.traced_losses import TracedLoss
 from meshproof.model.availability import State
-from meshproof.model.catalogue import Level, Requirement
+from meshproof.model.catalogue import Component, Level, Requirement
 from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
@@ -42,11 +42,6 @@ from meshproof.model.subjects import Location, Traffic
 from meshproof.model.verdict import Finding, Setting, lowest_layer
 
 _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
-
-_NODES, _CNI = "NET-ADDR-013", "MESH-CP-001"
-"""The requirements that report a region or node, and a component of the CNI, as down."""
-
-_UNMATCHED_SELECTOR = "NET-POL-004"
 
 
 @dataclass(frozen=True)
@@ -509,7 +504,7 @@ def _link_to_down(cause: Violation, effect: Violation) -> Link:
         return Link(False, "the effect has no state that can follow from the cause in its region")
     if _lacks_agent(effect, cause):
         return Link(True, "the effect needs the CNI's agent on its node")
-    is_pod_on_node = cause.requirement.id == _NODES and effect.requirement.id != _NODES
+    is_pod_on_node = cause.requirement.component is Component.NODE and effect.requirement is not cause.requirement
     if is_pod_on_node and effect.state.may_follow_from_node and not _lacks_agent(cause, effect):
         return Link(True, "a node that is down can put a pod in this state")
     return Link(False, "the cause does not keep the effect from starting")
@@ -517,7 +512,8 @@ def _link_to_down(cause: Violation, effect: Violation) -> Link:
 
 def _lacks_agent(effect: Violation, cause: Violation) -> bool:
     """Return whether `cause` is the CNI's agent on a node where `effect` needs it."""
-    is_agent = cause.requirement.id == _CNI and not cause.symptom_of  # the other components use a network themselves
+    # The CNI's other components use a network themselves.
+    is_agent = cause.requirement.component is Component.CNI and not cause.symptom_of
     if not is_agent or cause == effect:
         return False
     needs_agent = effect.state in (State.NO_SANDBOX, State.NO_ROUTING_DAEMON)
@@ -534,8 +530,6 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
         return Link(False, "they concern other places, or the cause's finding rules the effect out")
     if _hides_new_pods(down, effect):
         return Link(True, "policy does not learn of new pods")
-    if effect.requirement.id == _UNMATCHED_SELECTOR:
-        return Link(True, "a pod without an address is no endpoint")
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
     if links.isdisjoint(_broken_by(down.requirement)):
@@ -548,7 +542,7 @@ def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
     if effect.requirement.layer is not Layer.POLICY or not effect.requirement.symptom_of:
         return False
     if cause.is_down:
-        return cause.requirement.id == _CNI
+        return cause.requirement.component is Component.CNI
     return bool(cause.step and cause.step.shares_identities) and effect.layer is None
 
 
