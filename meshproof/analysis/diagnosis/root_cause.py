@@ -38,7 +38,7 @@ from meshproof.model.fleet import Capability
 from meshproof.model.formatting import format_list, grouped
 from meshproof.model.layer import Layer
 from meshproof.model.setup import SetupStep
-from meshproof.model.subjects import Location, Traffic
+from meshproof.model.subjects import Location, Place, Traffic
 from meshproof.model.verdict import Finding, Setting, lowest_layer
 
 _LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
@@ -488,7 +488,30 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
         return Link(True, "it names a wrong object that can have this effect, and they share a path")
     if cause.layer_index < effect.layer_index:
         return Link(True, "it is in a lower layer and can have this effect, and they share a path")
+    if node := _shared_node(cause, effect):
+        return Link(True, f"all their failed paths have an end on {node.node}")
     return Link(False, "the cause is not in a lower layer")
+
+
+def _shared_node(remote: Violation, local: Violation) -> Place | None:
+    """Return the node at an end of all failed paths, if those of `remote` leave a cluster and those of `local` do not.
+
+    The paths to other clusters are the cause, because they single out the node even in a cluster of two.
+    """
+    if not (remote.requirement.per_path and local.requirement.per_path):
+        return None
+    if not all(extent.is_remote_path for extent in remote.extents):
+        return None
+    if not all(extent.is_local_path for extent in local.extents):
+        return None
+    ends = [_single_nodes(located.location) for located in (*remote.findings, *local.findings)]
+    shared = set.intersection(*ends) if ends else set()
+    return shared.pop() if len(shared) == 1 else None
+
+
+def _single_nodes(path: Location) -> set[Place]:
+    """Return the nodes that are alone at one end of a path."""
+    return {end[0] for end in (path.places, path.targets) if len(end) == 1 and end[0].node}
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:

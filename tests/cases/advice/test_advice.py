@@ -118,8 +118,11 @@ def test_a_dead_node_whose_dns_pod_stays_ready_is_the_only_cause(run):
 
 
 def test_a_node_that_does_not_forward_is_named(run):
-    cause = run("forwarding-off")["root_cause"]
+    report = run("forwarding-off")
 
+    (cause,) = failing_causes(report)
+    assert cause["observed"].startswith("pod on us-east-1-node-2 (192.168.0.149) -> all 2 pods of us-east-2")
+    assert not [line for line in report["screen"] if line.startswith("Also violated")]
     assert cause["text"] == "no TCP connection works between the pods of us-east-1-node-2 and those of any other node"
     assert "net.ipv4.ip_forward" in cause["remedy"]
 

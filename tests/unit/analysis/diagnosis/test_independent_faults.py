@@ -7,7 +7,7 @@ import pytest
 from meshproof.analysis.underlay.nodes import blocked_port_effects
 from meshproof.model.facts import PortRole
 from meshproof.model.layer import Layer
-from meshproof.model.subjects import PathRef, RegionRef
+from meshproof.model.subjects import NodeRef, PathRef, RegionRef
 from meshproof.model.verdict import Finding, conclude
 from tests.unit.analysis.diagnosis.causes import causes_of
 from tests.unit.analysis.judges import verdicts
@@ -120,3 +120,16 @@ def test_blocked_queries_do_not_explain_a_response_from_another_cluster():
     )
     assert "NET-POD-008" in [cause.requirement for cause in causes]
     assert not any(cause.explains for cause in causes)
+
+
+@pytest.mark.parametrize(("source", "explains"), [("a2", ("NET-POD-006",)), ("a3", ())])
+def test_failed_paths_are_one_nodes_fault_only_if_they_all_end_there(source, explains):
+    paths = {
+        "NET-POD-002": PathRef(NodeRef("a", "a2"), RegionRef("b")),
+        "NET-POD-006": PathRef(NodeRef("a", source), NodeRef("a", "a1")),
+    }
+    found = {
+        requirement: conclude(expected="", examined=1, violations=[Finding(path, "", "")], gaps=())
+        for requirement, path in paths.items()
+    }
+    assert {cause.requirement: cause.explains for cause in causes_of(found)}["NET-POD-002"] == explains
