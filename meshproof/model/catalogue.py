@@ -77,6 +77,7 @@ class Component(str, Enum):
 
     NODE = "node"
     CNI = "cni"
+    IPAM = "ipam"
 
 
 class CatalogueError(SuiteError):

@@ -10,13 +10,11 @@ from meshproof.analysis.trace import places_of
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.availability import State
 from meshproof.model.catalogue import Requirement
-from meshproof.model.facts import Addressing
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Cni, Plan
+from meshproof.model.plan import Plan
 from meshproof.model.subjects import NodeRef, Place, PodRef
 from meshproof.reporting.database_state import PresentState
 
-_POOL_COLUMNS = "NAME:.metadata.name,CIDR:.spec.cidr,DISABLED:.spec.disabled"
 _TO_CHECK = {
     Layer.FIB: "the routes (`ip route show table all`) and routing rules (`ip rule`)",
     Layer.POLICY: "the packet filters (`nft list ruleset`, `iptables-save`)",
@@ -30,12 +28,10 @@ class Advisor:
     """The facts that can narrow the advice of a check, which has only its own.
 
     Attributes:
-        addressing: empty if it was not gathered.
         database: its state at the end of the run; None if the run has not looked at it.
     """
 
     plan: Plan
-    addressing: Addressing
     database: PresentState | None = None
 
     def advise(self, cause: RootCause, requirement: Requirement) -> list[Advice]:
@@ -55,30 +51,12 @@ class Advisor:
     def _advise(self, located: LocatedFinding, at_hop: NextCheck | None, requirement: Requirement) -> Advice:
         finding = located.finding
         place = next(iter(located.location.places), None)
-        if place and finding.state is State.NO_SANDBOX and self._lacks_pool(place.region):
-            # No fix: on Calico 3.33, the operator could not create the pool again, as Calico's API server was down.
-            return NextCheck(
-                f"{place.region} has no IPPool for its pods. Find out what removed it. Calico's API server may not "
-                "answer without it, and then neither the operator nor kubectl can use projectcalico.org/v3.",
-                Kubectl(
-                    place.region, ("get", "ippools.crd.projectcalico.org", "-o", f"custom-columns={_POOL_COLUMNS}")
-                ),
-            )
         if place and place.node and finding.state in (State.NODE_NOT_READY, State.KUBELET_SILENT):
             text = self._check_node(place) or requirement.advice_for(finding).text
             return NextCheck(text, Kubectl(place.region, ("describe", "node", place.node)))
         if finding.advice or finding.setting:
             return requirement.advice_for(finding)
         return at_hop or requirement.advice_for(finding)
-
-    def _lacks_pool(self, region: str) -> bool:
-        """Return whether Calico's pools were read, and none allocates addresses or has any of the planned ones."""
-        pools = [pool for pool in self.addressing.pools if pool.region == region]
-        if self.plan.cni is not Cni.CALICO_BGP or not pools:
-            return False
-        return not any(
-            pool.allocates_to_pods or pool.cidr.overlaps(self.plan.region(region).pod_cidr) for pool in pools
-        )
 
     def _check_node(self, node: Place) -> str:
         """Tell a machine that is down from a kubelet that hangs, by the database's member on it; "" without one."""

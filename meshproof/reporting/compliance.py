@@ -452,7 +452,7 @@ def _advice_data(cause: RootCause, requirement: Requirement, report: Report) -> 
     fleet = report.fleet
     if fleet is None:
         return {"remedy": requirement.advice_for(None).text, "fix": None}
-    advisor = Advisor(fleet.plan, report.family("addressing", Addressing((), ())), report.database)
+    advisor = Advisor(fleet.plan, report.database)
     advice = advisor.advise(cause, requirement)
     first = advice[0]
     if isinstance(first, NextCheck):

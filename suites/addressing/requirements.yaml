@@ -77,7 +77,9 @@ requirements:
         CiliumNodes or, with native routing, each node's `spec.podCIDRs` (each pod's address if `block_size` is 32).
         Pods on the host network are ignored.
       met: Every block and pod IP lies in `regions[].pod_cidr` of its cluster.
-      violated: A block or pod IP lies wholly or partly outside that CIDR.
+      violated: >-
+        A block or pod IP lies wholly or partly outside that CIDR. Also if a probe pod gets no network in a Calico
+        cluster whose IPPools are all disabled and lie outside that CIDR.
       inconclusive: A cluster's inventory, pools or blocks could not be read, or it has no pod or no block.
     next_check: Compare `regions[].pod_cidr` in the environment file with the pool that these addresses came from.
     remedy: >-
@@ -85,6 +87,7 @@ requirements:
       came from, then recreate the affected pods.
     layer: addressing
     causes: [route-loss, NET-ROUTE-013, pod-traffic-loss]
+    component: ipam
 
   NET-ADDR-007:
     title: Every ClusterIP lies in its cluster's service CIDR, and kube-dns has the planned address.

@@ -6,9 +6,9 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 from itertools import combinations
 
-from meshproof import Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
+from meshproof import ClusterRef, Finding, NodeRef, Plan, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.policy.cluster_dns import DNS_PORT
-from meshproof.model.advice import Fix, FixKind, NextCheck
+from meshproof.model.advice import Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers, find_overlaps, overlaps
 from meshproof.model.facts import (
     Addressing,
@@ -34,7 +34,7 @@ from meshproof.model.formatting import (
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
-from meshproof.model.plan import Encapsulation, RegionPlan
+from meshproof.model.plan import Cni, Encapsulation, RegionPlan
 from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.verdict import Findings, GapReason
 from meshproof.suites import skips
@@ -55,6 +55,8 @@ OVERLAP_EFFECTS = {
     "pod CIDR": "both clusters can allocate the same pod IP",
     "service CIDR": "the same ClusterIP can refer to two Services",
 }
+
+POOL_COLUMNS = "NAME:.metadata.name,CIDR:.spec.cidr,DISABLED:.spec.disabled"
 
 DISTINCT_CIDRS = Correction(SetupStep.CIDRS)
 
@@ -272,13 +274,46 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
         examined=len(blocks) + len(pods) + sum(len(each.addresses) for each in inventory.other_pods),
         what="IPAM blocks and pod IPs",
         measured=format_groups((block.region, block.cidr) for block in blocks),
-        violations=[*_blocks_outside_cidr(plan, blocks), *_pods_outside_cidr(plan, pods)],
+        violations=[
+            *_missing_pools(plan, inventory, addressing),
+            *_blocks_outside_cidr(plan, blocks),
+            *_pods_outside_cidr(plan, pods),
+        ],
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
             *_pod_gaps(plan, inventory),
             *_block_gaps(plan, addressing),
         ],
     )
+
+
+def _missing_pools(plan: Plan, inventory: Inventory, addressing: Addressing) -> Iterator[Finding]:
+    """Report each Calico cluster whose new pods get no network, and that has no pool for them."""
+    if plan.cni is not Cni.CALICO_BGP:
+        return
+    for region in plan.regions:
+        states = {problem.state for problem in _node_problems(region, inventory).values()}
+        if State.NO_SANDBOX not in states:  # other IPAM plugins need no pool
+            continue
+        pools = [pool for pool in addressing.pools if pool.region == region.name]
+        if not pools:  # they may not have been read
+            continue
+        if any(pool.allocates_to_pods or overlaps(region.pod_cidrs, pool.cidr) for pool in pools):
+            continue
+        # No fix: on Calico 3.33, the operator could not create the pool again, as Calico's API server was down.
+        advice = NextCheck(
+            f"{region.name} has no IPPool for its pods. Find out what removed it. Calico's API server may not "
+            "answer without it, and then neither the operator nor kubectl can use projectcalico.org/v3.",
+            Kubectl(region.name, ("get", "ippools.crd.projectcalico.org", "-o", f"custom-columns={POOL_COLUMNS}")),
+        )
+        yield Finding(
+            ClusterRef(region.name),
+            f"an IPPool in {format_list(region.pod_cidrs)}",
+            f"no IPPool for its pod CIDR {format_list(region.pod_cidrs)}",
+            cause="no enabled pool has addresses, so new pods get no network",
+            layer=Layer.AVAILABILITY,
+            advice=advice,
+        )
 
 
 def _has_pod_ip(pod: Pod) -> bool:

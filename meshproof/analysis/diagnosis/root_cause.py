@@ -520,13 +520,15 @@ def _supplies_values(cause: Violation, step: Violation) -> bool:
 
 
 def _link_to_down(cause: Violation, effect: Violation) -> Link:
-    """Return the link to something that is down. A node explains its pods, and the CNI what its agent provides."""
+    """Return the link to something that is down, which only a node, the CNI's agent or a missing IP pool explains."""
     if not cause.is_down:
         return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
         return Link(False, "the effect has no state that can follow from the cause in its region")
     if _lacks_agent(effect, cause):
         return Link(True, "the effect needs the CNI's agent on its node")
+    if cause.requirement.component is Component.IPAM and effect.state is State.NO_SANDBOX:
+        return Link(True, "a pod gets no sandbox without an address")
     is_pod_on_node = cause.requirement.component is Component.NODE and effect.requirement is not cause.requirement
     if is_pod_on_node and effect.state.may_follow_from_node and not _lacks_agent(cause, effect):
         return Link(True, "a node that is down can put a pod in this state")

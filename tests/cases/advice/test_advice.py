@@ -3,7 +3,7 @@
 import re
 import shutil
 from dataclasses import replace
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 import pytest
@@ -115,6 +115,26 @@ def test_a_dead_node_whose_dns_pod_stays_ready_is_the_only_cause(run):
     (cause,) = failing_causes(report)
     assert (cause["requirement"], cause["fix"], cause["explains"]) == ("NET-ADDR-013", None, ["NET-DNS-012"])
     assert reason in " ".join(" ".join(report["screen"]).split())
+
+
+def test_a_missing_pool_explains_the_pods_without_a_sandbox(run):
+    cause = run("own-pool-deleted", "NET-ADDR")["root_cause"]
+
+    assert cause["observed"] == "cluster us-east-1: no IPPool for its pod CIDR 192.168.0.0/18"
+    assert cause["explains"] == ["NET-ADDR-013"]
+    assert "get ippools.crd.projectcalico.org" in cause["confirm"]
+
+
+@pytest.mark.parametrize("changes", [None, {"disabled": False}, {"cidr": IPv4Network("192.168.0.0/18")}])
+def test_no_pool_is_missing_if_one_may_be_the_clusters_own(run, changes):
+    def edit(addressing):
+        others = [pool for pool in addressing.pools if pool.region != "us-east-1"]
+        own = [replace(pool, **changes) for pool in addressing.pools if changes and pool.region == "us-east-1"]
+        return replace(addressing, pools=(*others, *own))
+
+    report = run("own-pool-deleted", "NET-ADDR-006 NET-ADDR-013", addressing=edit)
+
+    assert [cause["requirement"] for cause in failing_causes(report)] == ["NET-ADDR-013"]
 
 
 def test_a_node_that_does_not_forward_is_named(run):

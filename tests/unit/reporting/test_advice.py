@@ -18,7 +18,7 @@ from meshproof.kube.redaction import redact
 from meshproof.model.advice import CiliumUpgrade, Fix, FixKind, Kubectl, MeshConnect, NextCheck
 from meshproof.model.availability import State
 from meshproof.model.catalogue import load_catalogue, watch_requirements
-from meshproof.model.facts import Addressing, BgpPeering, Inventory, Pod
+from meshproof.model.facts import BgpPeering, Inventory, Pod
 from meshproof.model.fleet import ClusterHandle, ClusterIdentity, Fleet
 from meshproof.reporting.advice import Advisor
 from meshproof.reporting.confirm import fix_script
@@ -212,7 +212,7 @@ def test_new_reflectors_are_nodes_without_a_database_pod():
 
 @pytest.mark.parametrize("kind", FixKind)
 def test_a_fix_that_can_interrupt_a_member_says_what_is_known_of_the_database(kind):
-    impact = Advisor(FLEET.plan, Addressing((), ())).impact(kind)
+    impact = Advisor(FLEET.plan).impact(kind)
 
     assert ("does not know whether the database tolerates" in impact) is kind.interrupts_members
 
