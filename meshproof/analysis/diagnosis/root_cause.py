@@ -17,7 +17,8 @@ An object that shows a step of the set-up to be missing or wrong (`Finding.corre
 plan, and explains its linked effects whatever their layers are.
 
 A root cause is a violation that follows from nothing. What is down comes first, then the earliest step, then the one
-that explains most others. Ties go to one that affects service, then to the lowest layer, then to one that names a
+that explains most others. A setting comes before a measurement without a layer that has an effect in common with it.
+Ties go to one that affects service, then to the lowest layer, then to one that names a
 setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
@@ -157,6 +158,7 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     reached = set(unexplained).union(*(_transitive_effects(item, causes) for item in unexplained))
     unexplained += [item for item in violated if item not in reached]
     effects = {item: _transitive_effects(item, causes) for item in unexplained}
+    explained_by_settings = {effect for item in unexplained if item.setting for effect in effects[item]}
 
     def rank(item: Violation) -> tuple[int, ...]:
         has_limited_effects = item.effects is not None
@@ -164,7 +166,9 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         ties = has_limited_effects, is_harmless, item.layer_index, item.setting is None
         position = item.step.position if item.step and not item.is_advisory else len(SetupStep)
         has_stopped = item.is_down and not item.is_read  # what was never installed is a step like the others
-        return not has_stopped, position, -len(effects[item]), *ties
+        # A failed measurement that shows no layer is only a guess at what a setting is known to cause.
+        is_guess = not (item.shown_layer or item.setting) and not explained_by_settings.isdisjoint(effects[item])
+        return not has_stopped, position, is_guess, -len(effects[item]), *ties
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
