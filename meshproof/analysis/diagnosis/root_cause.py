@@ -568,11 +568,14 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
 
 def _hides_new_pods(cause: Violation, effect: Violation) -> bool:
     """Return whether `cause` keeps policy from learning of new pods. The probes between other pods can still pass."""
-    if effect.requirement.layer is not Layer.POLICY or not effect.requirement.symptom_of:
-        return False
+    requirement = effect.requirement
+    measures_policy = requirement.layer is Layer.POLICY and bool(requirement.symptom_of)
     if cause.is_down:
-        return cause.requirement.component is Component.CNI
-    return bool(cause.step and cause.step.shares_identities) and effect.layer is None
+        return measures_policy and cause.requirement.component is Component.CNI
+    if not (cause.step and cause.step.shares_identities) or effect.layer:
+        return False
+    measures_sql = requirement.layer is Layer.SQL and requirement.end_to_end  # the run's clients are new pods
+    return measures_policy or measures_sql
 
 
 def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
