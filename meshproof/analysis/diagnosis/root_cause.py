@@ -130,7 +130,8 @@ class RootCause:
 
     Attributes:
         layer: None if there is no evidence for a layer.
-        explains: the ids of the violations that follow from it, directly or transitively, in input order.
+        explains: the ids of the violations that follow from it, directly or transitively, or that show the same
+            missing step in the same place. They are in input order.
         findings: the requirement's findings that have this cause.
         losses: as in `Violation`.
     """
@@ -178,8 +179,10 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         is_minor = _is_recommendation(item.requirement) and not effects[item]
         if is_minor and roots:  # it is reported as a root cause only if it ranks first
             continue
-        covered |= effects[item] | _violations_of_same_fault(item, unexplained)
-        explained = _ids([other for other in violated if other in effects[item]])
+        same_fault = _violations_of_same_fault(item, unexplained)
+        covered |= effects[item] | same_fault
+        same_step = {other for other in same_fault - {item} if item.step and other.step is item.step}
+        explained = _ids([other for other in violated if other in effects[item] | same_step])
         roots.append(RootCause(item.shown_layer, item.requirement.id, explained, item.findings, item.losses))
     return tuple(roots)
 
