@@ -4,19 +4,18 @@ With that access, `test_routes.py` verifies the same requirements on the kernels
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
 from meshproof import NodeRef, PathRef, RegionRef, Subject, requirement
 from meshproof.analysis.probed_routes import ProbedAddresses, probe_gaps, probed_addresses
-from meshproof.analysis.routing.calico_objects import service_cidr_advice
+from meshproof.analysis.routing.calico_objects import with_unadvertised_cidr
 from meshproof.analysis.routing.expected import RemoteBlock, planned_nodes, prefix_table, remote_blocks, remote_filter
 from meshproof.analysis.routing.settings import (
     FIND_ROUTE_OWNER,
     FOLLOW_ROUTE,
     RouteSettings,
     not_learned_cause,
-    unadvertised_services,
 )
 from meshproof.model.advice import NextCheck
 from meshproof.model.cidr import PrefixTable, covers
@@ -28,7 +27,6 @@ from meshproof.model.formatting import NodeKey, format_list, group_by_location, 
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups
 from meshproof.model.plan import Plan
-from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, GapReason, Setting, Verdict, conclude
 from meshproof.suites import skips
@@ -265,6 +263,5 @@ def _unlearned_service_cidrs(
             finding = Finding(subject, expected, "no route", layer=Layer.RIB, setting=setting)
             identity = configuration.identity(region.name)
             if identity and region.service_cidr not in identity.advertised_service_cidrs:
-                advice, correction = service_cidr_advice(plan, identity, inventory), Correction(SetupStep.SERVICE_CIDRS)
-                finding = replace(finding, setting=unadvertised_services(region), advice=advice, correction=correction)
+                finding = with_unadvertised_cidr(finding, plan, identity, inventory)
             yield finding

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import product
 
 from meshproof import ClusterRef, NodeRef, ObjectRef, PathRef, RegionRef, Subject, requirement
-from meshproof.analysis.routing.calico_objects import service_cidr_advice
+from meshproof.analysis.routing.calico_objects import with_unadvertised_cidr
 from meshproof.analysis.routing.expected import (
     RemoteBlock,
     address_hosts,
@@ -24,7 +24,6 @@ from meshproof.analysis.routing.settings import (
     RouteSettings,
     not_learned_cause,
     pool_without_tunnel,
-    unadvertised_services,
 )
 from meshproof.analysis.underlay.vpc import cloud_gaps, describe_route, longest_prefix_matches, route_tables
 from meshproof.model.advice import NextCheck
@@ -57,7 +56,6 @@ from meshproof.model.formatting import (
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
-from meshproof.model.setup import Correction, SetupStep
 from meshproof.model.subjects import Destination, extend_location
 from meshproof.model.verdict import Finding, Findings, Setting, Verdict, conclude
 from meshproof.suites import skips
@@ -190,7 +188,6 @@ def _unadvertised_service_cidrs(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, advertised: Mapping[str, Sequence[IPv4Network]]
 ) -> Iterator[tuple[str, Finding]]:
     """Yield each region that does not advertise its service CIDR, with the finding."""
-    is_calico = plan.cni is Cni.CALICO_BGP
     for region in plan.regions:
         identity = configuration.identity(region.name)
         if identity and region.service_cidr not in identity.advertised_service_cidrs:
@@ -199,10 +196,9 @@ def _unadvertised_service_cidrs(
                 f"to advertise {region.service_cidr}",
                 f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
                 layer=Layer.RIB,
-                setting=unadvertised_services(region) if is_calico else None,
-                advice=service_cidr_advice(plan, identity, inventory) if is_calico else None,
-                correction=Correction(SetupStep.SERVICE_CIDRS) if is_calico else None,
             )
+            if plan.cni is Cni.CALICO_BGP:
+                finding = with_unadvertised_cidr(finding, plan, identity, inventory)
             yield region.name, finding
 
 

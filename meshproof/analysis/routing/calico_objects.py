@@ -4,15 +4,19 @@ The source is Calico's resource reference for IPPool, BGPPeer, BGPConfiguration 
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from itertools import count
 
 from meshproof.analysis.kubectl import create_object, patch_object
+from meshproof.analysis.routing.settings import unadvertised_services
 from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
 from meshproof.model.cidr import covers
 from meshproof.model.facts import AddressPool, BgpPeering, Inventory, MeshConfiguration, MeshIdentity, Node
 from meshproof.model.formatting import format_list
 from meshproof.model.plan import REFLECTOR_LABEL, Plan, RegionPlan
+from meshproof.model.setup import Correction, SetupStep
+from meshproof.model.verdict import Finding
 
 Spec = dict[str, object]
 
@@ -145,6 +149,16 @@ def _is_within_mesh(plan: Plan, peering: BgpPeering, configuration: MeshConfigur
         if covers(other.node_cidrs, peering.peer_ip) and peering.as_number in numbers:
             return not covers(plan.region(peering.region).node_cidrs, peering.peer_ip)
     return False
+
+
+def with_unadvertised_cidr(finding: Finding, plan: Plan, identity: MeshIdentity, inventory: Inventory) -> Finding:
+    """Return a finding with the cause and advice for a cluster that does not advertise its service CIDR."""
+    region = plan.region(identity.region)
+    finding = replace(finding, advice=service_cidr_advice(plan, identity, inventory))
+    if not identity.has_bgp_configuration and identity.as_number != region.as_number:
+        # The missing object is one cause, which the check of the AS number reports.
+        return replace(finding, cause=f"{region.name} has no BGPConfiguration", symptom_of="NET-ROUTE-001")
+    return replace(finding, setting=unadvertised_services(region), correction=Correction(SetupStep.SERVICE_CIDRS))
 
 
 def service_cidr_advice(plan: Plan, identity: MeshIdentity, inventory: Inventory) -> Advice:
