@@ -39,7 +39,7 @@ requirements:
     per_path: true
     causes: [database-outage]
     # Fragmentation and loss of large packets slow traffic down.
-    explains: [slow-pod-traffic]
+    explains: [slow-pod-traffic, NET-MTU-002]
 
   NET-MTU-002:
     title: >-
