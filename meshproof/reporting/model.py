@@ -440,9 +440,15 @@ class Compliance(_Model):
 
     @property
     def causes(self) -> dict[str, RootCauseEntry]:
-        """The root cause and the other causes, by heading."""
-        first = {self.cause_label: self.root_cause} if self.root_cause else {}
-        return first | {f"{self.cause_label} {number}": each for number, each in enumerate(self.other_causes, start=2)}
+        """The root cause and the other causes, by heading. One that does not fail the gate is headed as an advisory."""
+        causes = {self.cause_label: self.root_cause} if self.root_cause else {}
+        counts = Counter(causes.keys())
+        for cause in self.other_causes:
+            fails_gate = not {cause.requirement, *cause.explains}.isdisjoint(self.gate.blocking)
+            label = self.cause_label if fails_gate else "Advisory"
+            counts[label] += 1
+            causes[f"{label} {counts[label]}" if counts[label] > 1 else label] = cause
+        return causes
 
     def traced(self, cause: RootCauseEntry) -> str:
         """Return where the first flow that a cause can explain was lost; "" if none was traced or it `is_known`."""

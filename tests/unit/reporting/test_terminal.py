@@ -57,6 +57,14 @@ def test_a_narrow_terminal_shows_the_same(tmp_path):
     assert narrow.split() == wide.split()
 
 
+def test_an_advisory_is_not_numbered_as_a_root_cause(tmp_path):
+    compliance = finished_run(tmp_path, {"NET-POD-002": "lost probes", "SEC-TLS-012": "expired"}).compliance
+    gate = compliance.gate.model_copy(update={"blocking": ("NET-POD-002",)})
+
+    assert list(compliance.causes) == ["Root cause", "Root cause 2"]
+    assert list(compliance.model_copy(update={"gate": gate}).causes) == ["Root cause", "Advisory"]
+
+
 def test_each_cause_appears_once_in_order(tmp_path):
     violated = {"NET-POD-002": "lost probes", "SEC-TLS-012": "expired", "NET-DNS-001": "no zone"}
     compliance = finished_run(tmp_path, violated).compliance
