@@ -162,9 +162,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     explained_by_settings = {effect for item in unexplained if item.setting for effect in effects[item]}
 
     def rank(item: Violation) -> tuple[int, ...]:
-        has_limited_effects = item.effects is not None
         is_harmless = not item.requirement.affects_service
-        ties = has_limited_effects, is_harmless, item.layer_index, not item.objects
+        ties = is_harmless, item.layer_index, not item.objects
         position = item.step.position if item.step and not item.is_advisory else len(SetupStep)
         has_stopped = item.is_down and not item.is_read  # what was never installed is a step like the others
         # A failed measurement that shows no layer is only a guess at what a setting is known to cause.
