@@ -18,8 +18,7 @@ plan, and explains its linked effects whatever their layers are.
 
 A root cause is a violation that follows from nothing. What is down comes first, then the earliest step, then the one
 that explains most others. A setting comes before a measurement without a layer that has an effect in common with it.
-Ties go to one that affects service, then to the lowest layer, then to one that names a
-setting.
+Ties go to one that affects service, then to the lowest layer, then to one that names a setting.
 
 An end-to-end measurement is ranked by the layer of its requirement. Its failure does not show which layer is broken, so
 reports name one only if there is other evidence: see `Violation.shown_layer`.
