@@ -1,6 +1,6 @@
 """Replay a whole recording in this process, in a fraction of the time of a pytest session.
 
-This repeats what the plugins do with a check that only reads facts; recorded outages are left out. It cannot differ
+This repeats what the plugins do with a check that only reads facts, and runs no disruptive one. It cannot differ
 from them unnoticed: `replay` in real_faults/test_real_faults.py runs the plugins, and must get the same stored causes.
 """
 
