@@ -183,6 +183,7 @@ requirements:
       cilium: They are in the Helm value `clustermesh.config.clusters` and the Cluster Mesh Secrets.
     layer: control
     causes: [session-loss]
+    explains: [NET-POL-016]
 
   MESH-CP-010:
     title: While one cluster's mesh control plane is down, running pods of all clusters still reach each other.

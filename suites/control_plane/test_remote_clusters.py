@@ -16,6 +16,7 @@ from meshproof.analysis.cni_state import (
 )
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.availability import quoted
 from meshproof.model.facts import (
     DatastoreProbe,
     Federation,
@@ -113,7 +114,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
             found.violations += _unconfigured_clusters(region, expected, present)
         found.violations += _unplanned_clusters(region, expected, present)
         for name in sorted(expected & present.keys()):
-            found.add(_check_endpoint_and_credentials(region, present[name]))
+            found.add(_check_endpoint_and_credentials(region, present[name], federation))
     return conclude(
         expected="every cluster has an endpoint and credentials for exactly the planned remote clusters",
         examined=found.examined,
@@ -143,7 +144,9 @@ def _unplanned_clusters(
         )
 
 
-def _check_endpoint_and_credentials(region: RegionPlan, config: RemoteClusterConfig) -> Findings:
+def _check_endpoint_and_credentials(
+    region: RegionPlan, config: RemoteClusterConfig, federation: Federation
+) -> Findings:
     subject, credentials = ClusterRef(region.name) + f": configuration for {config.remote}", config.credentials
     found = Findings()
     if not (config.host and config.port):
@@ -154,12 +157,16 @@ def _check_endpoint_and_credentials(region: RegionPlan, config: RemoteClusterCon
     needed = ("ca",) if "token" in credentials else ("ca", "certificate", "key")
     if missing := [kind for kind in needed if kind not in credentials]:
         present = f"; found {format_list(credentials)}" if credentials else ""
+        connections = (
+            item for item in federation.remotes if (item.region, item.remote) == (region.name, config.remote)
+        )
+        logged = next((item.message for item in connections if item.node is None), "")  # Typha names the Secret
         found.violations.append(
             Finding(
                 subject,
                 "a CA certificate, and a client key pair or a token",
                 f"no {' and no '.join(missing)}{present}",
-                cause="a Secret is missing or empty",
+                cause=quoted(logged) if logged else "a Secret is missing or empty",
             )
         )
     return found

@@ -25,7 +25,7 @@ from meshproof.analysis.formation.members import (
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
 from meshproof.analysis.service.health import check_readiness
-from meshproof.model.advice import NextCheck
+from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.availability import Down, Problem, State
 from meshproof.model.facts import (
     COCKROACHDB,
@@ -183,7 +183,15 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
     if down and desired in (0, planned):
         return
     expected = f"{planned} of {planned} pods Ready"
-    if not any(each.region == region for each in workloads.stateful_sets):
+    has_stateful_set = any(stateful_set.region == region for stateful_set in workloads.stateful_sets)
+    if workloads.pods and not (has_stateful_set or desired):  # other regions run the database
+        advice = NextCheck(
+            "Find out whether the workload was removed or never deployed, and whether its volume claims remain.",
+            Kubectl(region, ("get", "statefulsets,pods,pvc"), database_of(plan).namespace(region)),
+        )
+        observed = "not found, nor a StatefulSet for them"
+        yield Finding(subject, expected, observed, layer=Layer.AVAILABILITY, state=State.MISSING, advice=advice)
+    elif not has_stateful_set:
         yield Finding(subject, expected, f"{ready} of {desired} Ready" if desired else "not found")
     elif desired == planned:
         yield Finding(subject, expected, f"{ready} of {desired} Ready")

@@ -12,7 +12,7 @@ from meshproof.analysis.scope import is_probe
 from meshproof.model.facts import Inventory
 from meshproof.model.formatting import grouped
 from meshproof.model.layer import Layer
-from meshproof.model.plan import Plan
+from meshproof.model.plan import DATABASE, Plan
 from meshproof.model.subjects import Location, Place, Traffic
 
 
@@ -140,14 +140,20 @@ class Topology:
         """Return the topology of a run. The inventory can be empty."""
         leaves = (node for node in planned_nodes(plan, inventory) if not is_reflector(plan.region(node.region), node))
         sql_ports = (plan.database.sql_port, plan.database.rpc_port) if plan.database else ()
+        own_flows = (flow for flow in (plan.policy.all_flows if plan.policy else ()) if flow.source == DATABASE)
+        dependencies = sorted({port for flow in own_flows if flow.target != DATABASE for port in flow.ports})
         return cls(
             leaves=frozenset(Place(node.region, node.name) for node in leaves),
             hosts=_node_of_each_pod(inventory),
             traffic={
                 Layer.DNS: (Traffic("UDP", DNS_PORT), Traffic("TCP", DNS_PORT)),
-                # The database also needs DNS. Only a fault of that port explains its failure: if all UDP were lost,
-                # a DNS requirement would be violated too.
-                Layer.SQL: (*(Traffic("TCP", port) for port in sql_ports), Traffic("UDP", DNS_PORT, only_port=True)),
+                # The database also needs DNS and its declared dependencies. Only a fault of such a port explains its
+                # failure: if all UDP were lost, a DNS requirement would be violated too.
+                Layer.SQL: (
+                    *(Traffic("TCP", port) for port in sql_ports),
+                    *(Traffic("TCP", port, only_port=True) for port in dependencies),
+                    Traffic("UDP", DNS_PORT, only_port=True),
+                ),
             },
             database_nodes=frozenset(_database_nodes(plan, inventory)),
             own_addresses=frozenset(pod.ip for pod in inventory.pods if pod.ip),

@@ -1,0 +1,39 @@
+"""Replay trials of `make draw`, and judge them by the same properties. A folder is PROFILE/FAILURE."""
+
+from pathlib import Path
+
+import pytest
+
+from meshproof.lab.tools.properties import FILE, broken_properties, read_trial
+from meshproof.reporting.terminal import SCREEN_COLUMNS, format_summary
+from tests.cases.stored_causes import NAMES, assert_stored_causes
+from tests.cases.whole_replay import WholeReplay
+
+RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob(f"*/*/{FILE}"))
+
+SCREENS = {
+    "admission-refuses": (
+        "Not observed all 2 nodes of us-east-1: namespace meshproof refused the pod: ValidatingAdmissionPolicy "
+        "'admission-refuses' with binding 'admission-refuses' denied request: every pod needs the label team "
+        "next check Set what the policy requires (probes.labels,"
+    ),
+    "drop-tcp-10250-node-2": "through the kubelet of us-east-1-node-2 (no answer within 10 s) next check Check that",
+    "freeze-etcd-node-1": "next check Check the API server of us-east-1 and its etcd",
+    "delete-deployments-calico-typha": "no New database pods do not reach a peer",
+    "delete-secrets-remote-cluster-secret-cluster-us-west-1": "not found: remote-cluster-secret-cluster-us-west-1",
+    "delete-statefulsets-cockroachdb": "us-east-1/cockroachdb: not found, nor a StatefulSet for them",
+}
+"""By failure, a part of the last screen."""
+
+
+@pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")
+def test_all_properties_hold(recording, tmp_path):
+    report = WholeReplay(recording, tmp_path).compliance()
+    lines = format_summary(report, "report", "", SCREEN_COLUMNS, lambda text, **_: text)
+
+    assert broken_properties(read_trial(recording, report)) == [], "\n".join(lines)
+    assert SCREENS.get(recording.name, "") in " ".join(" ".join(lines).split())
+    if report.obstacles and not report.has_failing_violation:
+        labels = [line.split("  ")[0] for line in lines[-1 - lines[::-1].index("") :][2:]]
+        assert list(filter(None, labels)) == ["Not observed", "Report"]
+    assert_stored_causes(NAMES[recording.resolve()], report)
