@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -75,7 +76,7 @@ class LabHealth:
     Attributes:
         traffic: TCP with full-sized segments, and UDP, pass between the pods of all nodes.
         dns: those pods resolve the database's name in every region.
-        members: the database's members that Patroni lists as running, and that answer a query.
+        members: the database's members that most of them list as running, and that answer a query.
         silent_clusters: the regions whose API servers do not answer.
         is_observable: every API server answers, admits a pod and reaches all its kubelets.
         is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
@@ -157,12 +158,15 @@ class Reference:
 
     def _count_members(self, regions: Sequence[LabRegion]) -> int:
         """A member whose cluster's API server is silent cannot be entered, so there Patroni's word has to do."""
-        listed: set[str] = set()
+        votes: Counter[str] = Counter()
+        views = 0
         for region in regions:
             with suppress(FaultError):  # it has no pod
                 members = call_patroni(self._control, region.name, "/cluster").get("members", ())
-                listed |= {member["name"] for member in members if member.get("state") in ("running", "streaming")}
-        running = {name.partition(".")[2] for name in listed}
+                views += bool(members)
+                votes.update(member["name"] for member in members if member.get("state") in ("running", "streaming"))
+        # A member that is cut off keeps its last list.
+        running = {name.partition(".")[2] for name, count in votes.items() if 2 * count > views}
         silent = [name for name, answers in map_concurrently(self._answers_query, running) if not answers]
         return len(running - {region.name for region in regions if region.name in silent})
 

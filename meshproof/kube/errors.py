@@ -84,7 +84,7 @@ class ApiTlsError(ApiError):
     """The TLS connection to the API server failed."""
 
 
-class Obstacle(ProbeError):  # noqa: N818
+class PodUnusable(ProbeError):  # noqa: N818
     """A probe pod cannot be used, for a reason that is known. The message is `reason`, followed by `next_check`."""
 
     def __init__(self, reason: str, next_check: str, gap_reason: GapReason | None = None) -> None:
@@ -95,11 +95,11 @@ class Obstacle(ProbeError):  # noqa: N818
         return type(self), (self.reason, self.next_check, self.gap_reason)
 
 
-class AdmissionError(Obstacle):
+class AdmissionError(PodUnusable):
     """Admission control refused a pod. `next_check` names the keys of the environment file to set."""
 
 
-class KubeletUnreachable(Obstacle):
+class KubeletUnreachable(PodUnusable):
     """The API server answers, but runs no command in a pod that its kubelet has just started."""
 
 

@@ -21,7 +21,7 @@ from typing import TypeVar
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.absence import read_unavailable_nodes
 from meshproof.kube.cluster import Cluster, KubeObject
-from meshproof.kube.errors import ApiError, Obstacle, PodGone, ProbeError, suppress_status
+from meshproof.kube.errors import ApiError, PodGone, PodUnusable, ProbeError, suppress_status
 from meshproof.kube.labels import OWNED as OWNED
 from meshproof.kube.labels import ROLE as ROLE
 from meshproof.kube.labels import RUN as RUN
@@ -232,7 +232,7 @@ def _with_region_gaps(probe_set: ProbeSet) -> ProbeSet:
 
 def _pod_gap(pod: ProbePod, error: ProbeError) -> Gap:
     gap = Gap.of(pod.region, f"probe pod {pod.name} on node {pod.node}", error, node=pod.node)
-    if isinstance(error, Obstacle):
+    if isinstance(error, PodUnusable):
         return replace(gap, next_check=error.next_check)
     return replace(gap, reason=GapReason.UNOBSERVED) if isinstance(error, PodGone) else gap
 
