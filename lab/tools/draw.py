@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field
 from datetime import timedelta
@@ -72,19 +72,26 @@ class Result:
         return f"{self.name}: exit {self.exit} in {self.seconds:.0f} s ({self.slowdown:.1f} x): {outcome}"
 
 
-def draw(names: Sequence[str], tried: set[str], options: argparse.Namespace) -> list[str]:
-    """Return the names of the trials. With `--pairs`, each has two failures in different regions."""
+def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argparse.Namespace) -> list[str]:
+    """Return the names of the trials.
+
+    Args:
+        names: REGION.FAILURE of all that the lab can have.
+        exits: the exit code of each failure that has been tried alone, by its name without the region.
+        options: with `pairs`, a trial has two failures in different regions. Each has failed the gate alone.
+    """
     regions = options.region or [names[0].partition(".")[0]]
-    random = Random(options.seed)
-    shuffled = random.sample(names, len(names))
-    new = [name for name in shuffled if name.partition(".")[0] in regions and name.partition(".")[2] not in tried]
+    shuffled = [name.split(".") for name in Random(options.seed).sample(names, len(names))]
     if not options.pairs:
+        new = [f"{region}.{failure}" for region, failure in shuffled if region in regions and failure not in exits]
         return new[: options.sample]
-    others = iter(shuffled)
-    return [
-        f"{name}+{next(other for other in others if other.partition('.')[0] != name.partition('.')[0])}"
-        for name in new[: options.sample]
+    harmful = [(region, failure) for region, failure in shuffled if exits.get(failure)]
+    pairs = [
+        f"{region}.{failure}+{other_region}.{other}"
+        for (region, failure), (other_region, other) in zip(harmful[::2], harmful[1::2], strict=False)
+        if region != other_region and failure != other
     ]
+    return pairs[: options.sample]
 
 
 def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
@@ -135,8 +142,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
 
 def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterator[Result]:
     """Yield the results. A temporary lab that does not recover from a failure is replaced."""
-    earlier = map(json.loads, log.read_text().splitlines()) if log.exists() else ()
-    profiles_and_names = [(entry["profile"], entry["name"]) for entry in earlier]
+    earlier = list(map(json.loads, log.read_text().splitlines())) if log.exists() else []
     queue: deque[str] | None = None
     while queue is None or queue:
         kind = options.profile, True
@@ -149,8 +155,9 @@ def _run_trials(options: argparse.Namespace, scratch: Path, log: Path) -> Iterat
                     return
                 if unknown := {part for name in options.failure or () for part in name.split("+")} - set(names):
                     raise ValueError(f"unknown failure {', '.join(sorted(unknown))}; see --list")
-                tried = {name.partition(".")[2] for profile, name in profiles_and_names if profile == lab.profile}
-                queue = deque(options.failure or draw(names, tried, options))
+                alone = (entry for entry in earlier if entry["profile"] == lab.profile and "+" not in entry["name"])
+                exits = {entry["name"].partition(".")[2]: entry["exit"] for entry in alone}
+                queue = deque(options.failure or draw(names, exits, options))
             with lab.as_user():
                 start = time.monotonic()
                 if blocking := lab.run_suites(*WORKERS).blocking:
@@ -171,7 +178,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--region", action="append", help="where to plant the failures; default: the first")
     parser.add_argument("--sample", type=int, default=20, metavar="N", help="draw N that --reports has no trial of")
     parser.add_argument("--seed", default="1", help="of the draw")
-    parser.add_argument("--pairs", action="store_true", help="add a second failure in another region to each")
+    parser.add_argument("--pairs", action="store_true", help="combine failures that have failed the gate alone")
     parser.add_argument("--failure", action="append", metavar="REGION.NAME", help="draw none; or A+B; repeatable")
     parser.add_argument("--reports", type=Path, default=REPORTS, metavar="DIR", help="default: reports/")
     parser.add_argument("--list", action="store_true", help="list the failures and exit")

@@ -24,14 +24,15 @@ def options(**values):
 
 
 def test_a_draw_leaves_out_what_was_tried_in_any_region():
-    assert sorted(draw(NAMES, {"w"}, options())) == ["a.x", "a.y", "a.z"]
-    assert sorted(draw(NAMES, {"w"}, options(region=["b"]))) == ["b.x", "b.y", "b.z"]
-    assert draw(NAMES, set(), options(sample=2)) == draw(NAMES, set(), options())[:2]
+    assert sorted(draw(NAMES, {"w": 0}, options())) == ["a.x", "a.y", "a.z"]
+    assert sorted(draw(NAMES, {"w": 1}, options(region=["b"]))) == ["b.x", "b.y", "b.z"]
+    assert draw(NAMES, {}, options(sample=2)) == draw(NAMES, {}, options())[:2]
 
 
-def test_the_failures_of_a_pair_are_in_different_regions():
-    pairs = [name.split("+") for name in draw(NAMES, set(), options(pairs=True))]
-    assert [(first[0], second[0]) for first, second in pairs] == [("a", "b")] * 4
+def test_a_pair_has_harmful_failures_of_different_regions():
+    exits = {"w": 0, "x": 1, "y": 11}
+    pairs = {name for seed in range(20) for name in draw(NAMES, exits, options(pairs=True, seed=seed))}
+    assert pairs == {"a.x+b.y", "a.y+b.x", "b.x+a.y", "b.y+a.x"}
 
 
 @pytest.fixture(scope="module")
