@@ -3,7 +3,8 @@
 Each trial's screen, report and recording go to `reports/draw/PROFILE/REGION.FAILURE/`, and its result is appended to
 `reports/draw/trials.jsonl`. See docs/internals/fault-injection.md.
 
-Exit code: 0 if all properties held in all trials, 1 if not, 4 for an unknown failure or a lab that cannot be used.
+Exit code: 0 if all properties held in all trials, 1 if not, 4 for an unknown failure or a lab that cannot be used;
+130 if interrupted.
 """
 
 import argparse
@@ -33,6 +34,7 @@ from meshproof.lab.tools.prove import (
     SCRATCH_PREFIX,
     TrialLab,
     await_database,
+    interrupt_on_signals,
     temporary_lab,
 )
 from meshproof.model.layer import Layer
@@ -191,6 +193,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     log = options.reports / "draw" / "trials.jsonl"
     log.parent.mkdir(parents=True, exist_ok=True)
     results = []
+    interrupt_on_signals()
     try:
         with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
             for result in _run_trials(options, Path(scratch), log):
@@ -201,6 +204,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (FaultError, ProvisionError, ValueError) as error:
         print(error, file=sys.stderr)
         return 4
+    except KeyboardInterrupt:
+        print(f"interrupted; the results so far are in {log}", file=sys.stderr)
+        return 130
     passed = sum(not result.broken for result in results)
     if results:
         print(f"all properties hold in {passed} of {len(results)} trials: {log}")

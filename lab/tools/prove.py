@@ -718,6 +718,12 @@ def _combinations(names: Iterable[str], available: Sequence[tuple[str, Fault]]) 
                 yield profile, together(*(by_name[part] for part in parts))
 
 
+def interrupt_on_signals() -> None:
+    """Turn each of `STOP_SIGNALS` into KeyboardInterrupt; also SIGINT, which background jobs inherit as ignored."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, _interrupt)
+
+
 def _interrupt(*_: object) -> None:
     """Raise KeyboardInterrupt once, so that a second signal does not interrupt the clean-up."""
     for number in STOP_SIGNALS:
@@ -741,8 +747,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for (profile, name), fault in faults.items():
             print(f"{profile:14} {name:32} {fault.requirement:15} {fault.summary}")
         return 0
-    for number in STOP_SIGNALS:
-        signal.signal(number, _interrupt)  # also SIGINT, which background jobs inherit as ignored
+    interrupt_on_signals()
     if not options.resume:
         shutil.rmtree(options.reports / EVIDENCE, ignore_errors=True)
     options.reports.mkdir(parents=True, exist_ok=True)

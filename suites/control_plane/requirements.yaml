@@ -58,6 +58,7 @@ requirements:
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
+    explains: [NET-POL-016]
 
   MESH-CP-003:
     title: Every cluster's datastore holds its own state, and that of other clusters only as cached copies.

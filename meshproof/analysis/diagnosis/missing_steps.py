@@ -106,7 +106,8 @@ class RegionTraffic:
         cause = (
             f"a firewall drops {BGP}: both ends have a BGPPeer and other traffic passes. A wrong password looks alike"
         )
-        check = check_rules(self.plan, BGP, self._directions(pairs))
+        rules = check_rules(self.plan, BGP, self._directions(pairs))
+        check = f"{rules} If the BGPPeers have a password, check that its Secret exists and is the same at both ends."
         return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, check)
 
     def _mesh_firewall(self) -> InferredStep:

@@ -19,7 +19,7 @@ DENIED = ApiError("east", "GET /", 403, "denied")
         (Gap.of("east", "probe pods", DENIED).as_error("no probe pod: "), GapReason.FORBIDDEN),
         (ExecFailed("could not observe: anything"), None),
         (ApiError("east", "GET /", 404, "a webhook returned 403: denied"), None),
-        (AdmissionError(str(DENIED)), None),
+        (AdmissionError(str(DENIED), "set probes.labels"), None),
         (ValueError(str(DENIED)), None),
     ],
 )

@@ -85,7 +85,8 @@ def test_reports_scaled_stateful_set(plan, objects):
 def test_reports_missing_stateful_set(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: None, at(B))
     broken = change(broken, "pods", lambda pod: None, at(B))
-    assert findings(check_readiness(plan, broken)) == [f"{B}: pods of Service {B}/cockroachdb: not found"]
+    expected = f"{B}: pods of Service {B}/cockroachdb: not found, nor a StatefulSet for them"
+    assert findings(check_readiness(plan, broken)) == [expected]
 
 
 def test_reports_colocated_pods(plan, objects):

@@ -42,7 +42,7 @@ def test_no_rule_is_loaded_unless_nft_works_on_every_node(east, outages, change,
 
 def test_pods_that_admission_would_refuse(outages, monkeypatch):
     def refuse(*_):
-        raise AdmissionError("hostNetwork is not allowed")
+        raise AdmissionError("hostNetwork is not allowed", "remove outages.partition_image")
 
     monkeypatch.setattr(jobs, "dry_run_pod", refuse)
     with pytest.raises(OutageError, match="not injected: hostNetwork"):
