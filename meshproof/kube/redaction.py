@@ -27,7 +27,7 @@ _PATTERNS = tuple(
         (r"://[^\s/:@\"']*:", r"[^\s/\"]+(?=@)"),  # user information of a URL, RFC 3986
         # The same without a scheme: the form of Go's MySQL driver, and any that goes on with a port or a database.
         (_USER, r"[^\s\"]{1,256}(?=@(?:\w{0,12}\(|/\w+(?![\w/])))"),
-        (_USER, rf"(?!\d+,)[^\s/\"]{{1,256}}(?=@(?!sha\d+:)(?:{_HOST}:\d{{2,5}}\b|[\w-]{{1,63}}\.{_HOST}/))"),
+        (_USER, rf"(?!\d+[,/]|//)[^\s\"]{{1,256}}(?=@(?!sha\d+:)(?:{_HOST}:\d{{2,5}}\b|[\w-]{{1,63}}\.{_HOST}/))"),
         (r"(?i:authorization\W{1,5}(?:Bearer|Basic)) ", r"[\w.~+/=:-]+"),
         (rf"""(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}\\?["']: ?b?""", _QUOTED),  # HTTP headers in a mapping
         (rf"(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}: +", rf"""{_QUOTED}|[^\s"'\\${{][^\n"'\\,}}]*"""),

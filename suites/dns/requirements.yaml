@@ -116,6 +116,7 @@ requirements:
     layer: dns
     symptom_of: [dns-failure, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
+    explains: [NET-DNS-006, NET-DNS-010, NET-DNS-013]
 
   NET-DNS-006:
     title: The names of all database pods and Services resolve to their current addresses in every cluster.

@@ -537,10 +537,9 @@ def _with_upstream_advice(plan: Plan, dns: Dns, client: str, owner: str, finding
     current = format_list(upstreams_of(plan, dns, owner))
     instead = f": the DNS of {owner} is at {current}" if current else ""
     text = f"Check whether that upstream is a resolver that is down, or a mistake{instead}."
-    addresses = Kubectl(owner, ("get", "services,nodes", "-o", "wide"), plan.dns.namespace)
-    return replace(
-        finding, advice=NextCheck(text, addresses), correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True)
-    )
+    arguments = ("get", "configmap", *plan.dns.config_maps, "--ignore-not-found", "-o", "yaml")
+    advice = NextCheck(text, Kubectl(client, arguments, plan.dns.namespace))
+    return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING, is_inferred=True))
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:

@@ -112,7 +112,7 @@ class MeshUpdates:
         is_node_port = service is not None and service.kind == "NodePort"  # a load balancer has its own address
         if is_node_port and nodes and nodes.isdisjoint(probe.address for probe in probes):
             compare = f"Compare the Helm value `clustermesh.config.clusters` of {local} with the nodes of {remote}."
-            advice = NextCheck(compare, Kubectl(remote, ("get", "nodes", "-o", "wide")))
+            advice = NextCheck(compare)
             return Explanation(f"{cause}; no node of {remote} has such an address", advice, SetupStep.MESH_CONNECTIONS)
         dropped = [each.name for each in plan.others(remote) if self._is_dropped(each.name, remote)]
         if local not in dropped:

@@ -13,6 +13,7 @@ from meshproof.storage.files import read_bytes
     "text",
     [
         "postgresql://root:canary@db:26257/x",
+        "dial root:a/canary@db.example:26257",
         "http://me:a@canary@proxy:3128",
         "s3://backups?AWS_SECRET_ACCESS_KEY=canary&AUTH=specified",
         "host=db password=canary user=root",
