@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeAlias
 from meshproof import NodeRef, ObjectRef, PathRef, RegionRef, not_applicable, not_tested, requirement
 from meshproof.analysis.diagnosis.partition import find_dead_paths
 from meshproof.analysis.routing.expected import list_border_nodes, planned_nodes
+from meshproof.analysis.routing.mesh_fixes import KVSTORE
 from meshproof.analysis.underlay.nodes import (
     PORTS,
     PRIVATE_CIDRS,
@@ -384,10 +385,11 @@ def _filtered_ports(
     for connection, result in results.items():
         if result is not None and result[0] not in UNFILTERED and result[0] is not ProbeOutcome.INCONCLUSIVE:
             failed[connection.role, connection.label].append((connection.source, (connection.target, result[0])))
+    with_backend = {pod.region for pod in inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels}
     for (role, port), failures in failed.items():
         required = ((each.source, each.target) for each in results if each.label == port)
         for sources, targets, outcome in _group_failures(failures, underlay.node_sample, required):
-            yield Finding(
+            finding = Finding(
                 PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory) + f" ({port})"),
                 "an unfiltered port",
                 OUTCOME_TEXT[outcome],
@@ -400,6 +402,10 @@ def _filtered_ports(
                     targets={region for region, _ in targets},
                 ),
             )
+            lacks_backend = bool(with_backend) and with_backend.isdisjoint(region for region, _ in targets)
+            if role is PortRole.MESH_CONTROL_PLANE and lacks_backend:  # its Service cannot answer
+                finding = replace(finding, cause=f"no replica of {KVSTORE} is Ready there", symptom_of="MESH-CP-001")
+            yield finding
 
 
 def _bgp_outcomes(
