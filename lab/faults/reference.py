@@ -57,14 +57,19 @@ def exchange(address, port, request):
         udp.connect((address, port))
         udp.send(request)
         return udp.recv(512)
-def resolve(name):
+def exchange_over_tcp(address, port, request):
+    with socket.create_connection((address, port), timeout) as tcp:
+        tcp.sendall(struct.pack("!H", len(request)) + request)
+        return tcp.makefile("rb").read(14)[2:]
+def resolve(name, send):
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
-    response = exchange(resolver, 53, struct.pack("!6H", 1, 256, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1))
+    response = send(resolver, 53, struct.pack("!6H", 1, 256, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1))
     assert response[3] & 15 == 0 and response[7]
-with ThreadPoolExecutor(40) as pool:
+with ThreadPoolExecutor(48) as pool:
     traffic = [pool.submit(transfer, address) for address in addresses]
     traffic += [pool.submit(exchange, address, port, b"x") for address in addresses]
-    queries = [pool.submit(resolve, name) for name in names * 6]  # the Service has several backends
+    # Several times, because the Service has several backends.
+    queries = [pool.submit(resolve, name, send) for name in names * 4 for send in (exchange, exchange_over_tcp)]
 print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, queries)]))
 """
 
@@ -75,7 +80,7 @@ class LabHealth:
 
     Attributes:
         traffic: TCP with full-sized segments, and UDP, pass between the pods of all nodes.
-        dns: those pods resolve the database's name in every region.
+        dns: those pods resolve the database's name in every region, over UDP and TCP.
         members: the database's members that most of them list as running, and that answer a query.
         silent_clusters: the regions whose API servers do not answer.
         is_observable: every API server answers, admits a pod and reaches all its kubelets.

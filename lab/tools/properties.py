@@ -19,7 +19,8 @@ UNDECIDED = 11
 """The exit code of a run that lacks facts, and has found no violation."""
 
 _LIVE_MEMBERS = re.compile(r"(\d+) of \d+ members (?:are|is) live")
-_NETWORK_POLICY = re.compile(r"delete-\w*networkpolicies")
+_OPENS_PORTS = re.compile(r"delete-(\w*networkpolicies|daemonsets-(calico|cilium))")
+"""The deletions after which the lab enforces no policy for a new pod."""
 
 
 @dataclass(frozen=True)
@@ -122,7 +123,7 @@ def _answers(trial: Trial) -> Iterator[str]:
     works = {"pods": {health.traffic for health in measurements}, "dns": {health.dns for health in measurements}}
     if any(failure.is_latent or failure.in_pod for failure in trial.failures) and works["pods"] == {True}:
         del works["pods"]  # the reference has neither new pods nor the database's own flows
-    if not any(_NETWORK_POLICY.match(failure.name) for failure in trial.failures):
+    if not any(_OPENS_PORTS.match(failure.name) for failure in trial.failures):
         works["ports"] = {True}
     for question in works.keys() & answers.keys():
         untrue = {Answer.NO: {True}, Answer.YES: {False}}.get(answers[question].answer)

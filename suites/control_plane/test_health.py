@@ -74,6 +74,8 @@ IPIP_DEPRECATED = (3, 33)
 NO_BGP_SESSION = "BGP not established"
 """In the output of calico-node's readiness probe, if BIRD runs but has no session."""
 
+_FIND_REMOVAL = NextCheck("Find out what removed it, and why its operator or Helm has not restored it.")
+
 CALICO_DATA_PATH = ("calico-node", "calico-typha")
 CONTROLLER_EFFECTS = ("MESH-CP-011", "MESH-CP-018", "NET-ROUTE-017", "NET-POD-011")
 """What a CNI's controllers can affect: federated Services, and the release of addresses and blocks."""
@@ -126,8 +128,7 @@ def _missing_components(installed: Sequence[Component], observed: set[str], inco
                 cause=f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
             )
             if name in NEWEST_RELEASES or (name in CALICO_DATA_PATH and region in degraded):
-                advice = NextCheck("Find out what removed it, and why its operator or Helm has not restored it.")
-                finding = replace(finding, layer=Layer.AVAILABILITY, state=State.MISSING, advice=advice)
+                finding = replace(finding, layer=Layer.AVAILABILITY, state=State.MISSING, advice=_FIND_REMOVAL)
             yield finding
 
 
@@ -373,10 +374,13 @@ def _subject(item: Component) -> str:
 def _health_problem(item: Component) -> Finding | None:
     text = without_markup(item.message)
     message = f" ({text})" if text else ""
+    if item.is_missing and not item.node:
+        observed, advice = f"not installed{message}", _FIND_REMOVAL
+        return Finding(_subject(item), "at least 1 replica", observed, layer=Layer.AVAILABILITY, advice=advice)
     if item.desired == 0 and not item.node:
         observed, cause = f"0 replicas desired{message}", "it is scaled to zero or selects no node"
         finding = Finding(_subject(item), "at least 1 replica", observed, cause=cause, layer=Layer.AVAILABILITY)
-        if item.name in NEWEST_RELEASES or item.is_missing:  # a DaemonSet has no replicas
+        if item.name in NEWEST_RELEASES:  # a DaemonSet has no replicas
             return finding
         return replace(finding, advice=restore_replicas(item.region, "Deployment", item.name))
     if item.desired is not None and (item.ready or 0) < item.desired:

@@ -188,10 +188,13 @@ def _split_by_service_cidr(plan: Plan, probes: Sequence[ServiceProbe]) -> tuple[
 def _local_query_failures(conclusive: Sequence[ServiceProbe]) -> Iterator[Finding]:
     """Report queries to a local ClusterIP that failed, or that another cluster answered."""
     failed: list[tuple[str, tuple[str, str, str, str]]] = []
+    answered = {(probe.source, probe.address) for probe in conclusive if probe.outcome is ProbeOutcome.OPEN}
     for probe in conclusive:
         if probe.outcome is not ProbeOutcome.OPEN:
             observed = OUTCOME_TEXT[probe.outcome]
             cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
+            if (probe.source, probe.address) in answered:
+                cause = "another query to that address was answered, so one DNS pod fails, or a filter drops a protocol"
             symptom_of = ""
         elif probe.answered_by not in ("", probe.source.region):
             observed = f"answered by the DNS of {probe.answered_by}"

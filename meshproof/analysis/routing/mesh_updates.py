@@ -161,7 +161,7 @@ class MeshUpdates:
 
 def _check_handshake(region: str) -> NextCheck:
     return NextCheck(
-        f"Read which step of the connection fails. If it is TLS, compare the certificates of {KVSTORE} in {region} "
-        "with the other clusters' CA, and the age of its pods with theirs: etcd keeps its trusted CA while it runs, "
-        "and an agent can too."
+        "Read which step of the connection fails. If no cluster is configured, check the Secret cilium-clustermesh. "
+        f"If it is TLS, compare the certificates of {KVSTORE} in {region} with the other clusters' CA, and the age of "
+        "its pods with theirs: etcd keeps its trusted CA while it runs, and an agent can too."
     )
