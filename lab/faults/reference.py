@@ -69,8 +69,8 @@ with ThreadPoolExecutor(48) as pool:
     traffic = [pool.submit(transfer, address) for address in addresses]
     traffic += [pool.submit(exchange, address, port, b"x") for address in addresses]
     # Several times, because the Service has several backends.
-    queries = [pool.submit(resolve, name, send) for name in names * 4 for send in (exchange, exchange_over_tcp)]
-print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, queries)]))
+    queries = [[pool.submit(resolve, name, send) for name in names * 4] for send in (exchange, exchange_over_tcp)]
+print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, *queries)]))
 """
 
 
@@ -80,11 +80,12 @@ class LabHealth:
 
     Attributes:
         traffic: TCP with full-sized segments, and UDP, pass between the pods of all nodes.
-        dns: those pods resolve the database's name in every region, over UDP and TCP.
+        dns: those pods resolve the database's name in every region, over UDP.
         members: the database's members that most of them list as running, and that answer a query.
         silent_clusters: the regions whose API servers do not answer.
         is_observable: every API server answers, admits a pod and reaches all its kubelets.
         is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
+        dns_over_tcp: like `dns`. Only large answers need it.
     """
 
     traffic: bool
@@ -93,6 +94,7 @@ class LabHealth:
     silent_clusters: tuple[str, ...]
     is_observable: bool
     is_ready: bool
+    dns_over_tcp: bool = True
 
 
 class Reference:
@@ -125,7 +127,7 @@ class Reference:
         answering = [region for region, answers in map_concurrently(lists_nodes, regions) if answers]
         is_observable = len(answering) == len(regions)
         is_observable = is_observable and all(result for _, result in map_concurrently(self._can_probe, regions))
-        traffic, dns = (all(column) for column in zip(*results, strict=True))
+        traffic, dns, dns_over_tcp = (all(column) for column in zip(*results, strict=True))
         return LabHealth(
             traffic=traffic,
             dns=dns,
@@ -133,6 +135,7 @@ class Reference:
             silent_clusters=tuple(region.name for region in regions if region not in answering),
             is_observable=is_observable,
             is_ready=is_observable and traffic and dns and self._is_ready(),
+            dns_over_tcp=dns_over_tcp,
         )
 
     def _send_from(self, node: LabNode) -> list[bool]:

@@ -48,7 +48,7 @@ class Trial:
 
     def is_broken(self, health: LabHealth) -> bool:
         """Return whether traffic, DNS or the database has a fault."""
-        return not (health.traffic and health.dns and health.members == self.members)
+        return not (health.traffic and health.dns and health.dns_over_tcp and health.members == self.members)
 
     def names(self, failure: Failure, text: str) -> bool:
         """Return whether a text has a failure's place. Of a cluster that is silent, a run knows no more than that."""

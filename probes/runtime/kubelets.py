@@ -63,21 +63,25 @@ def watching_kubelet(cluster: Cluster, pod: ProbePod, within: timedelta) -> Iter
 
 def _unreachable(cluster: Cluster, pod: ProbePod, within: timedelta) -> KubeletUnreachable | None:
     """Return the error if no command runs, although the API server answers and the pod is Ready. Raises ApiError."""
+    detail = _ping_failure(cluster, pod, within)
+    if not detail or not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
+        return None
+    if not _ping_failure(cluster, pod, min(within, GRACE_PERIOD)):  # the API server itself was away until now
+        return None
+    reason = f"the API server cannot run a command through the kubelet of {NodeRef(pod.region, pod.node)} ({detail})"
+    return KubeletUnreachable(reason, _NEXT_CHECK, GapReason.UNOBSERVED)
+
+
+def _ping_failure(cluster: Cluster, pod: ProbePod, within: timedelta) -> str:
+    """Return why no command has run in that time; "" if one has, or if the error says nothing about the kubelet."""
     ping = partial(cluster.ping_kubelet, pod.namespace, pod.name, ["python3", "-V"], within=within)
     try:
         poll(ping, until=lambda _: True, within=within, wait=1, transient=_may_be_restart)
     except DeadlineExceeded:
-        detail = f"no answer within {within.total_seconds():.0f} s"
+        return f"no answer within {within.total_seconds():.0f} s"
     except RequestError as error:
-        if not _may_be_restart(error):
-            return None
-        detail = str(error)
-    else:
-        return None
-    if not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
-        return None
-    reason = f"the API server cannot run a command through the kubelet of {NodeRef(pod.region, pod.node)} ({detail})"
-    return KubeletUnreachable(reason, _NEXT_CHECK, GapReason.UNOBSERVED)
+        return str(error) if _may_be_restart(error) else ""
+    return ""
 
 
 def _may_be_restart(error: BaseException) -> bool:

@@ -77,6 +77,7 @@ def test_a_command_that_hangs_is_not_waited_for(cluster, monkeypatch):
         pytest.param(None, [pod_object(True)], id="another command works"),
         pytest.param(ExecFailed("forbidden", 403), [pod_object(True)], id="denied"),
         pytest.param(ExecFailed("too many requests", 429), [pod_object(True)], id="throttled"),
+        pytest.param([DeadlineExceeded("late"), None], [pod_object(True)], id="the API server has just returned"),
         pytest.param(REFUSED, [pod_object(False)], id="the pod has stopped"),
         pytest.param(REFUSED, ApiUnreachable(POD.region, "GET", 0, "timed out"), id="the API server is away"),
     ],
