@@ -45,6 +45,9 @@ from meshproof.reporting.model import Compliance
 SETTLE_TIME = timedelta(seconds=2)
 """For an API server to load an admission rule, and for a controller to react. The failure is otherwise new."""
 
+MAX_SLOWDOWN = 2
+"""The target for a run's duration, as a multiple of that without a failure. It does not decide the exit code."""
+
 WORKERS = ("-n", "auto")
 
 
@@ -209,7 +212,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
     passed = sum(not result.broken for result in results)
     if results:
-        print(f"all properties hold in {passed} of {len(results)} trials: {log}")
+        slow = sum(result.slowdown > MAX_SLOWDOWN for result in results)
+        print(f"all properties hold in {passed} of {len(results)} trials; {slow} runs were too slow: {log}")
     return int(passed < len(results))
 
 

@@ -88,6 +88,10 @@ def _gate(trial: Trial) -> Iterator[str]:
         yield "gate: traffic, DNS or the database is broken, and the run passed"
     if is_working and not is_latent and all(health.is_ready for health in measurements) and code:
         yield f"gate: nothing is harmed, and the run exited with {code}"
+    if not any(health.is_observable for health in measurements):
+        is_only_hidden = is_working and not is_latent and not trial.before.silent_clusters
+        if code == 0 or (is_only_hidden and code != UNDECIDED):
+            yield f"gate: a part of the lab cannot be observed, and the run exited with {code}"
     if not trial.report.gate.verified:
         yield "coverage: no requirement was verified"
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.layer import Layer
+from meshproof.model.unreachable import REQUIREMENT
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
@@ -232,6 +233,7 @@ def _failed_fields(compliance: Compliance, rerun: str) -> Iterator[_Field]:
         yield from _inconclusive(compliance, _Priority.LOW)
     elif compliance.obstacles:
         yield from _inconclusive(compliance, _Priority.HIGH)
+        yield from _untested(compliance, _Priority.HIGH)
     else:
         yield from _inconclusive(compliance, _Priority.HIGH)
         yield from _untested(compliance, _Priority.HIGH)
@@ -388,14 +390,15 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
 
 
 def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
-    """Yield what prevents observation, which accounts for the missing verdicts; or else the reasons for these."""
+    """Yield what prevents observation, and the reasons for the missing verdicts for which that does not account."""
+    rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
     if obstacles := compliance.obstacles:
         by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in obstacles)
-        for advice, items in list(by_advice.items())[:SHOWN_ITEMS]:
+        for advice, items in by_advice.items():
             yield _Field("Not observed", _first(items), None, colour="red")
             yield _Field("  next check", [advice.text if advice else ""], None)
-        return
-    rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
+        regions = {region for mark in compliance.requirement(REQUIREMENT).marks for region in mark.regions}
+        rows = [row for row in rows if _is_elsewhere(row, regions)]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
@@ -405,7 +408,12 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
     if unobserved := [row for row in rows if row.unobserved]:
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
-        yield _Field("Not observed", [first, remedy], 2, priority, "yellow")
+        yield _Field("Not observed", [first, remedy], None, priority, "yellow")
+
+
+def _is_elsewhere(row: RequirementEntry, regions: set[str]) -> bool:
+    """Return whether all findings of a requirement are known to be in other regions than these."""
+    return bool(row.marks) and all(mark.regions and regions.isdisjoint(mark.regions) for mark in row.marks)
 
 
 def _investigation(compliance: Compliance, row: RequirementEntry) -> str:
@@ -429,6 +437,8 @@ def _untested(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
     groups = compliance.untested
     if not compliance.passed:
         groups = [(reason, ids) for reason, ids in groups if ids[0] in compliance.gate.blocking]
+    if compliance.obstacles:  # they are why something was withheld
+        groups = [(reason, ids) for reason, ids in groups if not compliance.requirement(ids[0]).withheld]
     items = [_untested_group(compliance, ids, reason) for reason, ids in groups[:SHOWN_GROUPS]]
     if rest := sum(len(ids) for _, ids in groups[SHOWN_GROUPS:]):
         items.append(f"and {rest} more in the report")

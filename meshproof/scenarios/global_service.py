@@ -3,6 +3,7 @@
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.model.formatting import pluralize
+from meshproof.model.verdict import GapReason
 from meshproof.probes.messages import BatchSpec
 from meshproof.probes.observers.cni import GLOBAL_SERVICE_KINDS
 from meshproof.probes.observers.control_plane.global_service import (
@@ -43,7 +44,7 @@ class GlobalServiceScenario:
     @property
     def may_lack_listeners(self) -> bool:
         """Whether the Service may select a probe pod whose listeners did not start, so that waiting is futile."""
-        return any(gap.node for gap in self._probe_set.gaps)
+        return any(gap.node and gap.reason is GapReason.UNOBSERVED for gap in self._probe_set.gaps)
 
     def has_backend(self, pod: ProbePod) -> Condition:
         """Return a condition: the observer's node lists `pod` as a backend."""

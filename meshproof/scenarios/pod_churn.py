@@ -151,7 +151,7 @@ class PodChurn:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
         deploy.PodBatch(self._clusters, self._probe_set).create_test_pod(self._clusters.cluster(region), manifest)
-        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), gaps=(), unprobed=())
+        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), gaps=(), unprobed=(), is_temporary=True)
         started = deploy.wait_ready(self._clusters, probe_set)
         if started.unprobed:
             raise ProbeError(str(started.unprobed[0]))

@@ -565,11 +565,11 @@ def _start_region(
 ) -> list[tuple[ProbePod, ProbePod | ProbeError]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region and not pod.ready]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
-    began = datetime.now(UTC)
 
     def start(cluster: Cluster, pod: ProbePod) -> ProbePod:
-        start_time = datetime.now(UTC) - began  # a node that is slow to start a pod is also slow to run a command
-        with watching_kubelet(cluster, pod, within=max(cluster.policy.timeout / 3, start_time)):
+        if probe_set.is_temporary:
+            return _start_listeners(cluster, pod, ttl=ttl)
+        with watching_kubelet(cluster, pod):
             return _start_listeners(cluster, pod, ttl=ttl)
 
     for pod in pods:

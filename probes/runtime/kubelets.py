@@ -27,8 +27,8 @@ _NEXT_CHECK = (
 
 
 @contextmanager
-def watching_kubelet(cluster: Cluster, pod: ProbePod, within: timedelta) -> Iterator[None]:
-    """Examine a pod's kubelet, for at most `within`, if the first command in the pod fails or takes long.
+def watching_kubelet(cluster: Cluster, pod: ProbePod) -> Iterator[None]:
+    """Examine a pod's kubelet if the first command in the pod fails or takes long.
 
     Raises:
         KubeletUnreachable: in place of that command's error. The cluster then has it in `unreachable_kubelets`.
@@ -40,7 +40,7 @@ def watching_kubelet(cluster: Cluster, pod: ProbePod, within: timedelta) -> Iter
         if has_succeeded.is_set() or pod.node in cluster.unreachable_kubelets:
             return
         with ignore_errors(f"examining the kubelet of {pod.node}", ProbeError):
-            if (error := _unreachable(cluster, pod, within)) and not has_succeeded.is_set():
+            if (error := _unreachable(cluster, pod)) and not has_succeeded.is_set():
                 cluster.unreachable_kubelets[pod.node] = error
                 cluster.abort_streams(pod.name)
 
@@ -61,8 +61,9 @@ def watching_kubelet(cluster: Cluster, pod: ProbePod, within: timedelta) -> Iter
         has_ended.set()
 
 
-def _unreachable(cluster: Cluster, pod: ProbePod, within: timedelta) -> KubeletUnreachable | None:
+def _unreachable(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | None:
     """Return the error if no command runs, although the API server answers and the pod is Ready. Raises ApiError."""
+    within = cluster.policy.timeout
     detail = _ping_failure(cluster, pod, within)
     if not detail or not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
         return None
@@ -76,7 +77,8 @@ def _ping_failure(cluster: Cluster, pod: ProbePod, within: timedelta) -> str:
     """Return why no command has run in that time; "" if one has, or if the error says nothing about the kubelet."""
     ping = partial(cluster.ping_kubelet, pod.namespace, pod.name, ["python3", "-V"], within=within)
     try:
-        poll(ping, until=lambda _: True, within=within, wait=1, transient=_may_be_restart)
+        # A slow kubelet gets all the time, and one that refuses connections enough of it to restart.
+        poll(ping, until=lambda _: True, within=within / 3, wait=1, transient=_may_be_restart)
     except DeadlineExceeded:
         return f"no answer within {within.total_seconds():.0f} s"
     except RequestError as error:

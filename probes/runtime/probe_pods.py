@@ -141,6 +141,7 @@ class ProbeSet:
         unprobed: the nodes that can run no probe pod. NET-ADDR-013 reports them, so they are not in `gaps`.
         generation: increases when the probes that last through the run have to start again.
         checked: when lost pods were last replaced.
+        is_temporary: they belong to one check, so a failure to start them says nothing about the rest of the run.
     """
 
     run: str
@@ -152,6 +153,7 @@ class ProbeSet:
     unprobed: tuple[UnprobedNode, ...] = ()
     generation: int = 0
     checked: datetime | None = None
+    is_temporary: bool = False
 
     def on_pods(self) -> tuple[ProbePod, ...]:
         """Return the probes in the pod network."""

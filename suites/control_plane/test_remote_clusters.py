@@ -455,6 +455,8 @@ def delete_backend(
         until=lambda fail: not fail,
         within=timedelta(0) if cannot_recover else budget,
     )
+    if failed_before and not churn.holds_anywhere(observers, fails):
+        churn.record_gap(pod.region, "connections to the global test Service", "their control failed")
     churn.stop(pod)
     deleted_at = time.monotonic()
     cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"

@@ -77,6 +77,10 @@ CASES = {
         lambda trial: with_health(with_exit(trial, 0, answers=()), replace(UNREADY, dns=False)),
         "gate",
     ),
+    "a violation from less evidence": (
+        lambda trial: with_health(with_report(trial, answers=()), replace(UNREADY, is_observable=False)),
+        "gate",
+    ),
     "nothing verified": (
         lambda trial: with_report(trial, gate=trial.report.gate.model_copy(update={"verified": 0})),
         "coverage",

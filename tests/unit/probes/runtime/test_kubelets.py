@@ -28,14 +28,14 @@ def pod_object(ready):
 @pytest.fixture
 def cluster(monkeypatch):
     monkeypatch.setattr("meshproof.kube.cluster.Transport", lambda *_: Mock(proxy=None))
-    cluster = ObservedCluster(ClusterHandle(POD.region, "", POD.region), (), aws_calico("unit").plan)
+    cluster = ObservedCluster(ClusterHandle(POD.region, "", POD.region, timedelta(0)), (), aws_calico("unit").plan)
     cluster.get, cluster.ping_kubelet = Mock(return_value=pod_object(True)), Mock()
     cluster.view.peek = lambda *_: pod_object(True)
     return cluster
 
 
 def first_command(cluster, run):
-    with kubelets.watching_kubelet(cluster, POD, timedelta(0)):
+    with kubelets.watching_kubelet(cluster, POD):
         run()
 
 
