@@ -111,7 +111,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
         present = settings[region.name]
         found.examined += len(expected)
         if region.name not in unread:
-            found.violations += _unconfigured_clusters(region, expected, present)
+            found.violations += _unconfigured_clusters(plan, region, expected - present.keys())
         found.violations += _unplanned_clusters(region, expected, present)
         for name in sorted(expected & present.keys()):
             found.add(_check_endpoint_and_credentials(region, present[name], federation))
@@ -125,11 +125,10 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
     )
 
 
-def _unconfigured_clusters(
-    region: RegionPlan, expected: set[str], present: Mapping[str, RemoteClusterConfig]
-) -> Iterator[Finding]:
-    for name in sorted(expected - present.keys()):
-        yield Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured")
+def _unconfigured_clusters(plan: Plan, region: RegionPlan, names: set[str]) -> Iterator[Finding]:
+    for name in sorted(names):
+        cause = f"it has no RemoteClusterConfiguration for {name}" if plan.cni is Cni.CALICO_BGP else None
+        yield Finding(ClusterRef(region.name), f"a configuration for {name}", f"{name} is not configured", cause=cause)
 
 
 def _unplanned_clusters(
