@@ -448,14 +448,16 @@ def delete_backend(
     if not churn.check_baseline(pod.region, observers, has_backend, what=subject, within=budget):
         return
     regions = (pod.region, *(observer.region for observer in observers))
-    cannot_recover = service.may_lack_listeners or churn.has_dead_path(observers, *regions)
-    failed_before = poll(
+    cannot_recover = churn.has_dead_path(observers, *regions)
+    failed_before = service.may_lack_listeners or poll(
         lambda: churn.holds_anywhere(observers, fails, if_unknown=True),
         until=lambda fail: not fail,
         within=timedelta(0) if cannot_recover else budget,
     )
-    if failed_before and not churn.holds_anywhere(observers, fails):
-        churn.record_gap(pod.region, "connections to the global test Service", "their control failed")
+    if service.may_lack_listeners or (failed_before and not churn.holds_anywhere(observers, fails)):
+        churn.record_gap(
+            pod.region, "connections to the global test Service", "not every other backend is known to answer"
+        )
     churn.stop(pod)
     deleted_at = time.monotonic()
     cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"
