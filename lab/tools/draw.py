@@ -21,8 +21,10 @@ from pathlib import Path
 from random import Random
 
 from meshproof.lab.faults import CATALOGUES
+from meshproof.lab.faults.control import wait_for
 from meshproof.lab.faults.model import CommandOutput, Fault, FaultError, PlantedFault
 from meshproof.lab.faults.reference import Reference
+from meshproof.lab.faults.steps.node import node_is_not_ready
 from meshproof.lab.faults.survey import Failure, list_failures
 from meshproof.lab.runtime import speed
 from meshproof.lab.tools.cause_review import run_confirm
@@ -106,6 +108,11 @@ def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
     return {f"{failure.region}.{failure.name}": failure for failure in failures}
 
 
+def _are_nodes_ready(lab: TrialLab) -> bool:
+    """A kubelet that returns updates its pods before its Node, so the lab's own checks can pass earlier."""
+    return not any(node_is_not_ready(node)(lab.control) for node in lab.control.topology.nodes)
+
+
 def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Result]:
     """Plant the failures, run the suites and heal the lab. Yield nothing if a pod has moved since the draw."""
     result = Result(lab.profile, name)
@@ -138,6 +145,7 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
             planted.heal()
             lab.control.wait_healthy(HEAL_TIMEOUT)
             await_database(lab.control)
+            wait_for(lambda: _are_nodes_ready(lab), HEAL_TIMEOUT, "the nodes to be Ready")
             result.confirms = dict(lab.compare_confirms(name, outputs))
         except FaultError as error:
             print(f"the lab has not recovered from {name}: {error}", file=sys.stderr, flush=True)
