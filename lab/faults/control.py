@@ -3,6 +3,7 @@
 import subprocess
 from collections.abc import Callable, Sequence
 from datetime import timedelta
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from textwrap import shorten
@@ -127,8 +128,15 @@ class LabControl:
         """Return the response to one request, or None if it has the `tolerated` status."""
         if region not in self._clients:
             self._clients[region] = Transport(str(self.folder.admin_kubeconfig), region)
+        request = partial(self._clients[region].request, method, path, body=body, timeout=COMMAND_TIMEOUT.seconds)
         try:
-            response = self._clients[region].request(method, path, body=body, timeout=COMMAND_TIMEOUT.seconds)
+            # The first request for a custom resource starts its watch cache, and gets 429 until that is filled.
+            response = poll(
+                request,
+                until=lambda response: response.status != HTTPStatus.TOO_MANY_REQUESTS,
+                within=COMMAND_TIMEOUT,
+                wait=_POLL_S,
+            )
         except HTTPError as error:
             raise FaultError(f"{region}: {method} {path}: {error}") from error
         if response.status == tolerated:
