@@ -18,6 +18,7 @@ _VALUE = rf"""(?:{_QUOTED}|[^\s"'$=;&][^\s"';&]*)"""
 _HEADER = r"(?i:authorization|cookie|api-?key|\bx-[\w-]{0,40}(?:key|token|secret|auth))"
 _FIELD = r"(?i:password|passwd|passphrase|token|secret|(?:api|access|secret|private)[_-]?key)"
 _HOST = r"(?:[\w.-]{1,253}|\[[\w:]+\])"
+_SERVER = rf"(?:{_HOST}:\d{{2,5}}\b|[\w-]{{1,63}}\.{_HOST}/|\d{{1,3}}(?:\.\d{{1,3}}){{3}}\b)"
 _USER = r"(?<![\w/:@.%+-])[\w.%+-]{1,64}(?:@[\w.-]{1,64})?:"
 _PATTERNS = tuple(
     re.compile(f"({before})({secret})")
@@ -27,14 +28,14 @@ _PATTERNS = tuple(
         (r"://[^\s/:@\"']*:", r"[^\s/\"]+(?=@)"),  # user information of a URL, RFC 3986
         # The same without a scheme: the form of Go's MySQL driver, and any that goes on with a port or a database.
         (_USER, r"[^\s\"]{1,256}(?=@(?:\w{0,12}\(|/\w+(?![\w/])))"),
-        (_USER, rf"(?!\d+[,/]|//)[^\s\"]{{1,256}}(?=@(?!sha\d+:)(?:{_HOST}:\d{{2,5}}\b|[\w-]{{1,63}}\.{_HOST}/))"),
+        (_USER, rf"(?!\d+[,/]|//)[^\s\"]{{1,256}}(?=@(?!sha\d+:){_SERVER})"),
         (r"(?i:authorization\W{1,5}(?:Bearer|Basic)) ", r"[\w.~+/=:-]+"),
         (rf"""(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}\\?["']: ?b?""", _QUOTED),  # HTTP headers in a mapping
         (rf"(?<![\w/.-])[\w-]{{0,40}}?{_HEADER}: +", rf"""{_QUOTED}|[^\s"'\\${{][^\n"'\\,}}]*"""),
         (r"\bsession=", r"[\w+/%-]{16,}=*"),  # the cookie of the DB Console
         (rf"\b{_VARIABLE}=", _VALUE),
         (rf"{_FLAG}(?:=| (?!-))", _VALUE),
-        (r"(?i:password)=", _VALUE),  # libpq connection string
+        (r"(?i:password(?:=| = )|;pwd=)", _VALUE),  # libpq and ODBC connection strings
         (r"(?<!&)[?&](?i:sig|[\w-]*(?:signature|token))=", _VALUE),  # signed URL: Azure SAS, AWS SigV4
         (r"(?i:AccountKey|client_secret|secret_access_key|enterprise\.license)(?:=| = )", _VALUE),
         (r"(?m:^)[ \t]*(?:token|client-key-data): ", r"[\w.+/=-]{16,}"),  # kubeconfig

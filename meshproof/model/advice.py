@@ -91,7 +91,6 @@ class FixKind(str, Enum):
     MISSING_POLICY = "missing-policy"
     NODE_CERTIFICATE = "node-certificate"
     JOIN_LIST = "join-list"
-    CLUSTER_INIT = "cluster-init"
     SURVIVAL_GOAL = "survival-goal"
 
     @property
@@ -135,7 +134,6 @@ _IMPACTS = {
 _COCKROACHDB_PAGES = {
     FixKind.NODE_CERTIFICATE: "cockroach-cert",
     FixKind.JOIN_LIST: "cockroach-start",
-    FixKind.CLUSTER_INIT: "cockroach-init",
     FixKind.SURVIVAL_GOAL: "multiregion-survival-goals",
 }
 

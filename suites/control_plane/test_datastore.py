@@ -273,7 +273,7 @@ def _date_problem(plan: Plan, certificate: DatastoreCertificate) -> str:
 
 def _renewal_remarks(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> list[str]:
     remarks = {
-        f"the certificate of {each.region} expires at {each.not_after}: renew it, unless that happens automatically"
+        f"the certificate of {each.region} expires at {each.not_after}, unless it is renewed before"
         for each in certificates
         if each.remaining and timedelta(0) < each.remaining < plan.budgets.certificate
     }

@@ -559,7 +559,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
         ],
         warnings=[
             f"{cluster}: only the nodes' own addresses count, because CiliumClusterwideNetworkPolicy {policy} denies "
-            "the probes of health endpoints; allow the entity remote-node to reach reserved:health"
+            "the probes of health endpoints, from the entity remote-node to reserved:health"
             for cluster, policy in sorted(federation.health_denials)
         ],
     )

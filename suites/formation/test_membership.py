@@ -243,7 +243,7 @@ def _tier_remarks(nodes: list[DatabaseNode]) -> Iterator[str]:
     orders = {tuple(re.findall(r"([^,=]+)=", node.locality)) for node in nodes if node.region}
     if len(orders) > 1:
         forms = format_list(sorted(",".join(order) for order in orders))
-        yield f"the localities have different tiers ({forms}), which skews replica placement: use the same on all nodes"
+        yield f"the localities have different tiers ({forms}), which skews replica placement"
     for order in sorted(orders):
         if zones := ZONE_TIERS.intersection(takewhile(lambda tier: tier != "region", order)):
             yield f"the tier {min(zones)} precedes region, so replicas may not be spread by region: swap them"

@@ -129,27 +129,27 @@ def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
         if (each.liveness_timeout or LENIENT_S) < LENIENT_S:
             yield (
                 f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
-                "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
+                "restarts nodes that are merely overloaded, as after a failover"
             )
         if _needs_quorum(each.liveness_path):
             yield (
                 f"{each.region}: the liveness probe of {each.name} requests {each.liveness_path}, so it restarts the "
-                "surviving nodes while quorum is lost: remove it, or request /health"
+                "surviving nodes while quorum is lost, which /health would not"
             )
         if each.pod_management == "OrderedReady" and each.replicas > 1 and _needs_quorum(each.readiness_path):
             yield (
                 f"{each.region}: {each.name} has podManagementPolicy OrderedReady, so after a loss of quorum its first "
-                "pod may wait for pods that are not created until it is Ready: recreate the StatefulSet with Parallel"
+                "pod may wait for pods that are not created until it is Ready, unlike with Parallel"
             )
         if each.grace < DRAIN_S:
             yield (
                 f"{each.region}: {each.name} has terminationGracePeriodSeconds {each.grace:g}, so a node may be killed "
-                f"before it has transferred its leases: allow at least {DRAIN_S} s"
+                f"before it has transferred its leases, which can take {DRAIN_S} s"
             )
         if each.deletes_claims:
             yield (
                 f"{each.region}: the persistentVolumeClaimRetentionPolicy of {each.name} deletes the stores when it is "
-                "scaled down or deleted: set Retain"
+                "scaled down or deleted, unlike with Retain"
             )
 
 
@@ -456,7 +456,7 @@ def _check_budget_limits(workloads: Workloads) -> Findings:
         regions = format_list(sorted(evicting))
         found.warnings.append(
             f"{regions} may each evict a pod at the same time, and two evictions cost data with three "
-            "replicas its quorum: drain nodes in one cluster at a time"
+            "replicas its quorum, so only one cluster at a time is safe to drain"
         )
     return found
 

@@ -334,7 +334,7 @@ def _describe_encapsulations(nodes: Iterable[Datapath], pools: Iterable[AddressP
 
 def _encapsulation_dropped_by_cloud(plan: Plan) -> Iterator[Finding]:
     if plan.underlay.cloud == CLOUD_WITHOUT_IPIP and plan.encapsulation is Encapsulation.IPIP:
-        cause = "Azure drops IP protocol 4: use VXLAN"
+        cause = "Azure drops IP protocol 4"
         yield Finding("the plan", "another encapsulation", plan.encapsulation.value, cause=cause)
 
 
@@ -689,7 +689,8 @@ def _database_pods_with_other_mtu(mtu: Mtu) -> Iterator[Finding]:
                 PodRef(pod.region, pod.name),
                 f"an MTU of {expected}, as in new pods on node {pod.node}",
                 observed,
-                cause="the pod predates a change of the CNI's MTU, or its interface was changed: recreate the pod",
+                cause="the pod predates a change of the CNI's MTU, or its interface was changed",
+                advice=NextCheck("Compare the pod's age with that of the CNI's MTU setting."),
             )
 
 

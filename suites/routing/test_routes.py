@@ -844,8 +844,9 @@ class _Fib:
             if uninstalled or regions <= self._routed_by_felix:
                 return (
                     f"BIRD does not program cluster routes in {format_list(sorted(regions))}, and Felix programs those "
-                    "of its own cluster only. Set programClusterRoutes to Enabled in the BGPConfiguration and to "
-                    "Disabled in the FelixConfiguration: from Calico 3.33, the defaults leave IP-in-IP pools to Felix"
+                    "of its own cluster only. A BGP mesh needs programClusterRoutes Enabled in the BGPConfiguration "
+                    "and Disabled in the FelixConfiguration: from Calico 3.33, the defaults leave IP-in-IP pools to "
+                    "Felix"
                 )
         if not learned:
             return not_learned_cause(nodes, blocks, self._regions_with_route(blocks[0]))

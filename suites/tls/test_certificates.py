@@ -7,13 +7,19 @@ from datetime import datetime, timedelta
 
 from meshproof import Finding, Plan, PodRef, RegionRef, Verdict, conclude, gap_findings, requirement
 from meshproof.analysis.certificate_renewal import min_leaf_validity
-from meshproof.analysis.formation.certificate_names import chains_to, dialled_names, matches_hostname, planned_sans
+from meshproof.analysis.formation.certificate_names import (
+    chains_to,
+    dialled_names,
+    is_in_start_command,
+    matches_hostname,
+    planned_sans,
+)
 from meshproof.analysis.formation.connections import client_regions, closed_port_gap
 from meshproof.analysis.formation.corrections import create_node_command
 from meshproof.analysis.formation.members import PlannedMember, database_of, planned_members
 from meshproof.analysis.go_certificates import rejected_by_go
 from meshproof.analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
-from meshproof.model.advice import Fix, FixKind
+from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.facts import (
     COCKROACHDB,
     Certificate,
@@ -45,6 +51,10 @@ NODE, ROOT = "node", "root"
 """The principals that CockroachDB requires."""
 
 _REISSUE = Correction(SetupStep.CERTIFICATES)
+_COMPARE_NAMES = NextCheck(
+    "Compare the certificate's names with `database.service`, `database.namespaces` and `regions[].cluster_domain` in "
+    "the environment file. No join list has the missing names, so the file may be wrong."
+)
 
 
 @requirement("SEC-TLS-003")
@@ -144,9 +154,8 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
     for location, region, certificate in _node_certificates(plan, tls):
         found.examined += 1
         holders = _holders(tls, certificate, [member for member in dialled if member.region == region])
-        found.add(
-            _check_sans(plan, location, region, certificate, {name for each in holders for name in dialled[each]})
-        )
+        names = {name for holder in holders for name in dialled[holder]}
+        found.add(_check_sans(plan, workloads, location, region, certificate, names))
     gaps = [*gap_findings(tls.gaps, "secrets", "presented"), *_without_node_certificate(plan, tls)]
     if database_of(plan).engine == COCKROACHDB:  # the stand-in has no join list
         gaps += gap_findings(workloads.gaps, "stateful_sets", "pods", "services")
@@ -200,7 +209,9 @@ def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -
     return own if own and own != observed else members
 
 
-def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate, dialled: set[str]) -> Findings:
+def _check_sans(
+    plan: Plan, workloads: Workloads, location: str, region: str, certificate: Certificate, dialled: set[str]
+) -> Findings:
     """A usual SAN that nothing is known to dial produces a remark. Clients may use any name of their Service."""
     database = database_of(plan)
     public, namespace = database.public_service_in(region), database.namespace(region)
@@ -212,6 +223,8 @@ def _check_sans(plan: Plan, location: str, region: str, certificate: Certificate
     if missing:
         observed = f"{format_list(missing, limit=8)} missing"
         finding = Finding(location, "a SAN for each name that peers and clients dial", observed)
+        if not any(is_in_start_command(name, workloads) for name in missing):
+            return Findings(violations=[replace(finding, advice=_COMPARE_NAMES, correction=_REISSUE)])
         command = create_node_command(plan, region, (*missing, *certificate.names))  # its names may be in use
         text = f"Reissue the node certificate of {region}: {command}."
         return Findings(violations=[replace(finding, advice=Fix(FixKind.NODE_CERTIFICATE, text), correction=_REISSUE)])
@@ -586,7 +599,7 @@ def _regions_with_certificates(tls: Tls) -> set[str]:
 def _renewal_remarks(tls: Tls, budget: timedelta) -> Iterator[str]:
     """Only its Secret shows whether a certificate is renewed automatically."""
     if tls.handshakes_only and tls.first_expiry and tls.at < tls.first_expiry < tls.at + budget:
-        yield f"a certificate expires on {tls.first_expiry:%Y-%m-%d}: renew it, unless that happens automatically"
+        yield f"a certificate expires on {tls.first_expiry:%Y-%m-%d}, unless it is renewed before"
 
 
 def _unread_pods(tls: Tls) -> list[Finding]:

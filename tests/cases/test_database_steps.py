@@ -88,6 +88,15 @@ def test_a_missing_server_block_is_printed(run, fleet):
     assert restart.endswith("rollout restart deployment/coredns")
 
 
+def test_no_zone_is_forwarded_for_a_namespace_that_does_not_exist(run):
+    def without_namespace(dns):
+        return replace(dns, namespaces=tuple((region, () if region == THIRD else (region,)) for region in REGIONS))
+
+    cause = run(dns=lambda dns: without_namespace(without_zones(ZONE, [SECOND])(dns)))["root_cause"]
+
+    assert (cause["step"], cause["fix"]) == ("DNS forwarding", None)
+
+
 def test_forwarded_zones_are_tested_without_a_database(run):
     report = run(0, fleet=without_database)
 
@@ -132,14 +141,14 @@ def waiting_database(regions, joins=None, problem=Problem(State.NOT_READY)):  # 
     }
 
 
-def test_a_new_database_needs_init(run):
+def test_a_database_that_waits_for_init_may_have_lost_its_stores(run):
     cause = run(**waiting_database(REGIONS))["root_cause"]
 
     host = f"cockroachdb-0.cockroachdb.{FIRST}.svc.cluster.local:26257"
     init = f"cockroach init --host={host} --certs-dir=/cockroach/cockroach-certs"
     assert (cause["step"], init in cause["remedy"]) == ("cockroach init", True)
-    (command,) = changes_of(cause["apply"])
-    assert command.endswith(f"-n {FIRST} exec cockroachdb-0 -- {init}")
+    assert (cause["fix"], cause["apply"]) == (None, "")
+    assert cause["confirm"].endswith(f"-n {FIRST} get persistentvolumeclaims")
 
 
 @pytest.mark.parametrize("waiting", [[THIRD], REGIONS], ids=["database-exists", "database-is-new"])
@@ -167,18 +176,24 @@ def test_a_missing_secret_is_named(run):
 
 
 @pytest.mark.parametrize(
-    ("fields", "remedy"),
+    ("fields", "edits", "remedy"),
     [
-        ({"names": ("localhost",)}, f"Reissue the node certificate of {SECOND}: `cockroach cert create-node localhost"),
-        ({"issuer": "other", "issuer_key": "other"}, f"Issue the node certificate of {SECOND} from the CA "),
+        (
+            {"names": ("localhost",)},
+            waiting_database(()),
+            f"Reissue the node certificate of {SECOND}: `cockroach cert create-node localhost",
+        ),
+        ({"names": ("localhost",)}, {}, "Compare the certificate's names with `database.service`"),
+        ({"issuer": "other", "issuer_key": "other"}, {}, f"Issue the node certificate of {SECOND} from the CA "),
     ],
-    ids=["names", "ca"],
+    ids=["names-in-a-join-list", "names-only-in-the-file", "ca"],
 )
-def test_a_wrong_certificate_is_named(run, fields, remedy):
+def test_a_wrong_certificate_is_named(run, fields, edits, remedy):
     def serve(handshake):
         return replace(handshake, chain=(replace(handshake.chain[0], **fields),), verified=False)
 
-    cause = run(tls=each_of("presented", serve, lambda each: each.region == SECOND and each.chain))["root_cause"]
+    tls = each_of("presented", serve, lambda handshake: handshake.region == SECOND and handshake.chain)
+    cause = run(tls=tls, **edits)["root_cause"]
 
     assert (cause["step"], cause["remedy"][: len(remedy)]) == ("database certificates", remedy)
 

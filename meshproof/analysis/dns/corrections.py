@@ -95,11 +95,14 @@ def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
 
 
 def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
-    """Return "" if there is no database, and nothing else shows which namespace the owner is to share."""
+    """Return "" if the owner lacks the database's namespace, or nothing shows which other one it is to share."""
     zone = remote_zone(plan, dns, client, owner)
     holders = [region for region, names in dns.namespaces if zone_namespace(plan, zone) in names]
     hides_local_names = client in holders and not domain_owner(plan, zone)
-    if plan.database or (owner in holders and not hides_local_names):
+    if plan.database:
+        is_mistyped = zone_namespace(plan, zone) and owner in dict(dns.namespaces) and owner not in holders
+        return "" if is_mistyped else zone
+    if owner in holders and not hides_local_names:
         return zone
     domain = plan.region(owner).cluster_domain
     return domain if domain != CLUSTER_DOMAIN and domain_owner(plan, zone) else ""

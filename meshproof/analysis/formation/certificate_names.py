@@ -37,12 +37,24 @@ def dialled_names(plan: Plan, workloads: Workloads, members: Iterable[PlannedMem
         for host in map(_hostname, start.join_addresses):
             for member in targets.get(host, ()):
                 names[member].add(host)
-        # The first label is a variable for the pod's name.
-        domain = _hostname(start.value("--advertise-host", "--advertise-addr")).partition(".")[2]
+        domain = _advertised_domain(start)
         for member, dialled in names.items():
             if member.region == region and (host := f"{member.pod}.{domain}") in targets:
                 dialled.add(host)
     return dict(names)
+
+
+def is_in_start_command(name: str, workloads: Workloads) -> bool:
+    """Return whether a pod's DNS name is in a join list, or in the domain that a region's pods advertise."""
+    for _, start in _start_commands(workloads):
+        if name in map(_hostname, start.join_addresses) or name.partition(".")[2] == _advertised_domain(start):
+            return True
+    return False
+
+
+def _advertised_domain(start: StartCommand) -> str:
+    """Return the advertised name without its first label, which is a variable for the pod's name."""
+    return _hostname(start.value("--advertise-host", "--advertise-addr")).partition(".")[2]
 
 
 def _start_commands(workloads: Workloads) -> Iterator[tuple[str, StartCommand]]:

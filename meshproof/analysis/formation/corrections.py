@@ -75,17 +75,16 @@ def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
 
 
 def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
-    """It is inferred: pods that cannot reach each other, or that have lost their stores, wait in the same way."""
+    """Add a next check: pods that have lost their stores wait in the same way, and `init` would hide that loss."""
     database = database_of(plan)
     host = f"--host={database.pod_fqdn(pod.region, pod.name)}:{database.rpc_port}"
     init = (PROGRAM, "init", host, *_init_flags(pod, database.certificate_folder))
-    command = Kubectl(pod.region, ("exec", pod.name, "--", *init), pod.namespace)
-    text = (
-        f"If the database is new, run `{shlex.join(init)}` once, in the pod {pod.namespace}/{pod.name} of {pod.region} "
-        "or in another that has the client certificate of root."
+    check = NextCheck(
+        "Check whether the database is new, or its pods have lost their volumes or cannot reach each other. "
+        f"Only a new database needs `{shlex.join(init)}`, once, with the client certificate of root.",
+        Kubectl(pod.region, ("get", "persistentvolumeclaims"), pod.namespace),
     )
-    fix = Fix(FixKind.CLUSTER_INIT, text, (command,))
-    return replace(finding, advice=fix, correction=Correction(SetupStep.CLUSTER_INIT, is_inferred=True))
+    return replace(finding, advice=check, correction=Correction(SetupStep.CLUSTER_INIT, is_inferred=True))
 
 
 def _init_flags(pod: DatabasePod, certificate_folder: str) -> list[str]:

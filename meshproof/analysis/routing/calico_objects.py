@@ -10,7 +10,7 @@ from itertools import count
 
 from meshproof.analysis.kubectl import create_object, patch_object
 from meshproof.analysis.routing.settings import unadvertised_services
-from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
+from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck, Precondition
 from meshproof.model.cidr import covers
 from meshproof.model.facts import AddressPool, BgpPeering, Inventory, MeshConfiguration, MeshIdentity, Node
 from meshproof.model.formatting import format_list
@@ -86,8 +86,12 @@ def patch_calico_object(
     cluster: MeshIdentity | AddressPool, kind: str, name: str, spec: Mapping[str, object], resource_version: str
 ) -> tuple[Kubectl, ...]:
     """Return the command that sets some fields of an object's spec, in the API of `cluster`; see `patch_object`."""
-    resource = f"{kind.lower()}s.{cluster.api_version.partition('/')[0]}"
+    resource = _resource(cluster, kind)
     return patch_object(cluster.region, resource, name, {"spec": spec}, resource_version=resource_version)
+
+
+def _resource(cluster: MeshIdentity | AddressPool, kind: str) -> str:
+    return f"{kind.lower()}s.{cluster.api_version.partition('/')[0]}"
 
 
 def as_number_advice(
@@ -108,15 +112,25 @@ def as_number_advice(
     if not (identity.has_default_as or any(peering.as_number == planned for peering in inbound)):
         return NextCheck(f"{compare}. Nothing shows that AS {present} is wrong, and not the file.")
     spec: Spec = {"asNumber": planned}
+    has_same_peers = _require_peers(identity, configuration)
     if identity.has_bgp_configuration:
         text = f"Set `asNumber: {planned}` in the BGPConfiguration default of {region.name}."
-        return Fix(FixKind.AS_NUMBER, text, _patch_bgp_configuration(identity, spec))
+        patch = _patch_bgp_configuration(identity, spec)
+        return Fix(FixKind.AS_NUMBER, text, (has_same_peers, *patch) if patch else ())
     # The object keeps the node-to-node mesh, which may be all that connects the nodes so far.
     text = f"Create the BGPConfiguration default of {region.name} with `asNumber: {planned}`"
     if plan.services_routed and _has_planned_services(region, inventory):
         spec["serviceClusterIPs"] = [{"cidr": str(region.service_cidr)}]
         text += f", and {region.service_cidr} in `serviceClusterIPs`"
-    return Fix(FixKind.AS_NUMBER, f"{text}.", (create_calico_object(identity, "BGPConfiguration", "default", spec),))
+    create = create_calico_object(identity, "BGPConfiguration", "default", spec)
+    return Fix(FixKind.AS_NUMBER, f"{text}.", (has_same_peers, create))
+
+
+def _require_peers(identity: MeshIdentity, configuration: MeshConfiguration) -> Precondition:
+    """Return the precondition that a cluster has the BGPPeers that were read. A new one can depend on its ASN."""
+    names = sorted({peering.name for peering in configuration.peerings if peering.region == identity.region})
+    arguments = "get", _resource(identity, "BGPPeer"), "-o", "jsonpath={.items[*].metadata.name}"
+    return Precondition(Kubectl(identity.region, arguments), " ".join(names))
 
 
 def _inbound_peerings(region: RegionPlan, configuration: MeshConfiguration) -> list[BgpPeering]:

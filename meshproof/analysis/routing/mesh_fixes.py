@@ -66,11 +66,11 @@ class MeshFixes:
 
         A load balancer needs the cloud's annotations, without which it would be public, so that has no fix.
         """
-        for other in self.plan.others(region):
-            if (service := self.service(other.name)) and service.kind != "NodePort":
+        for planned in self.plan.regions:
+            if (service := self.service(planned.name)) and service.kind != "NodePort":
                 return NextCheck(
-                    f"Compare the Helm values `clustermesh.*` of {region} with those of {other.name}, including the "
-                    f"annotations that keep its Service of type {service.kind} internal."
+                    f"Compare the Helm values `clustermesh.*` of {region} with those of the other clusters, including "
+                    f"the annotations that keep a Service of type {service.kind} internal."
                 )
         values = (
             "clustermesh.useAPIServer=true",

@@ -76,6 +76,8 @@ class Peerings:
         commands: list[Kubectl] = []
         unlabelled = [node.name for node in speakers if node.label(key) is None]
         if unlabelled and region.route_reflector_selector:
+            if all(map(self._has_cluster_id, speakers)) and self._have_clients(region, speakers):
+                return _COMPARE_REFLECTORS  # they are reflectors without that label
             changes.append(f"give {format_list(unlabelled)} the label {key}={value}")
             commands.append(Kubectl(region.name, ("label", "node", *unlabelled, f"{key}={value}")))
         labelled = [replace(node, labels=(*node.labels, (key, value))) for node in speakers]

@@ -10,6 +10,8 @@ import pytest
 
 from meshproof.model.availability import Problem, State
 from meshproof.model.facts import BgpPeering, ExcludedNode, Node, PeerKind, ProbeOutcome, SampleKind
+from meshproof.model.fleet import Fleet
+from meshproof.model.plan import RouteReflectors
 from meshproof.probes.observers.observer import families
 from meshproof.storage.facts import read_facts, write_facts
 from tests.cases.real_faults.test_real_faults import replay
@@ -227,13 +229,32 @@ def test_the_mesh_api_server_gets_both_values_and_keeps_the_others(run):
     assert "--set clustermesh.config.enabled=true --set clustermesh.apiserver.service.type=NodePort" in script
 
 
-def test_no_load_balancer_is_advised_without_its_annotations(run):
+@pytest.mark.parametrize(
+    ("recording", "region"), [("no-api-server", "eastus"), ("mesh-api-server-deleted", "northeurope")]
+)
+def test_no_node_port_is_advised_beside_a_load_balancer(run, recording, region):
     def use_load_balancers(inventory):
-        return replace(inventory, services=tuple(replace(item, kind="LoadBalancer") for item in inventory.services))
+        services = (
+            replace(item, kind="LoadBalancer") if item.region == region else item for item in inventory.services
+        )
+        return replace(inventory, services=tuple(services))
 
-    cause = run("no-api-server", "MESH-CP-001", inventory=use_load_balancers)["root_cause"]
+    cause = run(recording, "MESH-CP-001 NET-ROUTE-006", inventory=use_load_balancers)["root_cause"]
 
     assert (cause["fix"], cause["apply"]) == (None, "")
+
+
+def test_working_reflectors_get_no_label_that_only_the_file_has(tmp_path, fast_python):
+    folder = shutil.copytree(HEALTHY, tmp_path / "edited", ignore=shutil.ignore_patterns("manifest.json"))
+    fleet = read_facts(folder / "fleet.json", Fleet)
+    first, *others = fleet.plan.regions
+    plan = replace(fleet.plan, regions=(replace(first, route_reflectors=RouteReflectors("rr=yes")), *others))
+    write_facts(folder / "fleet.json", replace(fleet, plan=plan))
+
+    causes = failing_causes(replay(folder, "NET-ROUTE", tmp_path / "reports", 1))
+
+    assert [cause["fix"] for cause in causes] == [None]
+    assert "`regions[].route_reflectors`" in causes[0]["remedy"]
 
 
 @pytest.mark.parametrize(

@@ -14,6 +14,9 @@ from meshproof.storage.files import read_bytes
     [
         "postgresql://root:canary@db:26257/x",
         "dial root:a/canary@db.example:26257",
+        "dial app:canary@10.0.0.1 failed",
+        "host = db password = canary",
+        "Server=db;Uid=app;Pwd=canary;",
         "http://me:a@canary@proxy:3128",
         "s3://backups?AWS_SECRET_ACCESS_KEY=canary&AUTH=specified",
         "host=db password=canary user=root",

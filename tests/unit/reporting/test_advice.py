@@ -32,8 +32,13 @@ WORLD = healthy_world(nodes=3)
 EAST, _, WEST = WORLD.plan.regions
 FLEET = read_facts(ROOT / "tests/cases/real_faults/calico-probes-healthy/fleet.json", Fleet)
 
-_VERBS = "add allow apply correct create delete disable drain enable give lower move raise reissue remove renew replace"
-CHANGE = re.compile(rf"(?i)(?:^|[.;] |, (?:and |or |then )?|then )(?:{_VERBS.replace(' ', '|')}|restart|restore|set) ")
+_VERBS = (
+    "add|allow|apply|correct|create|delete|disable|drain|enable|give|lower|move|raise|recreate|reissue|remove|renew"
+    "|replace|restart|restore|set|use"
+)
+CHANGE = re.compile(rf"(?i)(?:^|[.;:] |, (?:and |or |then )?|then )(?:{_VERBS}) ")
+NOT_OF_A_CLUSTER = re.compile(r"set (?:probes|regions|dns|database)\b|^set to $|set expectedIPs|next restart, upgrade")
+"""Keys of the environment file that let a run observe more, and words that only look like an order."""
 
 
 def literal_next_checks():
@@ -51,6 +56,19 @@ def test_no_next_check_asks_for_a_change():
     assert all(entries)
     assert CHANGE.search("Check the pod, then delete it.")
     assert list(filter(CHANGE.search, texts)) == []
+
+
+@pytest.mark.parametrize("area", sorted(path.parent.name for path in ROOT.glob("suites/*/requirements.yaml")))
+def test_no_cause_or_remark_of_a_check_asks_for_a_change(area):
+    texts = []
+    for path in ROOT.glob(f"suites/{area}/*.py"):
+        for function in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(function, ast.FunctionDef) and "Fix(" not in ast.unparse(function):
+                statements = function.body[1:] if ast.get_docstring(function) else function.body
+                nodes = (node for statement in statements for node in ast.walk(statement))
+                texts += (str(node.value) for node in nodes if isinstance(node, ast.Constant))
+
+    assert [text for text in texts if CHANGE.search(text) and not NOT_OF_A_CLUSTER.search(text)] == []
 
 
 def test_the_command_of_a_next_check_is_read_only():

@@ -78,7 +78,7 @@ def test_each_defect_violates_one_requirement(check, changes):
 def test_a_certificate_that_may_be_renewed_in_time_gets_a_remark():
     verdict = VALIDITY(PLAN, serving(not_before=AT - timedelta(days=345), not_after=AT + timedelta(days=20)))
     assert verdict.outcome is Outcome.MET
-    assert "renew it" in verdict.warnings[0]
+    assert "unless it is renewed" in verdict.warnings[0]
 
 
 MEMBERS = [

@@ -79,7 +79,7 @@ def certificate(start, end):
     ("kind", "days", "outcome", "text"),
     [
         ("NodePort", (-1, 364), "met", "2/2"),
-        ("NodePort", (-345, 20), "met", "renew it"),
+        ("NodePort", (-345, 20), "met", "unless it is renewed"),
         ("NodePort", (-364, 1), "violated", "expires at"),
         ("NodePort", (-366, -1), "violated", "expired at"),
         ("NodePort", (1, 366), "violated", "not valid yet"),
