@@ -1,8 +1,9 @@
 """Trace a few of the failed flows after the checks of a failed run. No verdict depends on the result."""
 
 import threading
+import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property
@@ -56,20 +57,31 @@ class ViolatedCheck:
         return {place.region for each in self.locations for place in (*each.places, *each.targets)}
 
 
-def trace_failures(run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]) -> None:
-    """Write the traces that finish within `TIME_LIMIT`, and cancel `clusters` if any does not. Raises OSError."""
+def start_tracing(
+    run: Run, clusters: Clusters, probe_set: ProbeSet, checks: Sequence[ViolatedCheck]
+) -> Callable[[], None]:
+    """Trace in the background, and return the function that ends it.
+
+    That function waits until `TIME_LIMIT` after the start, and writes the traces that have finished. If any has not, it
+    cancels `clusters`, so it must follow all their other uses. It raises OSError.
+    """
     tracing = _Tracing(run, clusters, probe_set, checks)
     thread = threading.Thread(target=tracing.run, name=TRACES, daemon=True)
+    deadline = time.monotonic() + TIME_LIMIT.total_seconds()
     thread.start()
-    try:
-        thread.join(TIME_LIMIT.total_seconds())
-    finally:
-        if thread.is_alive():
-            tracing.add_gap(f"tracing took more than {TIME_LIMIT.total_seconds():g} s")
-            clusters.cancel()
-    traces = tuple(filter(None, tracing.traces.values()))
-    if traces or tracing.gaps:
-        write_facts(facts_file(run.facts, TRACES), Traces(traces, tuple(tracing.gaps)))
+
+    def finish() -> None:
+        try:
+            thread.join(max(0, deadline - time.monotonic()))
+        finally:
+            if thread.is_alive():
+                tracing.add_gap(f"tracing took more than {TIME_LIMIT.total_seconds():g} s")
+                clusters.cancel()
+        traces = tuple(filter(None, tracing.traces.values()))
+        if traces or tracing.gaps:
+            write_facts(facts_file(run.facts, TRACES), Traces(traces, tuple(tracing.gaps)))
+
+    return finish
 
 
 def choose_flows(flows: Iterable[TracedFlow]) -> list[TracedFlow]:

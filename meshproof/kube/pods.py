@@ -24,7 +24,7 @@ SAFE_TO_EVICT = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 
 # The first match applies. Webhooks and admission policies come first, because the rest of their message is free text.
 _REMEDIES = {
-    r"failed calling webhook": "repair that webhook, or exempt the namespace from it",
+    r"failed calling webhook": "check why that webhook fails, and whether it should cover this namespace",
     r"AdmissionPolicy 'meshproof-": "run `meshproof rbac FILE --apply` again, and exempt it from mutating webhooks",
     r"admission webhook|AdmissionPolicy": (
         "set what the policy requires (probes.labels, probes.image, probes.resources, probes.priority_class, "

@@ -396,7 +396,7 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
         by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in obstacles)
         for advice, items in by_advice.items():
             yield _Field("Not observed", _first(items), None, colour="red")
-            yield _Field("  next check", [advice.text if advice else ""], None)
+            yield _Field("  next step", [advice.text if advice else ""], None)
         regions = {region for mark in compliance.requirement(REQUIREMENT).marks for region in mark.regions}
         rows = [row for row in rows if _is_elsewhere(row, regions)]
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)

@@ -16,6 +16,7 @@ from meshproof.analysis.cni_state import (
 )
 from meshproof.analysis.routing.convergence import check_convergence
 from meshproof.analysis.routing.expected import planned_nodes
+from meshproof.model.advice import NextCheck
 from meshproof.model.availability import quoted
 from meshproof.model.facts import (
     DatastoreProbe,
@@ -166,6 +167,9 @@ def _check_endpoint_and_credentials(
                 "a CA certificate, and a client key pair or a token",
                 f"no {' and no '.join(missing)}{present}",
                 cause=quoted(logged) if logged else "a Secret is missing or empty",
+                advice=NextCheck(
+                    f"Check the Secret with which {region.name} connects to {config.remote}, and its keys."
+                ),
             )
         )
     return found

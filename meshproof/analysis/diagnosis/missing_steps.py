@@ -18,6 +18,7 @@ from meshproof.analysis.trace import Hop
 from meshproof.analysis.underlay.nodes import UNFILTERED
 from meshproof.model.advice import Fix, NextCheck
 from meshproof.model.facts import (
+    BgpPeering,
     BgpSession,
     Inventory,
     PortRole,
@@ -79,6 +80,7 @@ class RegionTraffic:
     routing: Routing
     underlay: Underlay
     losses: Sequence[TracedLoss] = ()
+    peerings: Sequence[BgpPeering] = ()
 
     def infer_steps(self) -> list[InferredStep]:
         """Return the steps that are likely missing, earliest first."""
@@ -103,11 +105,13 @@ class RegionTraffic:
 
     def _bgp_firewall(self) -> InferredStep:
         pairs = self._without_bgp & self._connected
-        cause = (
-            f"a firewall drops {BGP}: both ends have a BGPPeer and other traffic passes. A wrong password looks alike"
-        )
-        rules = check_rules(self.plan, BGP, self._directions(pairs))
-        check = f"{rules} If the BGPPeers have a password, check that its Secret exists and is the same at both ends."
+        cause = f"a firewall drops {BGP}: both ends have a BGPPeer and other traffic passes"
+        check = check_rules(self.plan, BGP, self._directions(pairs))
+        peerings = (peering for peering in self.peerings if any(peering.region in pair for pair in pairs))
+        if secrets := sorted({peering.secret_ref[0] for peering in peerings if peering.secret_ref}):
+            # Linux drops a segment without the right TCP MD5 signature, and does not answer it (RFC 2385, 2.0).
+            cause += f". A missing or wrong password in the Secret {format_list(secrets)} looks alike"
+            check += " Check that this Secret exists, and is the same at both ends."
         return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, check)
 
     def _mesh_firewall(self) -> InferredStep:

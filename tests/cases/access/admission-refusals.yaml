@@ -45,7 +45,7 @@ webhook-down:
   status: 500
   message: 'Internal error occurred: failed calling webhook "labels.example.com": failed to call webhook: Post "https://127.0.0.1:1/?timeout=10s":
     dial tcp 127.0.0.1:1: connect: connection refused'
-  right: repair that webhook
+  right: why that webhook fails
 admission-policy:
   status: 422
   message: 'pods "meshproof-dry-run" is forbidden: ValidatingAdmissionPolicy ''team'' with binding ''team'' denied

@@ -15,10 +15,10 @@ SCREENS = {
     "admission-refuses": (
         "Not observed all 2 nodes of us-east-1: namespace meshproof refused the pod: ValidatingAdmissionPolicy "
         "'admission-refuses' with binding 'admission-refuses' denied request: every pod needs the label team "
-        "next check Set what the policy requires (probes.labels,"
+        "next step Set what the policy requires (probes.labels,"
     ),
-    "drop-tcp-10250-node-2": "through the kubelet of us-east-1-node-2 (no answer within 10 s) next check Check that",
-    "freeze-etcd-node-1": "next check Check the API server of us-east-1 and its etcd",
+    "drop-tcp-10250-node-2": "through the kubelet of us-east-1-node-2 (no answer within 10 s) next step Check that",
+    "freeze-etcd-node-1": "next step Check the API server of us-east-1 and its etcd",
     "delete-deployments-calico-typha": "no New database pods do not reach a peer",
     "delete-secrets-remote-cluster-secret-cluster-us-west-1": "not found: remote-cluster-secret-cluster-us-west-1",
     "delete-statefulsets-cockroachdb": "us-east-1/cockroachdb: not found, nor a StatefulSet for them",

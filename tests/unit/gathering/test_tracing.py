@@ -43,7 +43,8 @@ def trace_with(facts, monkeypatch):
         monkeypatch.setattr(tracing, "trace_flow", lambda _clusters, _probes, flow, _source, _nodes: tracer(flow))
         monkeypatch.setattr(tracing, "TIME_LIMIT", timedelta(minutes=0 if cancel else 5))
         checks = [tracing.ViolatedCheck("NET-POD-002", [family], ())]
-        tracing.trace_failures(SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks)
+        finish = tracing.start_tracing(SimpleNamespace(facts=facts), clusters, ProbeSet("run", "", "", pods), checks)
+        finish()
         return read_optional(facts_file(facts, TRACES), Traces)
 
     return run
