@@ -44,7 +44,7 @@ while True:
     threading.Thread(target=echo, args=tcp.accept()[:1]).start()
 """
 _MEASURE = """
-import json, socket, struct, sys
+import fcntl, json, socket, struct, sys
 from concurrent.futures import ThreadPoolExecutor
 addresses, port, resolver, names, timeout = json.loads(sys.argv[1])
 def transfer(address):
@@ -57,6 +57,14 @@ def exchange(address, port, request):
         udp.connect((address, port))
         udp.send(request)
         return udp.recv(512)
+def send_full_size(address):
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.setsockopt(socket.IPPROTO_IP, 10, 3)  # IP_MTU_DISCOVER, IP_PMTUDISC_PROBE: DF, whatever PMTU is cached
+        mtu = struct.unpack_from("i", fcntl.ioctl(udp, 0x8921, struct.pack("40s", b"eth0")), 16)[0]  # SIOCGIFMTU
+        udp.settimeout(timeout)
+        udp.connect((address, port))
+        udp.send(bytes(mtu - 28))
+        udp.recv(1)
 def exchange_over_tcp(address, port, request):
     with socket.create_connection((address, port), timeout) as tcp:
         tcp.sendall(struct.pack("!H", len(request)) + request)
@@ -68,9 +76,10 @@ def resolve(name, send):
 with ThreadPoolExecutor(48) as pool:
     traffic = [pool.submit(transfer, address) for address in addresses]
     traffic += [pool.submit(exchange, address, port, b"x") for address in addresses]
+    full_size = [pool.submit(send_full_size, address) for address in addresses]
     # Several times, because the Service has several backends.
     queries = [[pool.submit(resolve, name, send) for name in names * 4] for send in (exchange, exchange_over_tcp)]
-print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, *queries)]))
+print(json.dumps([not any(future.exception() for future in futures) for futures in (traffic, full_size, *queries)]))
 """
 
 
@@ -84,7 +93,8 @@ class LabHealth:
         members: the database's members that most of them list as running, and that answer a query.
         silent_clusters: the regions whose API servers do not answer.
         is_observable: every API server answers, admits a pod and reaches all its kubelets.
-        is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
+        is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist. No
+            datagram of the pods' MTU is lost, even where TCP would adapt.
         dns_over_tcp: like `dns`. Only large answers need it.
     """
 
@@ -127,14 +137,14 @@ class Reference:
         answering = [region for region, answers in map_concurrently(lists_nodes, regions) if answers]
         is_observable = len(answering) == len(regions)
         is_observable = is_observable and all(result for _, result in map_concurrently(self._can_probe, regions))
-        traffic, dns, dns_over_tcp = (all(column) for column in zip(*results, strict=True))
+        traffic, full_size, dns, dns_over_tcp = (all(column) for column in zip(*results, strict=True))
         return LabHealth(
             traffic=traffic,
             dns=dns,
             members=self._count_members(answering),
             silent_clusters=tuple(region.name for region in regions if region not in answering),
             is_observable=is_observable,
-            is_ready=is_observable and traffic and dns and self._is_ready(),
+            is_ready=is_observable and traffic and full_size and dns and self._is_ready(),
             dns_over_tcp=dns_over_tcp,
         )
 

@@ -112,6 +112,8 @@ def _causes(trial: Trial) -> Iterator[str]:
         yield f"one cause: {', '.join([*(cause.requirement for cause in trial.causes), *unexplained])}"
     if len(trial.report.obstacles) > len(trial.failures):
         yield f"obstacle: there are {len(trial.report.obstacles)} items"
+    if trial.report.run.exit == UNDECIDED and (others := trial.report.unaccounted):
+        yield f"obstacle: it does not account for {', '.join(row.id for row in others)}"
 
 
 def _advice(trial: Trial) -> Iterator[str]:

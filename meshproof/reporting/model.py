@@ -434,6 +434,16 @@ class Compliance(_Model):
         return [gap for gap in findings if gap.reason and gap.advice]
 
     @property
+    def unaccounted(self) -> list[RequirementEntry]:
+        """The inconclusive requirements for which no cause, error of the run or obstacle in their regions accounts."""
+        rows = [row for row in self.unexplained(Outcome.INCONCLUSIVE) if row.reason != self.run.problem]
+        if not self.obstacles:
+            return rows
+        regions = {region for mark in self.requirement(NODES_REQUIREMENT).marks for region in mark.regions}
+        located = (row for row in rows if row.marks)
+        return [row for row in located if all(mark.regions and regions.isdisjoint(mark.regions) for mark in row.marks)]
+
+    @property
     def cause_label(self) -> str:
         """The heading of `root_cause`. An advisory is not the cause of a run that failed for another reason."""
         return "Root cause" if self.has_failing_violation else "Advisory"

@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from meshproof.model.formatting import escape_controls, format_list, grouped, pluralize
 from meshproof.model.layer import Layer
-from meshproof.model.unreachable import REQUIREMENT
 from meshproof.model.verdict import Finding, Outcome, Verdict
 from meshproof.reporting.answers import SURVIVAL
 from meshproof.reporting.gate import WAIVER_LINE
@@ -391,14 +390,11 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
 
 def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
     """Yield what prevents observation, and the reasons for the missing verdicts for which that does not account."""
-    rows = [row for row in compliance.unexplained(Outcome.INCONCLUSIVE) if row.reason != compliance.run.problem]
-    if obstacles := compliance.obstacles:
-        by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in obstacles)
-        for advice, items in by_advice.items():
-            yield _Field("Not observed", _first(items), None, colour="red")
-            yield _Field("  next step", [advice.text if advice else ""], None)
-        regions = {region for mark in compliance.requirement(REQUIREMENT).marks for region in mark.regions}
-        rows = [row for row in rows if _is_elsewhere(row, regions)]
+    by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in compliance.obstacles)
+    for advice, items in by_advice.items():
+        yield _Field("Not observed", _first(items), None, colour="red")
+        yield _Field("  next step", [advice.text if advice else ""], None)
+    rows = compliance.unaccounted
     reasons = grouped((row.reason, row.id) for row in rows if not row.unobserved)
     items = [_group(ids, reason) for reason, ids in reasons.items()]
     yield _Field("Inconclusive", _first(items, SHOWN_GROUPS), 2, priority, "yellow")
@@ -409,11 +405,6 @@ def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Fiel
         first = _group([row.id for row in unobserved], unobserved[0].reason)
         remedy = "check the API servers, kubelets and runner; if they are slow, raise probes.request_timeout"
         yield _Field("Not observed", [first, remedy], None, priority, "yellow")
-
-
-def _is_elsewhere(row: RequirementEntry, regions: set[str]) -> bool:
-    """Return whether all findings of a requirement are known to be in other regions than these."""
-    return bool(row.marks) and all(mark.regions and regions.isdisjoint(mark.regions) for mark in row.marks)
 
 
 def _investigation(compliance: Compliance, row: RequirementEntry) -> str:

@@ -42,9 +42,9 @@ class GlobalServiceScenario:
         return not self._service.gaps
 
     @property
-    def may_lack_listeners(self) -> bool:
-        """Whether the Service may select a probe pod whose listeners did not start, so that waiting is futile."""
-        return any(gap.node and gap.reason is GapReason.UNOBSERVED for gap in self._probe_set.gaps)
+    def regions_lacking_listeners(self) -> list[str]:
+        """The regions in which the Service may select a probe pod whose listeners did not start."""
+        return sorted({gap.region for gap in self._probe_set.gaps if gap.node and gap.reason is GapReason.UNOBSERVED})
 
     def has_backend(self, pod: ProbePod) -> Condition:
         """Return a condition: the observer's node lists `pod` as a backend."""

@@ -26,7 +26,13 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 TIMEOUT_S = 3.0
 SYN_LOST = "connected only after a second, with a retransmitted SYN"
 
-FLOWS = {SampleKind.RESOLVER: 16, SampleKind.SERVER: 4, SampleKind.UPSTREAM: 4, SampleKind.DATABASE: 4}
+FLOWS = {
+    SampleKind.RESOLVER: 16,
+    SampleKind.SERVER: 4,
+    SampleKind.SERVER_OVER_TCP: 1,
+    SampleKind.UPSTREAM: 4,
+    SampleKind.DATABASE: 4,
+}
 REQUESTS = 6
 """A flow sends this many in turn, so as not to overflow a server's receive buffer, and ends at its first failure."""
 

@@ -453,15 +453,15 @@ def delete_backend(
         return
     regions = (pod.region, *(observer.region for observer in observers))
     cannot_recover = churn.has_dead_path(observers, *regions)
-    failed_before = service.may_lack_listeners or poll(
+    unobserved = service.regions_lacking_listeners  # waiting for their backends would be futile
+    failed_before = bool(unobserved) or poll(
         lambda: churn.holds_anywhere(observers, fails, if_unknown=True),
         until=lambda fail: not fail,
         within=timedelta(0) if cannot_recover else budget,
     )
-    if service.may_lack_listeners or (failed_before and not churn.holds_anywhere(observers, fails)):
-        churn.record_gap(
-            pod.region, "connections to the global test Service", "not every other backend is known to answer"
-        )
+    if unobserved or (failed_before and not churn.holds_anywhere(observers, fails)):
+        for region in unobserved or [pod.region]:
+            churn.record_gap(region, "connections to the global test Service", "not every backend is known to answer")
     churn.stop(pod)
     deleted_at = time.monotonic()
     cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"

@@ -257,14 +257,15 @@ requirements:
         One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.DOMAIN` and for
         `dns.external_name`. Every node repeats the former 96 times from 16 source ports, and two nodes 24 times to
         each DNS pod, without retransmission. After a failure, a second sample is taken. The samples alternate between
-        A, A with EDNS, and AAAA. Each Ready DNS pod is also asked for a new headless Service of the probe pods.
+        A, A with EDNS, and AAAA. Each Ready DNS pod is also asked over TCP, and for a new headless Service of the probe
+        pods.
       met: >-
         The local name resolves into `regions[].service_cidr`, and the external name has an A record. An unset
         `dns.external_name` produces a remark.
       violated: >-
         A name does not resolve, or the local name resolves outside the service CIDR; or both samples of a node or DNS
         pod have failures, together significantly more than twice `budgets.loss`, while other queries succeed; or a DNS
-        pod resolves the local name, but not the new one after `budgets.convergence`.
+        pod resolves the local name, but not the new one after `budgets.convergence`, or not over TCP while another does.
       inconclusive: A probe or its control failed, the Service could not be created, or a node sent no query.
     next_check: Check `kubernetes` and `forward` in the root server block, and the egress of the DNS pods.
     remedy: >-

@@ -13,7 +13,7 @@ from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.reachability.localization import check_samples, describe_samples
 from meshproof.analysis.reachability.propagation import describe_propagation, stale_followers, undecided_followers
 from meshproof.analysis.underlay.nodes import confirmed_public_addresses
-from meshproof.model.advice import Fix, FixKind
+from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.facts import (
     DatabasePodDns,
     DatabaseService,
@@ -472,8 +472,9 @@ def _describe_attempts(response: DnsResponse) -> str:
 @requirement("NET-DNS-012")
 def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
     """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
-    samples = [each for each in dns.samples if not each.zone]
+    samples = [sample for sample in dns.samples if not sample.zone and sample.kind is not SampleKind.SERVER_OVER_TCP]
     violations, warnings = check_samples(plan, samples)
+    violations += _servers_without_tcp(dns)
     propagation, untested = _testable_propagation(dns)
     violations += stale_followers(plan, propagation)
     warnings += untested
@@ -500,6 +501,28 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
         ],
         warnings=warnings if plan.dns.external_name else (*warnings, remark),
     )
+
+
+def _servers_without_tcp(dns: Dns) -> Iterator[Finding]:
+    """Yield the DNS pods that answer only over UDP. The positive control is another pod of the cluster."""
+    local = (sample for sample in dns.samples if not sample.zone)
+    by_server = grouped(((sample.kind, sample.source[0], sample.target), sample) for sample in local)
+    answering = {server for server, samples in by_server.items() if not any(sample.failures for sample in samples)}
+    regions_with_tcp = {region for kind, region, _ in answering if kind is SampleKind.SERVER_OVER_TCP}
+    for (kind, region, target), samples in by_server.items():
+        if kind is not SampleKind.SERVER_OVER_TCP or region not in regions_with_tcp:
+            continue
+        is_closed = all(sample.failures - sample.delayed == sample.trials for sample in samples)
+        if is_closed and (SampleKind.SERVER, region, target) in answering:
+            yield Finding(
+                ObjectRef(region, target),
+                "a response over TCP",
+                f"no response over TCP ({samples[0].error})",
+                cause="a packet filter: it answers over UDP, and another DNS pod over TCP",
+                layer=Layer.POLICY,
+                effects=("NET-POD-008", "NET-DNS-013", "NET-POL-009"),
+                advice=NextCheck("Check the packet filters for TCP 53 in this pod and on its node."),
+            )
 
 
 def _wrong_local_answers(plan: Plan, responses: Iterable[DnsResponse]) -> Iterator[Finding]:

@@ -39,7 +39,7 @@ requirements:
     per_path: true
     causes: [database-outage]
     # Fragmentation and loss of large packets slow traffic down.
-    explains: [slow-pod-traffic, NET-MTU-002]
+    explains: [slow-pod-traffic, NET-MTU-002, NET-MTU-003]
 
   NET-MTU-002:
     title: >-
@@ -82,7 +82,7 @@ requirements:
     symptom_of: [pod-traffic-loss]
     causes: [database-outage]
     # Fragmentation and loss of large packets slow traffic down.
-    explains: [slow-pod-traffic]
+    explains: [slow-pod-traffic, NET-MTU-003]
 
   NET-MTU-003:
     title: A bulk transfer between any two regions arrives unchanged in both directions, with no stall over the budget.

@@ -126,6 +126,7 @@ class Topology:
         database_nodes: the nodes of the pods in the database's namespaces.
         own_addresses: the addresses of the pods that the checks use.
         other_addresses: the addresses of other teams' pods.
+        unready_pods: the pods that are not Ready, by (region, name).
     """
 
     leaves: frozenset[Place] = frozenset()
@@ -134,6 +135,7 @@ class Topology:
     database_nodes: frozenset[Place] = frozenset()
     own_addresses: frozenset[IPv4Address] = frozenset()
     other_addresses: frozenset[IPv4Address] = frozenset()
+    unready_pods: frozenset[tuple[str, str]] = frozenset()
 
     @classmethod
     def of(cls, plan: Plan, inventory: Inventory) -> "Topology":
@@ -158,7 +160,18 @@ class Topology:
             database_nodes=frozenset(_database_nodes(plan, inventory)),
             own_addresses=frozenset(pod.ip for pod in inventory.pods if pod.ip),
             other_addresses=frozenset(address for each in inventory.other_pods for address in each.addresses),
+            unready_pods=frozenset((pod.region, pod.name) for pod in inventory.pods if not pod.ready),
         )
+
+    def single_nodes(self, location: Location) -> frozenset[Place]:
+        """Return the nodes that are alone at one end of a location, themselves or with their pods."""
+        ends = (self._ends(places) for places in (location.places, location.targets))
+        single = (regions[0] for regions in ends if len(regions) == 1 and len(regions[0].nodes) == 1)
+        return frozenset(Place(end.region, node) for end in single for node in end.nodes)
+
+    def ends_at_unready_pods(self, location: Location) -> bool:
+        """Return whether a location is a path whose targets are all pods that are not Ready."""
+        return bool(location.targets) and all((pod.region, pod.pod) in self.unready_pods for pod in location.targets)
 
     def extents(self, location: Location, *, data_path: bool) -> Iterator[Extent]:
         """Yield what a finding concerns, for each of its regions or pairs of regions.

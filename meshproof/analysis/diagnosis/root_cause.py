@@ -67,6 +67,8 @@ class Violation:
         step: that of `Finding.correction`, which is the same for all its findings.
         is_read: an object shows that step to be missing or wrong.
         losses: where its paths lose packets; empty unless all of them were traced.
+        nodes: the nodes that each of its findings is on, or has alone at one end of its path.
+        ends_at_unready_pods: all its findings are paths to pods that are not Ready.
     """
 
     requirement: Requirement
@@ -80,6 +82,8 @@ class Violation:
     step: SetupStep | None = None
     is_read: bool = False
     losses: frozenset[TracedLoss] = frozenset()
+    nodes: frozenset[Place] = frozenset()
+    ends_at_unready_pods: bool = False
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
 
     def __str__(self) -> str:
@@ -289,6 +293,8 @@ def _parts(
             step=correction.step if correction else None,
             is_read=bool(correction and not correction.is_inferred),
             losses=frozenset(loss for loss in losses if loss.is_evidence_for(requirement, extent)),
+            nodes=topology.single_nodes(located.location),
+            ends_at_unready_pods=topology.ends_at_unready_pods(located.location),
             findings=(located,),
         )
 
@@ -305,6 +311,8 @@ def _join(parts: Sequence[Violation]) -> Violation:
         layer=lowest_layer(layered),
         extents=merge_extents(each for part in parts for each in part.extents),
         losses=frozenset().union(*losses) if all(losses) else frozenset(),
+        nodes=frozenset.intersection(*(part.nodes for part in parts)),
+        ends_at_unready_pods=all(part.ends_at_unready_pods for part in parts),
         findings=findings,
     )
 
@@ -487,36 +495,29 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
         return Link(True, "the catalogue links them directly, and they share a path")
     if _hides_new_pods(cause, effect):
         return Link(True, "policy does not learn of new pods")
+    node = _shared_node(cause, effect)
+    if node and cause.layer_index < effect.layer_index and effect.requirement.symptom_of:
+        return Link(True, f"all its failed paths have an end on {node.node}, and the effect is there")
     if effect.requirement.id not in cause.requirement.higher_layer_effects:
         return Link(False, "the catalogue does not link them, or a control rules the link out")
     if cause.is_read:
         return Link(True, "it names a wrong object that can have this effect, and they share a path")
     if cause.layer_index < effect.layer_index:
         return Link(True, "it is in a lower layer and can have this effect, and they share a path")
-    if node := _shared_node(cause, effect):
+    if node and effect.requirement.per_path and all(extent.is_local_path for extent in effect.extents):
         return Link(True, f"all their failed paths have an end on {node.node}")
     return Link(False, "the cause is not in a lower layer")
 
 
-def _shared_node(remote: Violation, local: Violation) -> Place | None:
-    """Return the node at an end of all failed paths, if those of `remote` leave a cluster and those of `local` do not.
+def _shared_node(remote: Violation, other: Violation) -> Place | None:
+    """Return the node of all findings of both, if those of `remote` are failed paths between clusters.
 
-    The paths to other clusters are the cause, because they single out the node even in a cluster of two.
+    Such paths are the cause, because they single out the node even in a cluster of two.
     """
-    if not (remote.requirement.per_path and local.requirement.per_path):
+    if not (remote.requirement.per_path and all(extent.is_remote_path for extent in remote.extents)):
         return None
-    if not all(extent.is_remote_path for extent in remote.extents):
-        return None
-    if not all(extent.is_local_path for extent in local.extents):
-        return None
-    ends = [_single_nodes(located.location) for located in (*remote.findings, *local.findings)]
-    shared = set.intersection(*ends) if ends else set()
-    return shared.pop() if len(shared) == 1 else None
-
-
-def _single_nodes(path: Location) -> set[Place]:
-    """Return the nodes that are alone at one end of a path."""
-    return {end[0] for end in (path.places, path.targets) if len(end) == 1 and end[0].node}
+    shared = remote.nodes & other.nodes
+    return next(iter(shared)) if len(shared) == 1 else None
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
@@ -560,6 +561,8 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
         return Link(False, "they concern other places, or the cause's finding rules the effect out")
     if _hides_new_pods(down, effect):
         return Link(True, "policy does not learn of new pods")
+    if effect.ends_at_unready_pods and effect.layer is None:
+        return Link(True, "the effect's paths all end at pods that are not Ready")
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
     if links.isdisjoint(_broken_by(down.requirement)):

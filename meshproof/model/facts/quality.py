@@ -306,6 +306,7 @@ class SampleKind(str, Enum):
 
     RESOLVER = "resolver"
     SERVER = "server"
+    SERVER_OVER_TCP = "server over TCP"
     UPSTREAM = "upstream"
     DATABASE = "database"
 

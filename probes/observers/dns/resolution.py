@@ -614,7 +614,10 @@ def service_paths(
             for source, (zone, name) in product(pair, (local if objects.cache else local | remote).items()):
                 sample = ServiceSample(source, SampleKind.SERVER, f"DNS pod {server.pod} on {server.node}", zone)
                 node_paths = _query_paths(by_region, source, zone, [(region, server.node)])
-                yield ServicePath(sample, "dns-udp", address, objects.dns.port, name, node_paths)
+                path = ServicePath(sample, "dns-udp", address, objects.dns.port, name, node_paths)
+                yield path
+                if not zone:
+                    yield replace(path, sample=replace(sample, kind=SampleKind.SERVER_OVER_TCP), batch="dns-tcp")
         forwarders = [source for source in sources if any(server.node == source[1] for server, _ in servers)]
         for zone in remote:
             if rule := remote_forward(plan, facts, region, zone, "absent"):

@@ -119,6 +119,24 @@ def test_a_dead_node_whose_dns_pod_stays_ready_is_the_only_cause(run):
     assert reason in " ".join(" ".join(report["screen"]).split())
 
 
+@pytest.mark.parametrize(("closed", "exit_code"), [(1, 1), (2, 0)], ids=["one-pod", "all-pods"])
+def test_a_dns_pod_without_tcp_is_named_if_another_has_it(run, closed, exit_code):
+    targets = []
+
+    def add_tcp_samples(dns):
+        udp = [sample for sample in dns.samples if sample.kind is SampleKind.SERVER and not sample.zone]
+        targets.extend(sorted({sample.target for sample in udp if sample.source[0] == "us-east-1"})[:closed])
+        tcp = (replace(sample, kind=SampleKind.SERVER_OVER_TCP) for sample in udp)
+        failing = {"rounds": ((1, 1), (2, 2)), "error": "refused"}
+        tcp = (replace(sample, **failing) if sample.target in targets else sample for sample in tcp)
+        return replace(dns, samples=(*dns.samples, *tcp))
+
+    cause = run(HEALTHY, "NET-DNS-012", exit_code, dns=add_tcp_samples)["root_cause"]
+
+    expected = f"us-east-1: {targets[0]}: no response over TCP (refused)" if exit_code else None
+    assert (cause and cause["observed"]) == expected
+
+
 def test_a_missing_pool_explains_the_pods_without_a_sandbox(run):
     cause = run("own-pool-deleted", "NET-ADDR")["root_cause"]
 

@@ -343,7 +343,15 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
         f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
     )
+    if first.target.kind is PeerKind.DNS and not predictor.denies(first) and _pass_at_times(group, same_pair):
+        finding = replace(finding, symptom_of="NET-DNS-012", refutes=())  # one backend of the Service fails
     return _with_blocking_cause(finding, first, predictor)
+
+
+def _pass_at_times(blocked: Iterable[ObservedFlow], flows: Iterable[ObservedFlow]) -> bool:
+    """Return whether one of the `flows` has passed on each protocol and port of the `blocked` ones."""
+    open_ports = {flow.port_label for flow in flows if flow.result is FlowResult.PASSED}
+    return all(flow.port_label in open_ports for flow in blocked)
 
 
 def _is_refused(flow: ObservedFlow) -> bool:
