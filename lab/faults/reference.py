@@ -93,9 +93,9 @@ class LabHealth:
         members: the database's members that most of them list as running, and that answer a query.
         silent_clusters: the regions whose API servers do not answer.
         is_observable: every API server answers, admits a pod and reaches all its kubelets.
-        is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist. No
-            datagram of the pods' MTU is lost, even where TCP would adapt.
+        is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
         dns_over_tcp: like `dns`. Only large answers need it.
+        full_size: datagrams of the pods' MTU arrive. TCP can miss their loss: a veth passes a GSO packet of any size.
     """
 
     traffic: bool
@@ -105,6 +105,7 @@ class LabHealth:
     is_observable: bool
     is_ready: bool
     dns_over_tcp: bool = True
+    full_size: bool = True
 
 
 class Reference:
@@ -144,8 +145,9 @@ class Reference:
             members=self._count_members(answering),
             silent_clusters=tuple(region.name for region in regions if region not in answering),
             is_observable=is_observable,
-            is_ready=is_observable and traffic and full_size and dns and self._is_ready(),
+            is_ready=is_observable and traffic and dns and self._is_ready(),
             dns_over_tcp=dns_over_tcp,
+            full_size=full_size,
         )
 
     def _send_from(self, node: LabNode) -> list[bool]:

@@ -86,7 +86,7 @@ def _gate(trial: Trial) -> Iterator[str]:
     is_working = not any(map(trial.is_broken, measurements))
     if all(map(trial.is_broken, measurements)) and code == 0:
         yield "gate: traffic, DNS or the database is broken, and the run passed"
-    if is_working and not is_latent and all(health.is_ready for health in measurements) and code:
+    if is_working and not is_latent and all(health.is_ready and health.full_size for health in measurements) and code:
         yield f"gate: nothing is harmed, and the run exited with {code}"
     if not any(health.is_observable for health in measurements):
         is_only_hidden = is_working and not is_latent and not trial.before.silent_clusters
@@ -127,7 +127,8 @@ def _answers(trial: Trial) -> Iterator[str]:
     answers = {answer.question: answer for answer in trial.report.answers}
     measurements = trial.before, trial.after
     works = {"pods": {health.traffic for health in measurements}, "dns": {health.dns for health in measurements}}
-    if any(failure.is_latent or failure.in_pod for failure in trial.failures) and works["pods"] == {True}:
+    is_unmeasured = any(failure.is_latent or failure.in_pod for failure in trial.failures)
+    if works["pods"] == {True} and (is_unmeasured or not all(health.full_size for health in measurements)):
         del works["pods"]  # the reference has neither new pods nor the database's own flows
     if not any(_OPENS_PORTS.match(failure.name) for failure in trial.failures):
         works["ports"] = {True}

@@ -41,9 +41,8 @@ class GlobalServiceScenario:
             self._churn.record_gap(gap.region, gap.subject, gap.as_error())
         return not self._service.gaps
 
-    @property
     def regions_lacking_listeners(self) -> list[str]:
-        """The regions in which the Service may select a probe pod whose listeners did not start."""
+        """Return the regions in which the Service may select a probe pod whose listeners did not start."""
         return sorted({gap.region for gap in self._probe_set.gaps if gap.node and gap.reason is GapReason.UNOBSERVED})
 
     def has_backend(self, pod: ProbePod) -> Condition:

@@ -453,7 +453,7 @@ def delete_backend(
         return
     regions = (pod.region, *(observer.region for observer in observers))
     cannot_recover = churn.has_dead_path(observers, *regions)
-    unobserved = service.regions_lacking_listeners  # waiting for their backends would be futile
+    unobserved = service.regions_lacking_listeners()  # waiting for their backends would be futile
     failed_before = bool(unobserved) or poll(
         lambda: churn.holds_anywhere(observers, fails, if_unknown=True),
         until=lambda fail: not fail,

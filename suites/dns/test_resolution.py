@@ -65,6 +65,8 @@ LOOKUP_STEPS = {
 Deviation = tuple[str, str, str, str]
 """Client region, region of the name, expected response and observed response."""
 
+_NO_RESPONSE = (ProbeOutcome.DROPPED.value, ProbeOutcome.REFUSED.value, ProbeOutcome.PROHIBITED.value)
+
 
 @requirement("NET-DNS-006", needs=["database-pods"])
 def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
@@ -504,7 +506,7 @@ def test_local_and_external_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _servers_without_tcp(dns: Dns) -> Iterator[Finding]:
-    """Yield the DNS pods that answer only over UDP. The positive control is another pod of the cluster."""
+    """Yield the DNS pods that answer only over UDP. The positive control is another pod, asked by the same nodes."""
     local = (sample for sample in dns.samples if not sample.zone)
     by_server = grouped(((sample.kind, sample.source[0], sample.target), sample) for sample in local)
     answering = {server for server, samples in by_server.items() if not any(sample.failures for sample in samples)}
@@ -513,14 +515,15 @@ def _servers_without_tcp(dns: Dns) -> Iterator[Finding]:
         if kind is not SampleKind.SERVER_OVER_TCP or region not in regions_with_tcp:
             continue
         is_closed = all(sample.failures - sample.delayed == sample.trials for sample in samples)
-        if is_closed and (SampleKind.SERVER, region, target) in answering:
+        is_filtered = all(sample.error in _NO_RESPONSE for sample in samples)
+        if is_closed and is_filtered and (SampleKind.SERVER, region, target) in answering:
             yield Finding(
                 ObjectRef(region, target),
                 "a response over TCP",
                 f"no response over TCP ({samples[0].error})",
                 cause="a packet filter: it answers over UDP, and another DNS pod over TCP",
                 layer=Layer.POLICY,
-                effects=("NET-POD-008", "NET-DNS-013", "NET-POL-009"),
+                effects=("NET-POD-008", "NET-DNS-005", "NET-DNS-006", "NET-DNS-010", "NET-DNS-013", "NET-POL-009"),
                 advice=NextCheck("Check the packet filters for TCP 53 in this pod and on its node."),
             )
 

@@ -246,7 +246,7 @@ def _tier_remarks(nodes: list[DatabaseNode]) -> Iterator[str]:
         yield f"the localities have different tiers ({forms}), which skews replica placement"
     for order in sorted(orders):
         if zones := ZONE_TIERS.intersection(takewhile(lambda tier: tier != "region", order)):
-            yield f"the tier {min(zones)} precedes region, so replicas may not be spread by region: swap them"
+            yield f"the tier {min(zones)} precedes region, so replicas may not be spread by region"
 
 
 @requirement("DB-FORM-008")

@@ -74,7 +74,7 @@ def _wrong_certificates(lab: LabTopology) -> Iterator[Fault]:
         known,
         name="setup-certificate-names",
         left_out=SetupStep.CERTIFICATES,
-        names=(f"Reissue the node certificate of {region.name}", "cockroach cert create-node"),
+        names=(region.name, "Compare the certificate's names"),
     )
     yield wrong_names
     names = planned_sans(lab.plan, region.name)

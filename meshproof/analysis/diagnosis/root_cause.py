@@ -496,8 +496,8 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
     if _hides_new_pods(cause, effect):
         return Link(True, "policy does not learn of new pods")
     node = _shared_node(cause, effect)
-    if node and cause.layer_index < effect.layer_index and effect.requirement.symptom_of:
-        return Link(True, f"all its failed paths have an end on {node.node}, and the effect is there")
+    if node and cause.shown_layer is Layer.MTU and _may_miss_updates(effect):
+        return Link(True, f"{node.node} loses large packets, such as those with updates from its API server")
     if effect.requirement.id not in cause.requirement.higher_layer_effects:
         return Link(False, "the catalogue does not link them, or a control rules the link out")
     if cause.is_read:
@@ -507,6 +507,11 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
     if node and effect.requirement.per_path and all(extent.is_local_path for extent in effect.extents):
         return Link(True, f"all their failed paths have an end on {node.node}")
     return Link(False, "the cause is not in a lower layer")
+
+
+def _may_miss_updates(effect: Violation) -> bool:
+    """Return whether a violation is of DNS or of Services, whose servers watch the API, and shows no other layer."""
+    return effect.layer is None and effect.requirement.layer in (Layer.DNS, Layer.SERVICE)
 
 
 def _shared_node(remote: Violation, other: Violation) -> Place | None:
@@ -561,13 +566,19 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
         return Link(False, "they concern other places, or the cause's finding rules the effect out")
     if _hides_new_pods(down, effect):
         return Link(True, "policy does not learn of new pods")
-    if effect.ends_at_unready_pods and effect.layer is None:
-        return Link(True, "the effect's paths all end at pods that are not Ready")
+    if down.requirement.layer is Layer.SQL and effect.ends_at_unready_pods and _fails_although_allowed(effect):
+        return Link(True, "the effect's flows all end at database pods that are not Ready")
     # A pod's own state can follow only from the network that it uses.
     links = {effect.symptom_of} if effect.state and effect.symptom_of else {effect.symptom_of, effect.requirement.id}
     if links.isdisjoint(_broken_by(down.requirement)):
         return Link(False, "the effect does not need what is down")
     return Link(True, "the effect needs something that is down")
+
+
+def _fails_although_allowed(effect: Violation) -> bool:
+    """Return whether a violation is of declared flows that no policy is known to deny."""
+    requirement = effect.requirement
+    return requirement.layer is Layer.POLICY and requirement.affects_service and effect.layer is None
 
 
 def _hides_new_pods(cause: Violation, effect: Violation) -> bool:

@@ -610,14 +610,16 @@ def service_paths(
             sample = ServiceSample(source, SampleKind.RESOLVER, f"the resolver {client.resolver}", zone)
             yield ServicePath(sample, "dns-udp", client.resolver, DNS_PORT, name, _query_paths(by_region, source, zone))
         for number, (server, address) in enumerate(servers if sources else ()):
+            target = f"DNS pod {server.pod} on {server.node}"
             pair = dict.fromkeys(sources[(2 * number + step) % len(sources)] for step in range(2))
             for source, (zone, name) in product(pair, (local if objects.cache else local | remote).items()):
-                sample = ServiceSample(source, SampleKind.SERVER, f"DNS pod {server.pod} on {server.node}", zone)
+                sample = ServiceSample(source, SampleKind.SERVER, target, zone)
                 node_paths = _query_paths(by_region, source, zone, [(region, server.node)])
-                path = ServicePath(sample, "dns-udp", address, objects.dns.port, name, node_paths)
-                yield path
-                if not zone:
-                    yield replace(path, sample=replace(sample, kind=SampleKind.SERVER_OVER_TCP), batch="dns-tcp")
+                yield ServicePath(sample, "dns-udp", address, objects.dns.port, name, node_paths)
+            for source in sources[:2]:  # the same for all pods, since each is the control of the others
+                sample = ServiceSample(source, SampleKind.SERVER_OVER_TCP, target)
+                node_paths = _query_paths(by_region, source, "", [(region, server.node)])
+                yield ServicePath(sample, "dns-tcp", address, objects.dns.port, client.api_service_name, node_paths)
         forwarders = [source for source in sources if any(server.node == source[1] for server, _ in servers)]
         for zone in remote:
             if rule := remote_forward(plan, facts, region, zone, "absent"):

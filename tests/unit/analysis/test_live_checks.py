@@ -26,7 +26,8 @@ class Scenario:
     def __init__(self, **answers):
         self.steps, self.disrupted = [], set()
         self.answers = {"addressing": WORLD.addressing, "holds_anywhere": False, "unaffected_servers": []}
-        self.answers |= {"member": ("db", "old"), "recreate_member": ("db", "old", "new"), **answers}
+        self.answers |= {"member": ("db", "old"), "recreate_member": ("db", "old", "new")}
+        self.answers |= {"regions_lacking_listeners": [], **answers}
         self.numbers = count(1)
 
     def __getattr__(self, name):
@@ -101,6 +102,7 @@ STEPS = {
         ({"converges": False}, "start c3, delete, absent"),
         ({"create": False}, "start c3"),
         ({"holds_anywhere": True}, "start c3, delete, absent, remark"),
+        ({"regions_lacking_listeners": ["us-east-1"]}, "start c3, record_gap, delete, absent, remark"),
     ],
     "pod_ip_is_released_and_reused": [
         ({}, "start a3, present bc, delete, absent bc, start a3, present bc"),

@@ -34,7 +34,7 @@ FLEET = read_facts(ROOT / "tests/cases/real_faults/calico-probes-healthy/fleet.j
 
 _VERBS = (
     "add|allow|apply|correct|create|delete|disable|drain|enable|give|lower|move|raise|recreate|reissue|remove|renew"
-    "|replace|restart|restore|set|use"
+    "|replace|restart|restore|set|swap|use"
 )
 CHANGE = re.compile(rf"(?i)(?:^|[.;:] |, (?:and |or |then )?|then )(?:{_VERBS}) ")
 NOT_OF_A_CLUSTER = re.compile(r"set (?:probes|regions|dns|database)\b|^set to $|set expectedIPs|next restart, upgrade")

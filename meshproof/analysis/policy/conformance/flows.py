@@ -349,9 +349,10 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
 
 
 def _pass_at_times(blocked: Iterable[ObservedFlow], flows: Iterable[ObservedFlow]) -> bool:
-    """Return whether one of the `flows` has passed on each protocol and port of the `blocked` ones."""
-    open_ports = {flow.port_label for flow in flows if flow.result is FlowResult.PASSED}
-    return all(flow.port_label in open_ports for flow in blocked)
+    """Return whether the port and the source of each `blocked` flow are also those of `flows` that have passed."""
+    passed = [flow for flow in flows if flow.result is FlowResult.PASSED]
+    ports, sources = {flow.port_label for flow in passed}, {flow.source for flow in passed}
+    return all(flow.port_label in ports and flow.source in sources for flow in blocked)
 
 
 def _is_refused(flow: ObservedFlow) -> bool:

@@ -10,10 +10,10 @@ from meshproof.model.catalogue import load_catalogue
 from meshproof.model.subjects import locate
 
 
-def causes_of(verdicts):
+def causes_of(verdicts, topology=None):
     """Return the root causes for verdicts by requirement id."""
     findings = {
         entry: [LocatedFinding(each, locate(each.subject)) for each in verdicts[entry.id].violations]
         for entry in load_catalogue().select(verdicts)
     }
-    return find_root_causes(divide_findings(findings, Topology()))
+    return find_root_causes(divide_findings(findings, topology or Topology()))

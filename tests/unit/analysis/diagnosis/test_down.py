@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshproof.analysis.availability import down_finding
+from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.model.availability import Down, Problem, State
 from meshproof.model.layer import Layer
 from meshproof.model.subjects import NodeRef, PathRef, PodRef, RegionRef
@@ -27,9 +28,9 @@ def failed(subject, **fields):
     return Finding(subject, "", "", **fields)
 
 
-def causes(findings):
+def causes(findings, topology=None):
     verdicts = {key: conclude(expected="", examined=1, violations=[each], gaps=()) for key, each in findings.items()}
-    return [each.requirement for each in causes_of(verdicts)]
+    return [each.requirement for each in causes_of(verdicts, topology)]
 
 
 @pytest.mark.parametrize("state", State)
@@ -48,6 +49,40 @@ def test_a_measurement_that_needs_the_pod_is_no_network_fault(state):
     symptoms = dict.fromkeys(("NET-POD-022", "SEC-TLS-001", "DB-FORM-001", "DB-FORM-018"), failed(A))
     assert causes({DATABASE: down(state), **symptoms}) == [DATABASE]
     assert causes({DNS: down(state), "NET-POL-009": failed(A), "NET-DNS-006": failed(A)}) == [DNS]
+
+
+@pytest.mark.parametrize(
+    ("requirement", "target", "layer", "is_explained"),
+    [
+        ("NET-POL-012", "db-0", None, True),
+        ("NET-POL-012", "db-1", None, False),
+        ("NET-POL-012", "db-0", Layer.POLICY, False),
+        ("NET-POL-007", "db-0", None, False),
+    ],
+    ids=["allowed", "to-a-ready-pod", "denied-by-policy", "undeclared-and-open"],
+)
+def test_a_database_pod_explains_only_the_allowed_flows_to_it(requirement, target, layer, is_explained):
+    flow = failed(PathRef(B, PodRef("a", target)), layer=layer)
+    topology = Topology(unready_pods=frozenset({("a", "db-0")}))
+
+    found = causes({DATABASE: down(State.NO_SANDBOX), requirement: flow}, topology)
+
+    assert found == ([DATABASE] if is_explained else [DATABASE, requirement])
+
+
+@pytest.mark.parametrize(
+    ("cause", "effect", "node", "count"),
+    [
+        ("NET-MTU-002", "NET-DNS-012", "a1", 1),
+        ("NET-MTU-002", "NET-DNS-012", "a2", 2),
+        ("NET-MTU-002", "SEC-TLS-001", "a1", 2),
+        ("NET-POD-017", "NET-DNS-012", "a1", 2),
+    ],
+)
+def test_a_node_that_loses_large_packets_explains_only_its_own_missed_updates(cause, effect, node, count):
+    findings = {cause: failed(PathRef(NODE, B)), effect: failed(PodRef("a", "pod"))}
+
+    assert len(causes(findings, Topology(hosts={("a", "pod"): node}))) == count
 
 
 def test_lost_large_segments_are_a_network_fault():

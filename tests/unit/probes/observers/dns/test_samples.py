@@ -46,7 +46,9 @@ def test_covers_every_node_server_and_upstream():
     paths = list(service_paths(LAB.plan, by_region, NODES))
     assert [path.sample.source for path in paths if path.sample.kind is RESOLVER] == NODES
     for server in servers:
-        own = [path.sample for path in paths if path.address == server.address]
+        own = [path.sample for path in paths if path.address == server.address and path.batch == "dns-udp"]
+        over_tcp = [path.sample.source for path in paths if path.address == server.address and path.batch == "dns-tcp"]
+        assert over_tcp == [node for node in NODES if node[0] == server.region][:2]
         assert (len({each.source for each in own}), len({each.zone for each in own})) == (2, 3)
         upstreams = [x for x in paths if x.sample.kind is UPSTREAM and x.sample.source == (server.region, server.node)]
         assert len({path.sample.zone for path in upstreams}) == 2
