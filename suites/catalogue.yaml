@@ -206,8 +206,11 @@ commands:
       {kubectl_calico} get bgppeers.crd.projectcalico.org -o yaml
       || {kubectl_calico} get bgppeers.projectcalico.org -o yaml
     - "{cilium} cilium-dbg troubleshoot clustermesh"
+  local-sessions:
+    - &bgp-sessions "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols all"
+    - "{cilium} cilium-dbg status"
   sessions:
-    - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols all"
+    - *bgp-sessions
     # An agent's status stays ready for minutes. With KVStoreMesh, it connects only to its own cluster's kvstore.
     # Both connections can be at fault, and neither command has an exit code that tells.
     - &troubleshoot-kvstores >-

@@ -112,7 +112,7 @@ requirements:
     title: Every iBGP session that the planned topology needs is Established, or every Cilium agent is healthy.
     severity: critical
     ground: measured
-    confirm: sessions
+    confirm: local-sessions
     cni: [calico, cilium]
     method:
       observation: >-
