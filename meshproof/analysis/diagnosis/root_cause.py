@@ -280,6 +280,8 @@ def _parts(
     finding = located.finding
     root = finding.setting if finding.setting and finding.setting.is_root else None
     correction = finding.correction
+    nodes = topology.single_nodes(located.location)
+    ends_at_unready_pods = topology.ends_at_unready_pods(located.location)
     for extent in topology.extents(located.location, data_path=requirement.per_path):
         yield Violation(
             requirement,
@@ -293,8 +295,8 @@ def _parts(
             step=correction.step if correction else None,
             is_read=bool(correction and not correction.is_inferred),
             losses=frozenset(loss for loss in losses if loss.is_evidence_for(requirement, extent)),
-            nodes=topology.single_nodes(located.location),
-            ends_at_unready_pods=topology.ends_at_unready_pods(located.location),
+            nodes=nodes,
+            ends_at_unready_pods=ends_at_unready_pods,
             findings=(located,),
         )
 

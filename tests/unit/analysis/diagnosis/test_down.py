@@ -30,7 +30,7 @@ def failed(subject, **fields):
 
 def causes(findings, topology=None):
     verdicts = {key: conclude(expected="", examined=1, violations=[each], gaps=()) for key, each in findings.items()}
-    return [each.requirement for each in causes_of(verdicts, topology)]
+    return [cause.requirement for cause in causes_of(verdicts, topology)]
 
 
 @pytest.mark.parametrize("state", State)
