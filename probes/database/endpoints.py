@@ -13,7 +13,7 @@ from meshproof.concurrency import map_concurrently
 from meshproof.logs import ignore_errors
 from meshproof.model.database_condition import Endpoint
 from meshproof.model.fleet import Fleet
-from meshproof.probes.database.https import https_get
+from meshproof.probes.database.https import client_context, https_get
 from meshproof.probes.database.interface import Dialer
 
 TIMEOUT = timedelta(seconds=5)
@@ -21,6 +21,8 @@ TIMEOUT = timedelta(seconds=5)
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """The first message of PostgreSQL's wire protocol. Its answer needs neither a login nor a quorum."""
+
+_USES_TLS = b"S"
 
 
 def find_silent(
@@ -62,5 +64,8 @@ def _answers_sql(dialer: Dialer, endpoint: Endpoint) -> bool:
         socket.create_connection(dialer.forward(*endpoint), TIMEOUT.total_seconds()) as connection,
     ):
         connection.sendall(SSL_REQUEST)
-        return bool(connection.recv(1))
+        answer = connection.recv(1)
+        if answer == _USES_TLS:  # the certificate is the first large packet, which a path with a low MTU loses
+            client_context(None).wrap_socket(connection).close()
+        return bool(answer)
     return False

@@ -72,7 +72,7 @@ def https_get(
     timeout_s = within.total_seconds()
     connection: _ForwardedConnection | None = None
     try:
-        connection = _ForwardedConnection(host, dialer.forward(region, host, port), _client_context(ca_file), timeout_s)
+        connection = _ForwardedConnection(host, dialer.forward(region, host, port), client_context(ca_file), timeout_s)
         with timed(f"{region} GET https://{host}:{port}{path}") as entry:
             headers = {"Host": f"{host}:{port}", "Connection": "close", "Accept-Encoding": "gzip"}
             connection.request("GET", path, headers=headers)
@@ -114,7 +114,8 @@ class _ForwardedConnection(http.client.HTTPSConnection):
 
 
 @lru_cache(maxsize=4)
-def _client_context(ca_file: str | None) -> ssl.SSLContext:
+def client_context(ca_file: str | None) -> ssl.SSLContext:
+    """Return a context that verifies servers against a CA file or, without one, accepts any. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if ca_file is None:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

@@ -114,7 +114,7 @@ def servers(cluster, certificates, monkeypatch):
     """Local ports by (host, port). The consoles' handshakes would take half the time; test_contract.py has them."""
     plaintext = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     plaintext.wrap_socket = lambda connection, **_: connection
-    monkeypatch.setattr("meshproof.probes.database.https._client_context", lambda _: plaintext)
+    monkeypatch.setattr("meshproof.probes.database.https.client_context", lambda _: plaintext)
     with served(cluster, certificates, https=False) as ports:
         yield ports
 

@@ -1,5 +1,6 @@
 """The checks of a run and the guard agree on whether the database is healthy."""
 
+import ssl
 from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
@@ -219,3 +220,22 @@ def test_before_init_the_sql_ports_are_silent(cluster, plan, servers, monkeypatc
     cluster.initialised = False
     monkeypatch.setattr(endpoints, "TIMEOUT", timedelta(milliseconds=50))
     assert silent_hosts() >= {member.name for member in MemberCache(plan).of("us-east-1")}
+
+
+def test_a_sql_port_whose_certificate_is_lost_is_silent(plan, servers, monkeypatch):
+    def lose_certificate(_context, connection, **_):
+        while connection.recv(4096):
+            pass
+        raise EOFError
+
+    def wrap_socket(context, connection, *, server_side=False):
+        return (lose_certificate if server_side else original)(context, connection)
+
+    original = ssl.SSLContext.wrap_socket
+    monkeypatch.setattr(ssl.SSLContext, "wrap_socket", wrap_socket)
+    monkeypatch.setattr(endpoints, "TIMEOUT", timedelta(milliseconds=50))
+    fleet, members = Fleet(plan, "attach", (), frozenset()), list(MemberCache(plan))
+
+    silent = endpoints.find_silent(fleet, LocalDialer(servers), members, ["us-east-1"])
+
+    assert ("us-east-1", members[0].name, plan.database.sql_port) in silent

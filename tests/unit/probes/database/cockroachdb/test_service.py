@@ -31,7 +31,7 @@ def moved_to(at, samples):
 def test_symptoms(tmp_path, monkeypatch, plan, certificates, trusted, nodes, errors, reason):
     if not trusted:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        monkeypatch.setattr("meshproof.probes.database.https._client_context", lambda _: context)
+        monkeypatch.setattr("meshproof.probes.database.https.client_context", lambda _: context)
     cluster, condition = ClusterDouble(RELEASES[-1], tmp_path / "rows.sqlite"), StopCondition(plan)
     with (
         served(cluster, certificates) as ports,
