@@ -7,9 +7,11 @@ from datetime import timedelta
 from functools import partial
 
 from meshproof.analysis.policy.conformance.observed import intent_of
+from meshproof.kube.absence import down_nodes
 from meshproof.kube.cluster import Cluster
 from meshproof.kube.errors import ProbeError
 from meshproof.kube.labels import OWNED
+from meshproof.kube.objects import is_ready
 from meshproof.model.cidr import cluster_ipv4
 from meshproof.model.facts import Gap, Participant, PeerKind
 from meshproof.model.fleet import Capability, Fleet
@@ -128,6 +130,7 @@ def _in_cluster(
     sources = sending_roles(policy)
     # The pods of a role may have been replaced since the probe pods were created.
     enterable = {pod.node for pod in probe_set.pods if pod.may_enter and pod.region == cluster.region}
+    down = down_nodes(cluster, pods)
     for role in policy.roles:
         for pod in role_pods(lasting_pods(pods, role, clusters), policy, role, preferred_nodes=enterable):
             name, node, namespace = pod["metadata"]["name"], pod["spec"]["nodeName"], pod["metadata"]["namespace"]
@@ -145,7 +148,9 @@ def _in_cluster(
                 host = probe_set.entering(cluster.region, node) if role in sources else None
                 inside = host.inside(name, address, ipv6_of(pod)) if host else None
                 identity = inside.identity if inside else ""
-                endpoints.append(FlowEndpoint(replace(member, ipv6_address=ipv6_of(pod)), inside, identity=identity))
+                is_down = not is_ready(pod) or node in down
+                member = replace(member, ipv6_address=ipv6_of(pod))
+                endpoints.append(FlowEndpoint(member, inside, identity=identity, is_down=is_down))
     for service in cluster.items("/api/v1/services"):
         key = service["metadata"]["namespace"], service["metadata"]["name"]
         if key == ("default", "kubernetes") and (address := cluster_ipv4(service["spec"])):

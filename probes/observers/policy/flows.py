@@ -66,6 +66,7 @@ class FlowEndpoint:
         scan_only: it is an endpoint only to scan the database pods of its node.
         relabelled: it is a database test pod whose labels are removed and added again, after all other probes.
         replaces_test_pod: it is a real pod that is probed like a test pod of its role.
+        is_down: it is a real pod that is not Ready, or whose node is down.
     """
 
     participant: Participant
@@ -78,6 +79,7 @@ class FlowEndpoint:
     scan_only: bool = False
     relabelled: bool = False
     replaces_test_pod: bool = False
+    is_down: bool = False
 
 
 @dataclass(frozen=True)
@@ -185,8 +187,12 @@ def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
 def await_flows(
     clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta
 ) -> None:
-    """Wait until every flow that can be probed passes. A timeout is not an error: later probes record the state."""
-    awaited = [flow for flow in flows if not is_on_dead_path(clusters, endpoints, flow)]
+    """Wait until the flows pass, except those that are known to have another reason to fail.
+
+    A timeout is not an error: later probes record the state.
+    """
+    to_running = (flow for flow in flows if not endpoints[flow.target].is_down)
+    awaited = [flow for flow in to_running if not is_on_dead_path(clusters, endpoints, flow)]
     poll(
         lambda: quick_probe(clusters, endpoints, awaited, timeout=TIMEOUT_S).trials,
         until=lambda trials: all(trial.outcome in (*PASSED, ProbeOutcome.INCONCLUSIVE) for trial in trials),

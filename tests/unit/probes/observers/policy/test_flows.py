@@ -122,3 +122,16 @@ def test_a_flow_on_a_dead_path_is_not_awaited(monkeypatch):
     back = FlowSpec(1, 0, "tcp", 80)
     await_flows(CUT, on_nodes(target_kind=PeerKind.ROLE), [FlowSpec(0, 1, "tcp", 80), back], within=timedelta(hours=1))
     assert try_once.call_args.args[2] == [back]
+
+
+def test_a_flow_to_a_pod_that_is_down_is_not_awaited(monkeypatch):
+    try_once = Mock(return_value=TrialBatch(()))
+    monkeypatch.setattr(flows, "_try_once", try_once)
+    running, stopped = on_nodes()
+    there, back = FlowSpec(0, 1, "tcp", 80), FlowSpec(1, 0, "tcp", 80)
+
+    await_flows(
+        Mock(dead_paths=()), [running, replace(stopped, is_down=True)], [there, back], within=timedelta(hours=1)
+    )
+
+    assert try_once.call_args.args[2] == [back]
