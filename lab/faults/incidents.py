@@ -230,9 +230,6 @@ def incidents(lab: LabTopology) -> Iterator[Fault]:
         names = region.name, workload.name, breakage.named_by
         yield _fault(f"{workload.name}-{breakage.name}", workload.requirement, steps, names, step.has_effect)
     yield from _of_nodes(region)
-    if lab.cni is Cni.CALICO_BGP:
-        reflector = region.nodes[0]
-        yield _fault("bird-hangs", "NET-ROUTE-005", (hang_process(reflector, "bird"),), (reflector.name, "BIRD"))
 
 
 def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
