@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from meshproof.model.cache import cached_on_facts
 from meshproof.model.facts import Enforcement, FlowTrial, PeerKind, ProbeMode, ProbeOutcome
+from meshproof.model.formatting import grouped
 from meshproof.model.plan import DATABASE
 
 UNEXPLAINED_RESET = "the pod refuses declared connections, so a reset may come from a closed port or from a filter"
@@ -30,7 +31,8 @@ class Resets:
         unauthorized = _ports([each for each in direct if self._resets_pod_without_role(each)])
         # A closed port would accept nobody, and policy would keep a pod without a role from reaching it.
         self._behind_filter = accepted | unauthorized
-        self._served = {self._service(*each) for each in accepted}
+        servers = ((self._participants[target], port) for target, port in accepted)
+        self._serving_regions = grouped(((pod.role, port), pod.region) for pod, port in servers)
         self.filtered = {target for target, _ in (unauthorized & accepted) - failed}
         refused = {each.target for each in declared if self._is_refused_by_real_pod(each)}
         self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
@@ -50,10 +52,14 @@ class Resets:
             return trial
         if trial.icmp or (trial.target, trial.port) in self._behind_filter:
             return replace(trial, received=False)
+        if trial.target in self.refusing:
+            return _undecided(trial)
         # Unlike those of the database, the pods of another role need not all serve each of its ports.
-        if trial.target not in self.refusing and self._service(trial.target, trial.port) in self._served:
+        target = self._participants[trial.target]
+        serving_regions = self._serving_regions.get((target.role, trial.port), ())
+        if target.region in serving_regions:
             return trial
-        return _undecided(trial)
+        return replace(trial, received=False) if serving_regions else _undecided(trial)
 
     def _is_declared(self, trial: FlowTrial) -> bool:
         """Only an undeclared flow is given positive controls."""
@@ -66,9 +72,6 @@ class Resets:
     def _resets_pod_without_role(self, trial: FlowTrial) -> bool:
         is_reset = trial.outcome is ProbeOutcome.REFUSED and not trial.icmp
         return is_reset and self._participants[trial.source].kind is PeerKind.NO_ROLE
-
-    def _service(self, target: int, port: int) -> tuple[str, str, int]:
-        return self._participants[target].region, self._participants[target].role, port
 
 
 @cached_on_facts

@@ -38,3 +38,21 @@ def test_resets(idle, outcomes, results):
         for (source, port, control), outcome in zip(probes, outcomes.split(), strict=True)
     )
     assert [flow.result.value for flow in observed_flows(Enforcement(pods, trials))] == results.split()
+
+
+@pytest.mark.parametrize(
+    ("region", "outcome", "result"),
+    [
+        pytest.param("east", "open", "passed", id="another pod of the region serves the port"),
+        pytest.param("west", "open", "blocked", id="only another region serves it"),
+        pytest.param("west", "refused", "undecided", id="no pod serves it"),
+    ],
+)
+def test_a_reset_from_a_dependency_is_judged_by_the_other_pods_of_its_role(region, outcome, result):
+    ends = ("east", "database"), ("east", "store"), (region, "store")
+    pods = tuple(Participant(at, PeerKind.MEMBER, str(n), IPv4Address(n), role) for n, (at, role) in enumerate(ends))
+    trials = FlowTrial(0, 1, "TCP", 2379, ProbeOutcome.REFUSED), FlowTrial(0, 2, "TCP", 2379, ProbeOutcome(outcome))
+
+    refused, _ = observed_flows(Enforcement(pods, trials))
+
+    assert refused.result.value == result
