@@ -132,6 +132,7 @@ class Requirement:
     confirm: tuple[str, ...] = ()
     affects_service: bool = True
     per_path: bool = False
+    within_cluster: bool = False
     end_to_end: bool = False
     component: Component | None = None
     symptom_of: tuple[str, ...] = ()
@@ -499,7 +500,8 @@ _ENTRY: _Parsers = {
     "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
     **dict.fromkeys(("title", "remedy", "next_check", "risk"), _text),
     **dict.fromkeys(
-        ("two_regions", "affects_service", "per_path", "end_to_end", "refuses_outage"), partial(_typed, bool)
+        ("two_regions", "affects_service", "per_path", "within_cluster", "end_to_end", "refuses_outage"),
+        partial(_typed, bool),
     ),
     **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on", "controls"), _names),
 }

@@ -87,6 +87,7 @@ requirements:
       Correct the reported line before restarting CoreDNS: running servers keep their previous configuration, but new
       ones cannot start. Inspect the pods with `kubectl -n kube-system logs -l k8s-app=kube-dns`.
     layer: dns
+    within_cluster: true
     causes: [dns-failure, remote-dns-unreachable, NET-POD-008, NET-POL-009, NET-DNS-014, pod-without-address]
 
   NET-DNS-005:
@@ -272,6 +273,7 @@ requirements:
       Check `kubernetes` and `forward` in the root server block, and egress from the DNS pods. If pods resolve the name,
       correct `dns.external_name`, `regions[].dns_address` or `service_cidr` in the environment file.
     layer: dns
+    within_cluster: true
     symptom_of: [dns-failure]
     causes: [dns-failure, NET-POD-008]
 

@@ -320,8 +320,9 @@ def _join(parts: Sequence[Violation]) -> Violation:
 
 
 def _split_by_cause(parts: list[Violation], candidates: Sequence[Violation]) -> Collection[list[Violation]]:
-    """Separate the failed paths that one of the `candidates` explains from those that none explains."""
-    if parts[0].setting or not parts[0].requirement.per_path:
+    """Separate the failed paths or sessions that one of the `candidates` explains from those that none explains."""
+    requirement = parts[0].requirement
+    if parts[0].setting or not (requirement.per_path or requirement.layer is Layer.SESSION):
         return [parts]
     causes = _causes(_join(parts), candidates)
 
@@ -434,23 +435,12 @@ def _causes(effect: Violation, violated: Sequence[Violation]) -> dict[Violation,
     """Return the violations that explain `effect`, with the reasons. It is inconclusive if not among `violated`."""
     if effect not in violated:
         obstacles = [other for other in violated if _prevents_verdict(other, effect)]
-        obstacles = [other for other in obstacles if other.is_down or not _is_symptom(other, violated)]
         return dict.fromkeys(obstacles, "it prevents the measurement")
     if effect.setting:
         first = next(other for other in violated if other.setting == effect.setting)
         return {} if first == effect else {first: "it is the first that names the same setting"}
-    causes = {}
-    for other in violated:
-        link = _link(other, effect)
-        if not link.holds:
-            continue
-        if other.is_down or _directly_linked(other, effect) or not _is_symptom(other, violated):
-            causes[other] = link.reason
-    return causes
-
-
-def _is_symptom(effect: Violation, violated: Sequence[Violation]) -> bool:
-    return any(_directly_linked(other, effect) and _link(other, effect).holds for other in violated)
+    links = {other: _link(other, effect) for other in violated}
+    return {other: link.reason for other, link in links.items() if link.holds}
 
 
 def _directly_linked(cause: Violation, effect: Violation) -> bool:
@@ -475,6 +465,8 @@ def _link(cause: Violation, effect: Violation) -> Link:
         return Link(False, "a requirement does not explain itself")
     if cause.is_advisory and not effect.is_advisory and not _is_evidence_of_harm(effect, cause):
         return Link(False, "the effect does not measure what the advisory puts at risk")
+    if effect.requirement.within_cluster and _is_of_node_elsewhere(cause, effect):
+        return Link(False, "the cause is a node's, and the effect's traffic stays in another cluster")
     if effect.symptom_of:
         return _link_to_symptom(cause, effect)
     return _link_in_catalogue(cause, effect)
@@ -484,8 +476,6 @@ def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
     """Return the link to a violation whose findings name the only requirement that they can follow from."""
     if effect.symptom_of not in _broken_by(cause.requirement):
         return Link(False, f"the effect can follow only from {effect.symptom_of}")
-    if _is_elsewhere(cause, effect):
-        return Link(False, "a fault between two regions explains nothing within one")
     return Link(True, f"the effect is a symptom of {effect.symptom_of}, which the cause is or can break")
 
 
@@ -601,11 +591,10 @@ def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
     return is_network_failure or _directly_linked(advisory, failure)
 
 
-def _is_elsewhere(cause: Violation, effect: Violation) -> bool:
-    """A fault between two regions does not explain something within one of them."""
-    if cause.setting or len(effect.regions) != 1:
-        return False
-    return len(cause.regions) == 2 and all(each.is_remote_path for each in cause.extents)
+def _is_of_node_elsewhere(cause: Violation, effect: Violation) -> bool:
+    """Return whether all findings of `cause` share a node, in a region that `effect` does not concern."""
+    regions = {node.region for node in cause.nodes}
+    return bool(regions and effect.regions) and regions.isdisjoint(effect.regions)
 
 
 def _prevents_verdict(cause: Violation, undecided: Violation) -> bool:
