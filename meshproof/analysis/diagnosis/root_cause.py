@@ -305,12 +305,9 @@ def _join(parts: Sequence[Violation]) -> Violation:
     """Merge parts that have the same `_grouping_key` into one violation."""
     findings = tuple(dict.fromkeys(each for part in parts for each in part.findings))
     losses = [part.losses for part in parts]
-    layered = [each.finding for each in findings]
-    if parts[0].requirement.end_to_end:  # one finding that names a layer is enough evidence
-        layered = [each for each in layered if each.layer]
     return replace(
         parts[0],
-        layer=lowest_layer(layered),
+        layer=lowest_layer([located.finding for located in findings]),
         extents=merge_extents(each for part in parts for each in part.extents),
         losses=frozenset().union(*losses) if all(losses) else frozenset(),
         nodes=frozenset.intersection(*(part.nodes for part in parts)),
@@ -406,20 +403,16 @@ def _may_be_same_fault(one: Violation, other: Violation) -> bool:
 def _have_different_settings(one: Violation, other: Violation) -> bool:
     if one.requirement is other.requirement:
         return one.setting != other.setting or _is_beyond_objects(one, other) or _is_beyond_objects(other, one)
-    if one.setting and other.setting:
-        return one.setting != other.setting
     if one.objects and other.objects:
         return not other.objects <= one.objects
     return False
 
 
 def _is_beyond_objects(named: Violation, other: Violation) -> bool:
-    """Return whether `other` names another object than `named`, or a path with no end in its objects' clusters."""
+    """Return whether `other` has a path with no end in the clusters of the objects that `named` names."""
     regions = {each.finding.setting.region for each in named.findings if each.finding.setting}
     if not regions or named.setting:
         return False
-    if other.objects:
-        return other.objects != named.objects
     return any(each.regions and regions.isdisjoint(each.regions) for each in other.extents)
 
 
@@ -449,8 +442,6 @@ def _directly_linked(cause: Violation, effect: Violation) -> bool:
 
 def _link(cause: Violation, effect: Violation) -> Link:
     """Return whether `cause` explains `effect`, and why. The first rule that matches decides."""
-    if effect.setting:
-        return Link(False, "a setting accounts for the effect")
     if effect.is_down:
         return _link_to_down(cause, effect)
     if effect.is_read and not _supplies_values(cause, effect):
@@ -476,6 +467,8 @@ def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
     """Return the link to a violation whose findings name the only requirement that they can follow from."""
     if effect.symptom_of not in _broken_by(cause.requirement):
         return Link(False, f"the effect can follow only from {effect.symptom_of}")
+    if _is_elsewhere(cause, effect):
+        return Link(False, "a fault between two regions explains nothing within one")
     return Link(True, f"the effect is a symptom of {effect.symptom_of}, which the cause is or can break")
 
 
@@ -591,6 +584,13 @@ def _is_evidence_of_harm(failure: Violation, advisory: Violation) -> bool:
     return is_network_failure or _directly_linked(advisory, failure)
 
 
+def _is_elsewhere(cause: Violation, effect: Violation) -> bool:
+    """Return whether `cause` is between two regions, and `effect` within one."""
+    if cause.setting or len(effect.regions) != 1:
+        return False
+    return len(cause.regions) == 2 and all(extent.is_remote_path for extent in cause.extents)
+
+
 def _is_of_node_elsewhere(cause: Violation, effect: Violation) -> bool:
     """Return whether all findings of `cause` share a node, in a region that `effect` does not concern."""
     regions = {node.region for node in cause.nodes}
@@ -601,7 +601,6 @@ def _prevents_verdict(cause: Violation, undecided: Violation) -> bool:
     """Return whether a violation can explain why another requirement is inconclusive."""
     source, target = cause.requirement, undecided.requirement
     linked = not _broken_by(source).isdisjoint((target.id, *target.depends_on))
-    linked |= not cause.is_down and _hides_new_pods(cause, undecided)
     linked |= cause.is_down and bool(undecided.regions) and undecided.regions <= cause.regions
     return linked and source.id != target.id and _may_affect(cause, undecided)
 
@@ -623,7 +622,7 @@ def _overlaps(cause: Violation, effect: Violation) -> bool:
     pods = _measured_pods(effect.requirement)
     faults = [each for each in cause.extents if pods not in each.unaffected]
     return any(
-        _is_on_path(cause, fault, effect, found) and _affects_traffic(cause, fault, found.traffic or effect.sends)
+        _is_on_path(cause, fault, effect, found) and fault.shares_traffic(Extent(traffic=found.traffic or effect.sends))
         for fault, found in product(faults, effect.extents)
     )
 
@@ -652,19 +651,6 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
         return True
     # A DNS query or a transaction also passes nodes that its finding does not name. `Extent.unaffected` limits that.
     return not fault.regions.isdisjoint(found.regions)
-
-
-def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
-    """Return whether `fault`, an extent of `cause`, can affect `traffic`.
-
-    A fault below the NAT layer that names no traffic affects all ports. It does not explain the failure of one port
-    while other ports work.
-    """
-    affects_all_ports = not (fault.traffic or cause.is_down) and cause.layer_index < _LAYER_INDEX[Layer.NAT]
-    other_ports_work = bool(traffic) and all(each.only_port for each in traffic)
-    if affects_all_ports and other_ports_work:
-        return False
-    return fault.shares_traffic(Extent(traffic=traffic))
 
 
 def _transitive_effects(cause: Violation, causes: Mapping[Violation, set[Violation]]) -> set[Violation]:
