@@ -305,9 +305,12 @@ def _join(parts: Sequence[Violation]) -> Violation:
     """Merge parts that have the same `_grouping_key` into one violation."""
     findings = tuple(dict.fromkeys(each for part in parts for each in part.findings))
     losses = [part.losses for part in parts]
+    layered = [located.finding for located in findings]
+    if parts[0].requirement.end_to_end:  # one finding that names a layer is enough evidence
+        layered = [finding for finding in layered if finding.layer]
     return replace(
         parts[0],
-        layer=lowest_layer([located.finding for located in findings]),
+        layer=lowest_layer(layered),
         extents=merge_extents(each for part in parts for each in part.extents),
         losses=frozenset().union(*losses) if all(losses) else frozenset(),
         nodes=frozenset.intersection(*(part.nodes for part in parts)),
@@ -622,7 +625,7 @@ def _overlaps(cause: Violation, effect: Violation) -> bool:
     pods = _measured_pods(effect.requirement)
     faults = [each for each in cause.extents if pods not in each.unaffected]
     return any(
-        _is_on_path(cause, fault, effect, found) and fault.shares_traffic(Extent(traffic=found.traffic or effect.sends))
+        _is_on_path(cause, fault, effect, found) and _affects_traffic(cause, fault, found.traffic or effect.sends)
         for fault, found in product(faults, effect.extents)
     )
 
@@ -651,6 +654,19 @@ def _is_on_path(cause: Violation, fault: Extent, effect: Violation, found: Exten
         return True
     # A DNS query or a transaction also passes nodes that its finding does not name. `Extent.unaffected` limits that.
     return not fault.regions.isdisjoint(found.regions)
+
+
+def _affects_traffic(cause: Violation, fault: Extent, traffic: tuple[Traffic, ...]) -> bool:
+    """Return whether `fault`, an extent of `cause`, can affect `traffic`.
+
+    A fault below the NAT layer that names no traffic affects all ports. It does not explain the failure of one port
+    while other ports work.
+    """
+    affects_all_ports = not (fault.traffic or cause.is_down) and cause.layer_index < _LAYER_INDEX[Layer.NAT]
+    other_ports_work = bool(traffic) and all(sent.only_port for sent in traffic)
+    if affects_all_ports and other_ports_work:
+        return False
+    return fault.shares_traffic(Extent(traffic=traffic))
 
 
 def _transitive_effects(cause: Violation, causes: Mapping[Violation, set[Violation]]) -> set[Violation]:

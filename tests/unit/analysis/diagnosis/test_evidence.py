@@ -124,6 +124,7 @@ def path(source, target, *traffic):
         ((DATABASE, path(A, B, ONLY_HTTP)), ("NET-FLOW-001", path(A2, B2, SQL)), 2),
         # Another port as the control
         ((PODS, path(A, B, TCP, UDP)), (DATABASE, path(A, B, ONLY_SQL)), 2),
+        (("NET-ROUTE-008", path(A, B)), (DATABASE, path(A, B, ONLY_SQL)), 2),
         (("NET-POD-023", path(A, B, ONLY_SQL)), (DATABASE, path(A, B, ONLY_SQL)), 1),
         (("NET-POL-003", A), (DATABASE, path(A, B, ONLY_SQL)), 1),
         # The time: the restart comes after the probes.

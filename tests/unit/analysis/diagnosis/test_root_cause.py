@@ -8,8 +8,10 @@ import pytest
 
 from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.root_cause import (
+    LocatedFinding,
     RootCause,
     Violation,
+    divide_findings,
     find_causes,
     find_root_causes,
     locate_violation,
@@ -41,6 +43,15 @@ def test_lowest_layer_is_root_cause():
     assert diagnose("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-002", "DB-FORM-020") == (Layer.SESSION, "NET-ROUTE-005")
     assert diagnose("NET-POD-002", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
     assert diagnose() is None
+
+
+def test_one_finding_with_a_layer_is_evidence_for_an_end_to_end_requirement():
+    findings = Finding(ClusterRef("a"), "", "", layer=Layer.UNDERLAY), Finding(ClusterRef("b"), "", "")
+    located = [LocatedFinding(finding, locate(finding.subject)) for finding in findings]
+
+    (joined,) = divide_findings({load_catalogue().get("NET-POD-002"): located}, Topology())
+
+    assert joined.shown_layer is Layer.UNDERLAY
 
 
 def test_root_cause_lists_effects():

@@ -56,3 +56,15 @@ def test_a_reset_from_a_dependency_is_judged_by_the_other_pods_of_its_role(regio
     refused, _ = observed_flows(Enforcement(pods, trials))
 
     assert refused.result.value == result
+
+
+@pytest.mark.parametrize("outcome", [ProbeOutcome.INCONCLUSIVE, ProbeOutcome.REFUSED])
+def test_a_reset_from_one_of_several_pods_of_a_dependency_is_no_violation(outcome):
+    ends = ("east", "database"), ("east", "store"), ("east", "store"), ("west", "store")
+    pods = tuple(Participant(at, PeerKind.MEMBER, str(n), IPv4Address(n), role) for n, (at, role) in enumerate(ends))
+    outcomes = ProbeOutcome.REFUSED, outcome, ProbeOutcome.OPEN
+    trials = tuple(FlowTrial(0, target, "TCP", 2379, result) for target, result in enumerate(outcomes, 1))
+
+    flows = observed_flows(Enforcement(pods, trials))
+
+    assert [flow.result.value for flow in flows] == ["undecided", "undecided", "passed"]
