@@ -115,8 +115,8 @@ requirements:
       violated: >-
         The policy objects deny a connection that no probe has made, at any tier. Or a probe is blocked, while the
         policies deny it or other traffic passes between the same nodes. Or a real pod resets it, and the same port
-        accepts another pod or also resets one without a role. Or a dependency's only pod in a region resets it, and
-        a pod in another region accepts it.
+        accepts another pod or also resets one without a role. Or a dependency's only probed pod in a region resets it,
+        and a pod in another region accepts it.
       inconclusive: >-
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.

@@ -34,7 +34,7 @@ class Resets:
         servers = ((self._participants[target], port) for target, port in accepted)
         self._serving_regions = grouped(((pod.role, port), pod.region) for pod, port in servers)
         real_pods = (pod for pod in self._participants if pod.kind is PeerKind.MEMBER)
-        self._real_pods = grouped(((pod.role, pod.region), pod.name) for pod in real_pods)
+        self._real_pods = grouped(((pod.role, pod.region), pod.address) for pod in real_pods)
         self.filtered = {target for target, _ in (unauthorized & accepted) - failed}
         refused = {each.target for each in declared if self._is_refused_by_real_pod(each)}
         self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
@@ -62,7 +62,7 @@ class Resets:
         if target.region in serving_regions:
             return trial
         # Of several pods only a sample is probed, so another one may serve the port.
-        is_only_pod = set(self._real_pods[target.role, target.region]) == {target.name}
+        is_only_pod = set(self._real_pods[target.role, target.region]) == {target.address}
         return replace(trial, received=False) if serving_regions and is_only_pod else _undecided(trial)
 
     def _is_declared(self, trial: FlowTrial) -> bool:

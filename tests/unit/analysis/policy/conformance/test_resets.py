@@ -61,7 +61,7 @@ def test_a_reset_from_a_dependency_is_judged_by_the_other_pods_of_its_role(regio
 @pytest.mark.parametrize("outcome", [ProbeOutcome.INCONCLUSIVE, ProbeOutcome.REFUSED])
 def test_a_reset_from_one_of_several_pods_of_a_dependency_is_no_violation(outcome):
     ends = ("east", "database"), ("east", "store"), ("east", "store"), ("west", "store")
-    pods = tuple(Participant(at, PeerKind.MEMBER, str(n), IPv4Address(n), role) for n, (at, role) in enumerate(ends))
+    pods = tuple(Participant(at, PeerKind.MEMBER, role, IPv4Address(n), role) for n, (at, role) in enumerate(ends))
     outcomes = ProbeOutcome.REFUSED, outcome, ProbeOutcome.OPEN
     trials = tuple(FlowTrial(0, target, "TCP", 2379, result) for target, result in enumerate(outcomes, 1))
 
