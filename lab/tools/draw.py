@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 
@@ -51,6 +51,8 @@ MAX_SLOWDOWN = 2
 """The target for a run's duration, as a multiple of that without a failure. It does not decide the exit code."""
 
 WORKERS = ("-n", "auto")
+
+NODE_LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 
 
 @dataclass
@@ -108,9 +110,19 @@ def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
     return {f"{failure.region}.{failure.name}": failure for failure in failures}
 
 
-def _are_nodes_ready(lab: TrialLab) -> bool:
-    """A kubelet that returns updates its pods before its Node, so the lab's own checks can pass earlier."""
-    return not any(node_is_not_ready(node)(lab.control) for node in lab.control.topology.nodes)
+def _are_nodes_ready(lab: TrialLab, since: datetime) -> bool:
+    """Return whether all nodes are Ready, and have renewed their Leases after `since`.
+
+    A kubelet that returns updates its pods before its Node, so the lab's own checks can pass earlier. One that has not
+    yet returned can lose its Ready condition during the next trial.
+    """
+    for node in lab.control.topology.nodes:
+        lease = lab.control.get(node.region, f"{NODE_LEASES}/{node.name}")
+        if not lease or datetime.fromisoformat(lease["spec"]["renewTime"]) < since:
+            return False
+        if node_is_not_ready(node)(lab.control):
+            return False
+    return True
 
 
 def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Result]:
@@ -143,9 +155,10 @@ def _run_trial(lab: TrialLab, name: str, healthy_seconds: float) -> Iterator[Res
     finally:
         try:
             planted.heal()
+            healed_at = datetime.now(UTC)
             lab.control.wait_healthy(HEAL_TIMEOUT)
             await_database(lab.control)
-            wait_for(lambda: _are_nodes_ready(lab), HEAL_TIMEOUT, "the nodes to be Ready")
+            wait_for(lambda: _are_nodes_ready(lab, healed_at), HEAL_TIMEOUT, "the nodes to be Ready")
             result.confirms = dict(lab.compare_confirms(name, outputs))
         except FaultError as error:
             print(f"the lab has not recovered from {name}: {error}", file=sys.stderr, flush=True)

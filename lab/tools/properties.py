@@ -127,6 +127,8 @@ def _answers(trial: Trial) -> Iterator[str]:
     answers = {answer.question: answer for answer in trial.report.answers}
     measurements = trial.before, trial.after
     works = {"pods": {health.traffic for health in measurements}, "dns": {health.dns for health in measurements}}
+    if works["dns"] == {True} and not all(health.dns_over_tcp for health in measurements):
+        del works["dns"]  # names resolve and large answers do not, so either answer is true of something
     is_unmeasured = any(failure.is_latent or failure.in_pod for failure in trial.failures)
     if works["pods"] == {True} and (is_unmeasured or not all(health.full_size for health in measurements)):
         del works["pods"]  # the reference has neither new pods nor the database's own flows

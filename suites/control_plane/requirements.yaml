@@ -9,6 +9,7 @@ requirements:
     severity: normal
     ground: measured
     controls: [NET-POD-002, NET-POD-006]
+    explains: [MESH-CP-018]
     risk: Later changes to nodes, pods or policies may not take effect.
     confirm: cni-pods
     cni: [calico, cilium]

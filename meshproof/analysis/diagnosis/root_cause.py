@@ -483,6 +483,8 @@ def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
         return Link(True, "the catalogue links them directly, and they share a path")
     if _hides_new_pods(cause, effect):
         return Link(True, "policy does not learn of new pods")
+    if cause.effects and cause.layer_index == effect.layer_index:
+        return Link(True, "its findings name this effect, and they share a layer and a path")
     node = _shared_node(cause, effect)
     if node and cause.shown_layer is Layer.MTU and _may_miss_updates(effect):
         return Link(True, f"{node.node} loses large packets, such as those with updates from its API server")
