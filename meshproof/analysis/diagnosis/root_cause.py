@@ -477,8 +477,8 @@ def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
 
 def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
     """Return the link between two violations on the same path, by a direct link or else by their layers."""
-    if _directly_linked(effect, cause):
-        return Link(False, "the catalogue links them the other way")
+    if _directly_linked(effect, cause) or cause.symptom_of == effect.requirement.id:
+        return Link(False, "the catalogue or a finding links them the other way")
     if _directly_linked(cause, effect):
         return Link(True, "the catalogue links them directly, and they share a path")
     if _hides_new_pods(cause, effect):
