@@ -78,7 +78,9 @@ requirements:
       met: >-
         The Corefile has no fatal error. Every cluster has DNS pods; all are Ready and have logged no configuration
         error or loop since their last start or reload. Non-fatal problems produce remarks.
-      violated: The Corefile has a fatal error, a cluster has no DNS pod, or a pod is not Ready or logs such an error.
+      violated: >-
+        The Corefile has a fatal error, a ConfigMap that a DNS pod requires does not exist, a cluster has no DNS pod, or
+        a pod is not Ready or logs such an error.
       inconclusive: A configuration, an imported file or a log could not be read.
     next_check: >-
       Read that line, and the log of a DNS pod. Running servers keep their previous configuration, but new ones cannot

@@ -359,6 +359,7 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     found = _check_corefile_syntax(dns)
     found.warnings += _overwritten_zones(plan, dns)
     invalid = {region for region, corefile in all_corefiles(dns) if any(each.fatal for each in corefile.problems)}
+    found.violations += _missing_config_maps(dns)
     found.violations += _clusters_without_servers(plan, dns)
     found.violations += filter(None, (_server_finding(dns, each, invalid) for each in dns.servers))
     return conclude(
@@ -395,6 +396,21 @@ def _overwritten_zones(plan: Plan, dns: Dns) -> list[str]:
         f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
         for (region, reconciler), zones in zones_at_risk.items()
     ]
+
+
+def _missing_config_maps(dns: Dns) -> Iterator[Finding]:
+    for region, name in dns.missing_config_maps:
+        namespace = name.partition("/")[0]
+        yield Finding(
+            ClusterRef(region) + f": ConfigMap {name}",
+            "the ConfigMap that the DNS pods mount",
+            "not found",
+            cause="running DNS pods keep their last configuration, but a new one cannot start",
+            advice=NextCheck(
+                "Find out what deleted it, and where its source is. No restart of the DNS pods is safe until it is back.",
+                Kubectl(region, ("get", "configmaps"), namespace),
+            ),
+        )
 
 
 def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:

@@ -248,3 +248,6 @@ class Dns(FactFamily):
 
     nodes: tuple[tuple[str, IPv4Address], ...] = ()
     """(region, address) of the nodes, at which a NodePort would expose the DNS pods."""
+
+    missing_config_maps: tuple[tuple[str, str], ...] = ()
+    """(region, NAMESPACE/NAME) of the ConfigMaps that a DNS pod requires, and that do not exist."""

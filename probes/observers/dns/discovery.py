@@ -33,6 +33,18 @@ _CONFIG_FLAGS = ("conf", "config-dir", "localip")
 """A flag each of CoreDNS, kube-dns and NodeLocal DNSCache, which distinguishes them from sidecars."""
 
 
+class MissingConfigMapError(ProbeError):
+    """A ConfigMap that a pod requires does not exist.
+
+    Attributes:
+        name: NAMESPACE/NAME.
+    """
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"the ConfigMap {name} does not exist")
+        self.name = name
+
+
 @dataclass(frozen=True)
 class ClusterDns:
     """A cluster's DNS Service and its pods, including terminating ones, but not terminated ones.
@@ -159,10 +171,16 @@ def read_configuration(cluster: Cluster, servers: ClusterDns) -> DnsConfiguratio
 
 def read_mounted_configuration(cluster: Cluster, pod: KubeObject) -> DnsConfiguration:
     """Read the ConfigMaps that a DNS server or cache mounts. Raises ProbeError unless they hold its configuration."""
+    namespace = pod["metadata"]["namespace"]
     config_maps: dict[str, KubeObject] = {}
     paths: dict[str, str] = {}
     for mount, source in _config_map_mounts(pod):
-        config_map = config_maps[source["name"]] = _read_config_map(cluster, pod["metadata"]["namespace"], source)
+        try:
+            config_map = config_maps[source["name"]] = _read_config_map(cluster, namespace, source)
+        except ApiError as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                raise MissingConfigMapError(f"{namespace}/{source['name']}") from error
+            raise
         paths |= _mounted_paths(mount, source, list(config_map.get("data") or ()))
     domain, path = kube_dns_domain(pod), _config_path(pod, paths)
     if path not in paths:

@@ -53,6 +53,7 @@ from meshproof.probes.messages import DnsAnswer, Query
 from meshproof.probes.observers.availability import down_rules, observe_down
 from meshproof.probes.observers.dns.discovery import (
     ClusterDns,
+    MissingConfigMapError,
     corefile_rules,
     find_cluster_dns,
     find_node_cache,
@@ -149,6 +150,7 @@ class DnsObjects:
     nodes: tuple[Node, ...] = ()
     gaps: tuple[Gap, ...] = ()
     owners: tuple[AddressOwner, ...] = ()
+    missing_config_maps: tuple[tuple[str, str], ...] = ()
 
     @property
     def active_servers(self) -> list[DnsServer]:
@@ -245,6 +247,7 @@ def merge_objects(by_region: Mapping[str, DnsObjects]) -> Dns:
         services=tuple(service for objects in regions for service in objects.services),
         frontends=tuple(frontend for objects in regions for frontend in objects.frontends),
         gaps=tuple(gap for objects in regions for gap in objects.gaps),
+        missing_config_maps=tuple(missing for objects in regions for missing in objects.missing_config_maps),
         nodes=tuple(
             (node.region, node.internal_ip) for objects in regions for node in objects.nodes if node.internal_ip
         ),
@@ -262,7 +265,13 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     if plan.region(cluster.region).uses_cloud_dns:
         dns = replace(dns, pods=())  # no pod queries them
     servers, exposing = dns.pods, list(filter(dns.is_behind, services))
-    configuration, cache, gaps = _read_configurations(cluster, plan, dns, pods)
+    missing_config_maps = []
+    try:
+        configuration, cache, gaps = _read_configurations(cluster, plan, dns, pods)
+    except MissingConfigMapError as error:
+        configuration, cache = None, None
+        gaps = [Gap.of(cluster.region, "DNS configuration", error, ("configurations",))]
+        missing_config_maps.append((cluster.region, error.name))
     reload_s = reload_interval(load_configuration(configuration)) if configuration else RELOAD_S
     balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in exposing}
     logs = [_fetch_log_errors(cluster, pod, reload_s) for pod in servers]
@@ -270,6 +279,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
         dns=dns,
         configuration=configuration,
         cache=cache,
+        missing_config_maps=tuple(missing_config_maps),
         servers=tuple(
             read_server(cluster.region, pod, log if isinstance(log, tuple) else ())
             for pod, log in zip(servers, logs, strict=True)
@@ -347,7 +357,11 @@ def _address_owners(
 def _read_configurations(
     cluster: Cluster, plan: Plan, dns: ClusterDns, pods: Sequence[KubeObject]
 ) -> tuple[DnsConfiguration | None, DnsConfiguration | None, list[Gap]]:
-    """Read the configuration of the servers and of NodeLocal DNSCache. One alone does not show a query's path."""
+    """Read the configuration of the servers and of NodeLocal DNSCache. One alone does not show a query's path.
+
+    Raises:
+        MissingConfigMapError: a pod requires a ConfigMap that does not exist. Any other failure is a gap.
+    """
     cache, region = find_node_cache(pods), plan.region(cluster.region)
     if region.uses_cloud_dns:
         reason = "the configuration of Cloud DNS cannot be read"
@@ -359,6 +373,8 @@ def _read_configurations(
         if region.node_local_dns and not cache:
             raise ProbeError(f"node_local_dns is {region.node_local_dns}, but no pod runs NodeLocal DNSCache")
         return read_configuration(cluster, dns), read_mounted_configuration(cluster, cache) if cache else None, []
+    except MissingConfigMapError:
+        raise
     except ProbeError as error:
         return None, None, [Gap.of(region.name, "DNS configuration", error, ("configurations",))]
 
