@@ -407,7 +407,7 @@ def _missing_config_maps(dns: Dns) -> Iterator[Finding]:
             "not found",
             cause="running DNS pods keep their last configuration, but a new one cannot start",
             advice=NextCheck(
-                "Find out what deleted it, and where its source is. No restart of the DNS pods is safe until it is back.",
+                "Find out what deleted it, and where its source is. Until it is back, no restart of a DNS pod is safe.",
                 Kubectl(region, ("get", "configmaps"), namespace),
             ),
         )

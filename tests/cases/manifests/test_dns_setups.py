@@ -107,7 +107,8 @@ IMPORTING = with_server(
 )
 CLUSTERSET = with_regions(clusterset_id="{}")
 CLOUD_DNS = with_regions(cluster_domain="{}.mesh", node_local_dns="169.254.169.254")
-UNREADABLE = merged(BASE, {"objects": {"ConfigMap kube-system/coredns": None}})
+UNREADABLE = with_server(BASE, "coredns", "-conf /Corefile", {})
+DELETED = merged(BASE, {"objects": {"ConfigMap kube-system/coredns": None}})
 
 SETUPS = {
     "domains": (DOMAINS, "met", CONFIGURATION),
@@ -149,6 +150,8 @@ SETUPS = {
     "clusterset": (CLUSTERSET, "met", [2, 4, 10, 13, 14]),
     "clusterset-forwards-nothing": (CLUSTERSET, "not applicable", [1, 5, 11, 16]),
     "unreadable-configuration": (UNREADABLE, "inconclusive", CONFIGURATION),
+    "deleted-config-map": (DELETED, "violated", [4]),
+    "deleted-config-map-shows-no-forwarding": (DELETED, "inconclusive", [1, 2, 5, 11, 14, 16]),
     "unreadable-but-resolving": (UNREADABLE, "met", [9, 10, 13]),
 }
 
