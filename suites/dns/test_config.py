@@ -406,6 +406,7 @@ def _missing_config_maps(dns: Dns) -> Iterator[Finding]:
             "the ConfigMap that the DNS pods mount",
             "not found",
             cause="running DNS pods keep their last configuration, but a new one cannot start",
+            effects=("NET-DNS-001", "NET-DNS-002", "NET-DNS-005", "NET-DNS-011", "NET-DNS-014", "NET-DNS-016"),
             advice=NextCheck(
                 "Find out what deleted it, and where its source is. Until it is back, no restart of a DNS pod is safe.",
                 Kubectl(region, ("get", "configmaps"), namespace),

@@ -117,7 +117,8 @@ def _is_dns_service(service: KubeObject, address: IPv4Address | None) -> bool:
 
 def find_node_cache(pods: Iterable[KubeObject]) -> KubeObject | None:
     """Return a pod of NodeLocal DNSCache, if there is one. Its flag `localip` lists its addresses."""
-    return next((pod for pod in pods if server_flag(pod, "localip") and server_flag(pod, "conf")), None)
+    present = (pod for pod in pods if not (has_terminated(pod) or pod["metadata"].get("deletionTimestamp")))
+    return next((pod for pod in present if server_flag(pod, "localip") and server_flag(pod, "conf")), None)
 
 
 def server_container(pod: KubeObject) -> KubeObject:

@@ -23,6 +23,7 @@ from meshproof.model.facts import (
 )
 from meshproof.model.facts.gap import Repetition
 from meshproof.probes.observers.dns import resolution
+from meshproof.probes.observers.dns.discovery import find_node_cache
 from meshproof.probes.observers.dns.resolution import (
     build_queries,
     join_list,
@@ -166,6 +167,15 @@ def test_servers_that_are_down_are_asked_once_and_not_sampled(make_mesh, monkeyp
     dns = resolution.observe_dns(make_mesh(api), ProbeSet("run", "meshproof", "", (probe,)))
     assert {bool(each.repetition) for each in dns.responses if not each.direct} == {ready}
     assert (bool(dns.samples), bool(dns.gaps_naming("samples"))) == (ready, not ready)
+
+
+def test_a_cache_pod_that_has_failed_or_is_terminating_is_not_the_cache():
+    spec = {"containers": [{"args": ["-localip", "169.254.20.10", "-conf", "/etc/Corefile"]}]}
+    running = {"metadata": {}, "spec": spec, "status": {"phase": "Running"}}
+    failed = running | {"status": {"phase": "Failed"}}
+    terminating = running | {"metadata": {"deletionTimestamp": "2027-01-05T00:00:00Z"}}
+
+    assert find_node_cache([failed, terminating, running]) is running
 
 
 def test_parse_failure_counts_only_while_recent(cilium):
