@@ -20,7 +20,7 @@ from meshproof.lab.access import LabAccess, environment
 from meshproof.lab.faults.control import LabControl
 from meshproof.lab.faults.model import FaultError
 from meshproof.lab.faults.steps.database_client import call_patroni, run_sql
-from meshproof.lab.faults.steps.node import node_path, python, start_process, stop_process
+from meshproof.lab.faults.steps.node import node_is_not_ready, node_path, python, start_process, stop_process
 from meshproof.lab.faults.steps.objects import PODS, pause_pod
 from meshproof.lab.topology import LabNode, LabRegion
 
@@ -96,6 +96,7 @@ class LabHealth:
         is_ready: the lab passes the checks of its start: all pods are Ready, and all routes and sessions exist.
         dns_over_tcp: like `dns`. Only large answers need it.
         full_size: datagrams of the pods' MTU arrive. TCP can miss their loss: a veth passes a GSO packet of any size.
+        are_nodes_ready: no API server reports a node as not Ready. The pods of such a node leave their Services.
     """
 
     traffic: bool
@@ -106,6 +107,7 @@ class LabHealth:
     is_ready: bool
     dns_over_tcp: bool = True
     full_size: bool = True
+    are_nodes_ready: bool = True
 
 
 class Reference:
@@ -148,6 +150,7 @@ class Reference:
             is_ready=is_observable and traffic and dns and self._is_ready(),
             dns_over_tcp=dns_over_tcp,
             full_size=full_size,
+            are_nodes_ready=not any(self._is_not_ready(node) for region in answering for node in region.nodes),
         )
 
     def _send_from(self, node: LabNode) -> list[bool]:
@@ -193,6 +196,11 @@ class Reference:
     def _answers_query(self, region: str) -> bool:
         with suppress(FaultError):
             return run_sql(self._control, region, "SELECT 1", check=False).code == 0
+        return False
+
+    def _is_not_ready(self, node: LabNode) -> bool:
+        with suppress(FaultError):
+            return node_is_not_ready(node)(self._control)
         return False
 
     def _is_ready(self) -> bool:

@@ -97,7 +97,8 @@ def _frozen_processes(control: Control, node: LabNode, pods: list[KubeObject]) -
         pod = by_uid.get(uid)
         workload = (workload_of(pod) or program) if pod else program
         label = program if workload in (program, node.name) else f"{program}-of-{workload}"
-        names = (node.name, pod["metadata"]["name"]) if pod else (node.name,)
+        # A static pod is named after its component and its node.
+        names = (node.name, pod["metadata"]["name"].removesuffix(f"-{node.name}")) if pod else (node.name,)
         step = hang_process(node, program, pod_uid=uid)
         yield Failure(f"freeze-{label}-{node.alias}", node.region, (step,), names, is_latent=program != "sshd")
 

@@ -47,8 +47,9 @@ class Trial:
         return causes + [f"{gap.subject} {gap.observed}" for gap in self.report.obstacles]
 
     def is_broken(self, health: LabHealth) -> bool:
-        """Return whether traffic, DNS or the database has a fault."""
-        return not (health.traffic and health.dns and health.dns_over_tcp and health.members == self.members)
+        """Return whether traffic, DNS, a node or the database has a fault."""
+        is_network_working = health.traffic and health.dns and health.dns_over_tcp
+        return not (is_network_working and health.are_nodes_ready and health.members == self.members)
 
     def names(self, failure: Failure, text: str) -> bool:
         """Return whether a text has a failure's place. Of a cluster that is silent, a run knows no more than that."""
@@ -85,7 +86,7 @@ def _gate(trial: Trial) -> Iterator[str]:
     is_latent = any(failure.is_latent for failure in trial.failures)
     is_working = not any(map(trial.is_broken, measurements))
     if all(map(trial.is_broken, measurements)) and code == 0:
-        yield "gate: traffic, DNS or the database is broken, and the run passed"
+        yield "gate: traffic, DNS, a node or the database is broken, and the run passed"
     if is_working and not is_latent and all(health.is_ready and health.full_size for health in measurements) and code:
         yield f"gate: nothing is harmed, and the run exited with {code}"
     if not any(health.is_observable for health in measurements):
@@ -130,7 +131,8 @@ def _answers(trial: Trial) -> Iterator[str]:
     if works["dns"] == {True} and not all(health.dns_over_tcp for health in measurements):
         del works["dns"]  # names resolve and large answers do not, so either answer is true of something
     is_unmeasured = any(failure.is_latent or failure.in_pod for failure in trial.failures)
-    if works["pods"] == {True} and (is_unmeasured or not all(health.full_size for health in measurements)):
+    is_unmeasured |= not all(health.full_size and health.are_nodes_ready for health in measurements)
+    if works["pods"] == {True} and is_unmeasured:
         del works["pods"]  # the reference has neither new pods nor the database's own flows
     if not any(_OPENS_PORTS.match(failure.name) for failure in trial.failures):
         works["ports"] = {True}

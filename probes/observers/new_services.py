@@ -17,6 +17,7 @@ from tenacity import wait_exponential
 from meshproof.concurrency import map_concurrently
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import ProbeError
+from meshproof.kube.view import ENDPOINT_SLICES, SERVICE_NAME_LABEL
 from meshproof.model.facts import DnsServer, Gap, ProbeOutcome, ServicePropagation
 from meshproof.model.plan import Plan
 from meshproof.polling import poll
@@ -104,7 +105,8 @@ def follow_cluster_ip(cluster: Cluster, plan: Plan, probe_set: ProbeSet) -> Prop
         backends = [each for each in pods[:CONNECTIONS] if each != pod]
         state = ServicePropagation(region=pod.region, node=pod.node, service=f"{address}:{TCP_PORT}")
         followers.append(Follower(state, partial(_connect, cluster, pod, address, backends)))
-    return follow(followers, plan.budgets.convergence)
+    results, gaps = follow(followers, plan.budgets.convergence)
+    return _check_endpoint_slice(cluster, service, results), gaps
 
 
 def follow_name(
@@ -127,7 +129,8 @@ def follow_name(
         ask = partial(_query, cluster, client, (server.address, port), name, region.api_service_name)
         state = ServicePropagation(region=server.region, node=server.node, service=name, pod=server.pod)
         followers.append(Follower(state, ask))
-    return follow(followers, plan.budgets.convergence)
+    results, gaps = follow(followers, plan.budgets.convergence)
+    return _check_endpoint_slice(cluster, service, results), gaps
 
 
 def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
@@ -147,6 +150,19 @@ def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
         if each.error
     ]
     return [each.state for each in followers if not each.error], gaps
+
+
+def _check_endpoint_slice(
+    cluster: Cluster, service: KubeObject, results: list[ServicePropagation]
+) -> list[ServicePropagation]:
+    """Set `lacks_endpoint_slice` if no follower has learnt the Service, and there was nothing to learn."""
+    if not all(result.failure for result in results):
+        return results
+    try:
+        slices = cluster.items(ENDPOINT_SLICES, labelSelector=f"{SERVICE_NAME_LABEL}={service['metadata']['name']}")
+    except ProbeError:  # only a mesh with global Services grants this list
+        return results
+    return [replace(result, lacks_endpoint_slice=not slices) for result in results]
 
 
 def _regional_pods(cluster: Cluster, probe_set: ProbeSet) -> list[ProbePod]:

@@ -149,9 +149,10 @@ def _with_policy_step(
     if not (names and names.isdisjoint(local)):
         return replace(violation, correction=Correction(SetupStep.POLICY, is_inferred=True))
     policy = f"{_directions(plan)} policy that selects the database pods in {pod.namespace}"
-    examples = f"{format_list(sorted(names))} in {format_list(sorted({other for _, other in elsewhere}))}"
-    fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {policy}, like {examples}.")
-    return replace(violation, advice=fix, correction=Correction(SetupStep.POLICY))
+    missing, regions = format_list(sorted(names)), format_list(sorted({other for _, other in elsewhere}))
+    fix = Fix(FixKind.MISSING_POLICY, f"In {region}, apply {policy}, like {missing} in {regions}.")
+    observed = f"{missing} not found; {violation.observed}"
+    return replace(violation, observed=observed, advice=fix, correction=Correction(SetupStep.POLICY))
 
 
 def _selecting_policies_elsewhere(

@@ -134,7 +134,7 @@ class RootCause:
     Attributes:
         layer: None if there is no evidence for a layer.
         explains: the ids of the violations that follow from it, directly or transitively, or that show the same
-            missing step in the same place. They are in input order.
+            fault: the same missing step in the same place, or failures of the same node. They are in input order.
         findings: the requirement's findings that have this cause.
         losses: as in `Violation`.
     """
@@ -184,7 +184,8 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
         same_fault = _violations_of_same_fault(item, unexplained)
         covered |= effects[item] | same_fault
         same_step = {other for other in same_fault - {item} if item.step and other.step is item.step}
-        explained = _ids([other for other in violated if other in effects[item] | same_step])
+        same_node = {other for other in same_fault - {item} if item.nodes & other.nodes}
+        explained = _ids([other for other in violated if other in effects[item] | same_step | same_node])
         roots.append(RootCause(item.shown_layer, item.requirement.id, explained, item.findings, item.losses))
     return tuple(roots)
 

@@ -1,4 +1,4 @@
-"""Name the nodes or DNS servers that did not learn a new Service."""
+"""Name the nodes or DNS servers that did not learn a new Service, or the controller that did not publish it."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -13,7 +13,9 @@ from meshproof.model.verdict import Finding
 _STALE_NODE = "kube-proxy or its replacement has stopped following the API on this node"
 _STALE_SERVER = "it has stopped following the API, and will keep the old address of the next database pod that restarts"
 _STALE_CLUSTER = "none of them follows the API, or kube-controller-manager no longer writes EndpointSlices"
+_STALE_CONTROLLER = "it has stopped, so Services keep the old addresses of pods that restart"
 
+_CHECK_CONTROLLER = NextCheck("Read its log, and check that it renews its Lease in kube-system.")
 _CHECK_NODE = NextCheck("Read the log of kube-proxy or its replacement on that node.")
 _CHECK_SERVER = NextCheck("Read the pod's log, and check its access to the API server.")
 _CHECK_CLUSTER = NextCheck("Read the log of one of them, and that of kube-controller-manager.")
@@ -23,11 +25,16 @@ _STALE_RECORDS = ("NET-DNS-006", "NET-DNS-007", "NET-DNS-009", "NET-DNS-011")
 
 
 def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[Finding]:
-    """Return a finding for each node or DNS pod that passed only its control, or one for all those of a cluster."""
+    """Return a finding for each node or DNS pod that passed only its control, or one for their common cause."""
     expected = f"to learn a new Service within {plan.budgets.convergence.total_seconds():g} s"
     findings = []
     for region, regional in grouped((each.region, each) for each in results).items():
         stale = [each for each in regional if each.failure and not each.control_failure]
+        if stale and stale[0].lacks_endpoint_slice:
+            observed = f"has written no EndpointSlice for a new Service in {stale[0].seconds:.0f} s"
+            subject = ObjectRef(region, "kube-controller-manager")
+            findings.append(Finding(subject, expected, observed, cause=_STALE_CONTROLLER, advice=_CHECK_CONTROLLER))
+            continue
         if len(stale) == len(regional) > 1:
             subject = ObjectRef(region, "all DNS pods" if stale[0].pod else "all nodes")
             findings.append(

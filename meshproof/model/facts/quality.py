@@ -351,6 +351,7 @@ class ServicePropagation:
         seconds: the age of the Service when the request was made. Failures are repeated for `budgets.convergence`.
         failure: an RCODE, "no record" or a `ProbeOutcome`; "" if the Service was known.
         control_failure: how the connections to its backends, or the query for an old name, failed; or "".
+        lacks_endpoint_slice: the Service had no EndpointSlice after that failure. False if they could not be listed.
     """
 
     region: str
@@ -360,6 +361,7 @@ class ServicePropagation:
     seconds: float = 0.0
     failure: str = ""
     control_failure: str = ""
+    lacks_endpoint_slice: bool = False
 
 
 @dataclass(frozen=True)

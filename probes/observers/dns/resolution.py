@@ -268,10 +268,11 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     missing_config_maps = []
     try:
         configuration, cache, gaps = _read_configurations(cluster, plan, dns, pods)
-    except MissingConfigMapError as error:
+    except ProbeError as error:
         configuration, cache = None, None
         gaps = [Gap.of(cluster.region, "DNS configuration", error, ("configurations",))]
-        missing_config_maps.append((cluster.region, error.name))
+        if isinstance(error, MissingConfigMapError):
+            missing_config_maps.append((cluster.region, error.name))
     reload_s = reload_interval(load_configuration(configuration)) if configuration else RELOAD_S
     balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in exposing}
     logs = [_fetch_log_errors(cluster, pod, reload_s) for pod in servers]
@@ -360,7 +361,7 @@ def _read_configurations(
     """Read the configuration of the servers and of NodeLocal DNSCache. One alone does not show a query's path.
 
     Raises:
-        MissingConfigMapError: a pod requires a ConfigMap that does not exist. Any other failure is a gap.
+        ProbeError: a configuration cannot be read; MissingConfigMapError if its ConfigMap does not exist.
     """
     cache, region = find_node_cache(pods), plan.region(cluster.region)
     if region.uses_cloud_dns:
@@ -369,14 +370,9 @@ def _read_configurations(
     if not dns.address and not dns.pods:
         reason = f"no Service at {region.dns_address} selects pods; DNS servers outside the cluster are not supported"
         return None, None, [Gap(region.name, "DNS servers", reason, ("configurations", "servers", "frontends"))]
-    try:
-        if region.node_local_dns and not cache:
-            raise ProbeError(f"node_local_dns is {region.node_local_dns}, but no pod runs NodeLocal DNSCache")
-        return read_configuration(cluster, dns), read_mounted_configuration(cluster, cache) if cache else None, []
-    except MissingConfigMapError:
-        raise
-    except ProbeError as error:
-        return None, None, [Gap.of(region.name, "DNS configuration", error, ("configurations",))]
+    if region.node_local_dns and not cache:
+        raise ProbeError(f"node_local_dns is {region.node_local_dns}, but no pod runs NodeLocal DNSCache")
+    return read_configuration(cluster, dns), read_mounted_configuration(cluster, cache) if cache else None, []
 
 
 def _fetch_log_errors(cluster: Cluster, pod: KubeObject, reload_s: float) -> tuple[str, ...] | ProbeError:

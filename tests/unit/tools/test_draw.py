@@ -81,6 +81,12 @@ CASES = {
         lambda trial: with_health(with_report(trial, answers=()), replace(UNREADY, is_observable=False)),
         "gate",
     ),
+    "a node that is not Ready is harm": (
+        lambda trial: with_health(
+            with_answer(trial, "pods", Answer.NO), replace(UNREADY, is_observable=False, are_nodes_ready=False)
+        ),
+        "",
+    ),
     "nothing verified": (
         lambda trial: with_report(trial, gate=trial.report.gate.model_copy(update={"verified": 0})),
         "coverage",

@@ -64,6 +64,7 @@ STALE = replace(CURRENT, pod="coredns-2", failure="NXDOMAIN")
         ((CURRENT, CURRENT), "", MET, []),
         ((CURRENT, STALE), "", VIOLATED, [f"{HERE}/coredns-2"]),
         ((STALE, STALE), "", VIOLATED, [f"{HERE}: all DNS pods"]),
+        ((replace(STALE, lacks_endpoint_slice=True),) * 2, "", VIOLATED, [f"{HERE}: kube-controller-manager"]),
         ((CURRENT, replace(STALE, control_failure="refused")), "", INCONCLUSIVE, [f"{HERE}/coredns-2"]),
         ((STALE, STALE), "namespaces default", MET, []),
         ((CURRENT, STALE), "namespaces default meshproof", VIOLATED, [f"{HERE}/coredns-2"]),

@@ -8,9 +8,11 @@ import dns.rcode
 import dns.rrset
 import pytest
 
-from meshproof.kube.errors import PodGone
+from meshproof.kube.errors import ApiError, PodGone
+from meshproof.kube.view import ENDPOINT_SLICES, SERVICE_NAME_LABEL
 from meshproof.model.facts import DnsServer, ServicePropagation
 from meshproof.model.verdict import Outcome
+from meshproof.probes.observers import new_services
 from meshproof.probes.observers.new_services import Attempt, Follower, follow, follow_name
 from meshproof.probes.runtime.deploy import pod_manifest, pod_path
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -61,7 +63,9 @@ def answer_with_cached_nxdomain(query):
     return reply
 
 
-def test_each_call_has_a_new_owned_name_and_avoids_the_negative_cache(make_mesh, make_cluster, monkeypatch):
+@pytest.fixture
+def one_server(make_mesh, make_cluster, monkeypatch):
+    """The arguments of `follow_name`, up to the port."""
     cluster = make_cluster("us-east-1")
     fleet = make_mesh(cluster).fleet
     pod = ProbePod("us-east-1", "n1", "meshproof", "probe", False, LOOPBACK)
@@ -69,9 +73,28 @@ def test_each_call_has_a_new_owned_name_and_avoids_the_negative_cache(make_mesh,
     probe_set = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", (pod,))
     manifest = cluster.collections[pod_path(pod)] = pod_manifest(fleet, pod, probe_set.run, probe_set.expires)
     manifest["metadata"]["uid"] = "owner"
-    servers = [DnsServer("us-east-1", "coredns-1", "n1", LOOPBACK, ready=True)]
+    return cluster, fleet.plan, probe_set, [DnsServer("us-east-1", "coredns-1", "n1", LOOPBACK, ready=True)]
+
+
+@pytest.mark.parametrize(("has_slice", "may_list"), [(True, True), (False, True), (False, False)])
+def test_unknown_service_is_looked_up_in_the_endpoint_slices(one_server, monkeypatch, has_slice, may_list):
+    cluster = one_server[0]
+
+    def follow_in_vain(followers, _budget):
+        labels = {SERVICE_NAME_LABEL: cluster.created[-1][1]["metadata"]["name"] if has_slice else "other"}
+        forbidden = ApiError(cluster.region, "GET endpointslices", 403, "forbidden")
+        cluster.collections[ENDPOINT_SLICES] = [{"metadata": {"labels": labels}}] if may_list else forbidden
+        return [replace(follower.state, failure="NXDOMAIN") for follower in followers], []
+
+    monkeypatch.setattr(new_services, "follow", follow_in_vain)
+    (result,), gaps = follow_name(*one_server, 53)
+    assert (result.lacks_endpoint_slice, gaps) == (may_list and not has_slice, [])
+
+
+def test_each_call_has_a_new_owned_name_and_avoids_the_negative_cache(one_server):
+    cluster = one_server[0]
     with serving(answer_with_cached_nxdomain) as port:
-        calls = [follow_name(cluster, fleet.plan, probe_set, servers, port) for _ in range(2)]
+        calls = [follow_name(*one_server, port) for _ in range(2)]
     assert [(result.failure, gaps) for (result,), gaps in calls] == [("", [])] * 2
     assert len({body["metadata"]["name"] for _, body in cluster.created}) == 2
     assert {body["metadata"]["ownerReferences"][0]["uid"] for _, body in cluster.created} == {"owner"}
