@@ -52,7 +52,9 @@ def measure_down(trees: Sequence[Checkout], lab: str, runs: int) -> Iterator[tup
         ):
 
             def run(tree: Checkout, exit_code: int) -> tuple[float, float]:
-                return _run(tree, access, Path(tempfile.mkdtemp(dir=scratch)), exit_code=exit_code, cause=cause)
+                # A baseline may have misjudged a failure. Only a run that has not got that far has no valid time.
+                exit_codes = {exit_code} if tree is current or not exit_code else {1, 11}
+                return _run(tree, access, Path(tempfile.mkdtemp(dir=scratch)), exit_codes=exit_codes, cause=cause)
 
             for tree in list(trees) * runs:
                 yield tree, {"down_healthy_s": run(tree, 0)[0]}
@@ -141,14 +143,14 @@ def _run(
     access: DefaultAccess,
     reports: Path,
     *,
-    exit_code: int,
+    exit_codes: set[int],
     cause: re.Pattern[str],
 ) -> tuple[float, float]:
     """Return the seconds until the end of the README's command, and until it printed the `cause`."""
     command = (checkout.python, "-m", "meshproof", "run", str(access.environment), "--reports", str(reports))
     timing = checkout.run("sh", "-c", _WITH_TIMES, "sh", "env", f"KUBECONFIG={access.kubeconfig}", *command)
     report = reports / "latest/compliance.json"
-    if not report.exists() or json.loads(report.read_text())["run"]["exit"] != exit_code:
-        raise BenchError(f"a run in {checkout.root} did not exit with {exit_code}:\n{timing.output[-4000:]}")
+    if not report.exists() or json.loads(report.read_text())["run"]["exit"] not in exit_codes:
+        raise BenchError(f"a run in {checkout.root} did not exit with {sorted(exit_codes)}:\n{timing.output[-4000:]}")
     start, first = float(timing.output.split()[0]), cause.search(timing.output)
     return timing.wall_s, float(first[1]) - start if first else timing.wall_s
