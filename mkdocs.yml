@@ -34,6 +34,7 @@ nav:
       - guides/flows.md
       - guides/ci.md
       - guides/cronjob.md
+      - guides/after-a-change.md
       - guides/incidents.md
       - guides/troubleshooting.md
       - guides/debugging.md

@@ -166,7 +166,8 @@ def _exit_problem(container: KubeObject, terminated: KubeObject) -> Problem:
     # The message of any other exit can be the end of the container's log, which a run may not read.
     message = f"container {container['name']} exited with code {terminated.get('exitCode')}"
     message += f"; restarts: {container.get('restartCount', 0)}"
-    return Problem(state, terminated.get("reason") or "", message, container=container["name"])
+    reason = terminated.get("reason") or ""
+    return Problem(state, reason, message, container=container["name"], exit_code=terminated.get("exitCode"))
 
 
 def _waiting_problem(pod: KubeObject, events: Sequence[KubeObject]) -> Problem:

@@ -67,8 +67,8 @@ class State(str, Enum):
 class Problem:
     """A state, with the `reason` and `message` of the condition, container state or event that shows it.
 
-    `since` is a time in RFC 3339, or "" if Kubernetes records none. `container` is the one that has exited, if any.
-    The text completes a sentence about the object.
+    `since` is a time in RFC 3339, or "" if Kubernetes records none. `container` is the one that has exited, if any,
+    with `exit_code`. The text completes a sentence about the object.
     """
 
     state: State
@@ -76,6 +76,7 @@ class Problem:
     message: str = ""
     since: str = ""
     container: str = ""
+    exit_code: int | None = None
 
     @property
     def quotation(self) -> str:

@@ -7,7 +7,7 @@ from meshproof.provision.addons.cluster import AddonCluster, Chart, Installation
 from meshproof.provision.addons.credentials import CILIUM_CA, key_of
 from meshproof.provision.addons.manifests import Manifest
 
-CHART = Chart("cilium", "https://helm.cilium.io", "cilium", "1.18.12")
+CHART = Chart("cilium", "https://helm.cilium.io", "cilium", "1.19.4")
 NAMESPACE = "kube-system"
 NODE_PORT = 32379
 """Not a LoadBalancer: k3s would implement it with host port 2379, which is its own etcd's."""

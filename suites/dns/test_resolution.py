@@ -160,9 +160,9 @@ class _ExpectedRecords:
                 if headless_name(self.plan, other.name) == response.name:
                     listed -= self.pod_ips[other.name]
         current = self.pod_ips[response.region]
-        replicas = self.database.replicas_in(response.region)
-        if listed != current or len(listed) != replicas:
-            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(current))}"
+        if listed != current or not listed:  # DB-FORM-004 compares the number of pods with the file
+            pods = len(current) or self.database.replicas_in(response.region)
+            expected = f"the addresses of {pluralize(pods, 'pod')}: {format_list(sorted(current))}"
             yield self._deviation(response, listed, expected, describe_dns_response(response))
 
     def compare_srv_targets(self, response: DnsResponse) -> Iterator[Deviation]:

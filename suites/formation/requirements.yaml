@@ -8,16 +8,17 @@ requirements:
     title: Every region has exactly the planned number of live database nodes.
     severity: critical
     ground: declared
+    risk: A member that is neither active nor decommissioned can keep an upgrade from being finalized.
     needs: [database]
     method:
       observation: >-
         Reads the membership list: `crdb_internal.kv_node_liveness` and `gossip_nodes`, or Patroni's `/cluster`. A node
         belongs to the region of the pod that reports its ID at `/_status/vars`. If none does, its advertised name
         decides, or else its locality. Decommissioned nodes are ignored.
-      met: >-
-        Every region has as many live nodes as `database.replicas` or `replicas_by_region` plans. A dead node that was
-        replaced but not decommissioned produces a remark.
-      violated: A region has too few or too many live nodes, or a live node is in no planned region.
+      met: Every region has as many live nodes as `database.replicas` or `replicas_by_region` plans.
+      violated: >-
+        A region has too few or too many live nodes, or a live node is in no planned region. It is an advisory if a node
+        is decommissioning, or is dead and was replaced but not decommissioned.
       inconclusive: The list could not be read, or a node's liveness, gossip entry or region is unknown.
     next_check: Read the log of that region's database pods, and compare their number with `database.replicas`.
     remedy: >-
@@ -97,7 +98,8 @@ requirements:
       violated: >-
         A region has another number of pods, a pod is not Ready, or a request and its repetition return another status
         or get no response. Also if a container crashes during the run; a crash in the hour before is a remark.
-        Also if a store is in memory, on an `emptyDir` or ephemeral volume, or on no volume.
+        Also if a store is in memory, on an `emptyDir` or ephemeral volume, or on no volume. Also if a Ready pod refuses
+        its SQL port to every node that tries, while another pod accepts them and its own other ports refuse none.
       inconclusive: >-
         A cluster's StatefulSets or pods could not be listed, a planned pod was not probed, or an endpoint is absent,
         has moved or needs a login (3xx, 4xx).

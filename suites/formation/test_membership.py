@@ -37,7 +37,7 @@ from meshproof.analysis.formation.members import (
     region_of_node,
 )
 from meshproof.analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
-from meshproof.analysis.service.health import check_links, missing_nodes
+from meshproof.analysis.service.health import check_links, missing_nodes, node_subject
 from meshproof.model.advice import Fix, FixKind, NextCheck
 from meshproof.model.cidr import parse_ipv4
 from meshproof.model.facts import Database, DatabaseNode, DatabasePod, StatefulSet, Workloads
@@ -63,6 +63,15 @@ _UNRESOLVED = (
     "reading a ConfigMap, run `meshproof rbac FILE --apply`; for another source, check the list yourself and waive it"
 )
 
+_CHECK_DECOMMISSIONING = NextCheck(
+    "Check with `cockroach node status --decommission` whether its replicas still move. If they do not, or if it has "
+    "none, the decommissioning was neither finished nor taken back."
+)
+_CHECK_REPLACED = NextCheck(
+    "Check with `cockroach node status --decommission` that it has no replicas left, and whether its store is gone for "
+    "good."
+)
+
 _SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
 """The name of the SRV record of a Service's named port (Kubernetes DNS specification, 2.3.2 and 2.4.2)."""
 
@@ -84,14 +93,25 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
             *missing_nodes(plan, database),
             *_surplus_nodes(plan, live),
             *_nodes_in_unplanned_regions(plan, live, node_regions),
+            *_unfinished_removals(plan, database),
         ],
         gaps=gaps,
-        warnings=[
-            f"{describe_database_node(plan, node)} is dead but still a member: decommission it"
-            for node in database.nodes
-            if node not in current
-        ],
     )
+
+
+def _unfinished_removals(plan: Plan, database: Database) -> Iterator[Finding]:
+    """Yield an advisory for each member that is decommissioning, or that was replaced and is still a member."""
+    current = current_nodes(plan, database)
+    for node in database.nodes:
+        if node.decommissioning:
+            observed, advice = "is decommissioning", _CHECK_DECOMMISSIONING
+        elif node not in current:
+            observed, advice = "is dead, but not decommissioned", _CHECK_REPLACED
+        else:
+            continue
+        # The pod of a dead node may now run its successor.
+        subject = describe_database_node(plan, node) if node.live else node_subject(database, node.name)
+        yield Finding(subject, "to be active or decommissioned", observed, advice=advice, advisory=True, effects=())
 
 
 def _liveness_gaps(plan: Plan, database: Database) -> Iterator[Finding]:
@@ -110,8 +130,9 @@ def _surplus_nodes(plan: Plan, live: Iterable[DatabaseNode]) -> Iterator[Finding
     for region in plan.regions:
         planned = database_of(plan).replicas_in(region.name)
         if counts[region.name] > planned:
-            subject = "database in " + RegionRef(region.name)
-            yield Finding(subject, pluralize(planned, "live node"), pluralize(counts[region.name], "live node"))
+            subject, expected = "database in " + RegionRef(region.name), pluralize(planned, "live node")
+            observed = f"has {pluralize(counts[region.name], 'live node')}, and the file says {planned}"
+            yield Finding(subject, expected, observed, symptom_of="DB-FORM-004", effects=())
 
 
 def _nodes_in_unplanned_regions(

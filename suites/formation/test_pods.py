@@ -32,8 +32,10 @@ from meshproof.model.facts import (
     Crashes,
     Database,
     DatabasePod,
+    DatabasePorts,
     DisruptionBudget,
     NodeCapacity,
+    PayloadExchange,
     PodPurpose,
     Workloads,
 )
@@ -42,7 +44,8 @@ from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_groups, format_values
 from meshproof.model.plan import Plan
-from meshproof.model.verdict import Finding, Findings, Verdict, conclude
+from meshproof.model.subjects import Traffic, extend_location
+from meshproof.model.verdict import Finding, Findings, Verdict, conclude, not_tested
 
 GIB = 1 << 30
 
@@ -61,6 +64,33 @@ AWAITS_INIT = "waiting for cluster initialization"
 
 _UNANSWERED_PROBE = re.compile("deadline exceeded|[Tt]imeout|no route to host|not permitted")
 """In the kubelet's event, if its readiness probe has not reached the pod."""
+
+EXIT_CODES = {
+    2: "an error of the Go runtime, such as a panic",
+    3: "SIGINT",
+    4: "a wrong command-line flag",
+    5: "a failed write to stderr",
+    6: "a failed write to a log file",
+    7: "a fatal error, which its log names",
+    8: "a fatal error while logging was blocked",
+    9: "a failed write to a log collector",
+    10: "a full disk",
+}
+"""What CockroachDB's exit codes mean. Source: the documentation of its package pkg/cli/exit."""
+
+DISK_FULL = 10
+
+_SERVER_CONTAINERS = ("cockroachdb", "db")
+"""The server's container in the vendor's manifests, Helm charts and operators. Others have exit codes of their own."""
+
+_CHECK_DISK = NextCheck(
+    "Check how full the store's volume is. CockroachDB's manual says, under 'Disks filling up', how a node can start "
+    "again without its ballast file."
+)
+_CHECK_DECOMMISSIONED = NextCheck(
+    "Check whether a scale-down was to remove this pod, and why it has stopped. If the pod is to stay, it can join "
+    "only with a new, empty volume."
+)
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
 """All its release tags start with "v"."""
@@ -179,7 +209,8 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
     down = _down_in(workloads, region)
     is_new = _is_new_database(plan, workloads, database)
     for each in down:
-        yield with_setup_step(plan, workloads, each, _pod_finding(subject, each, database), is_new=is_new)
+        finding = _with_exit_code(plan, each.problem, _pod_finding(subject, each, database))
+        yield with_setup_step(plan, workloads, each, finding, is_new=is_new)
     if down and desired in (0, planned):
         return
     expected = f"{planned} of {planned} pods Ready"
@@ -202,10 +233,33 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
             f"has {pluralize(desired, 'replica')}, and the file says {planned}",
             cause="the StatefulSet was scaled",
             layer=Layer.AVAILABILITY if desired < planned else None,
-            advice=NextCheck(
-                "Find out why it was scaled. If that is intended, `database.replicas` in the file is out of date."
-            ),
+            advice=NextCheck(f"Find out why it was scaled.{_describe_new_size(plan, workloads) if desired else ''}"),
         )
+
+
+def _describe_new_size(plan: Plan, workloads: Workloads) -> str:
+    """Return a sentence with the line of the file that has the present size of all regions, after a space."""
+    database = database_of(plan)
+    sizes = {
+        region.name: _count_pods(plan, workloads, region.name)[2] or database.replicas_in(region.name)
+        for region in plan.regions
+    }
+    if len(set(sizes.values())) == 1 and not database.replicas_by_region:
+        line = f"replicas: {max(sizes.values())}"
+    else:
+        overrides = (f"{region}: {size}" for region, size in sizes.items() if size != database.replicas)
+        line = f"replicas_by_region: {{{', '.join(overrides)}}}"
+    return f" If that is intended, the file needs `{line}` under `database`."
+
+
+def _with_exit_code(plan: Plan, problem: Problem, finding: Finding) -> Finding:
+    """Add what the exit code means, if CockroachDB's own container crashes."""
+    if database_of(plan).engine != COCKROACHDB or problem.container not in _SERVER_CONTAINERS:
+        return finding
+    if finding.state is not State.CRASHING or problem.exit_code not in EXIT_CODES:
+        return finding
+    cause = f"{problem.message}; in CockroachDB, that code means {EXIT_CODES[problem.exit_code]}"
+    return replace(finding, cause=cause, advice=_CHECK_DISK if problem.exit_code == DISK_FULL else finding.advice)
 
 
 def _is_new_database(plan: Plan, workloads: Workloads, database: Database) -> bool:
@@ -238,6 +292,10 @@ def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
     """Compare Kubernetes' reason with what the health endpoints of a running pod say to other pods."""
     replies = [each for each in database.health if (each.region, each.pod) == (down.region, down.name)]
     problem = down.problem
+    if (down.region, down.name) in database.decommissioned:
+        observed = f"pod {down.namespace}/{down.name} runs a node that is decommissioned"
+        finding = Finding(subject, "to be Ready", observed, cause="such a node can never join again")
+        return replace(finding, layer=Layer.AVAILABILITY, advice=_CHECK_DECOMMISSIONED)
     if problem.state is not State.NOT_READY or not replies:
         return down_finding(subject, down)
     if any(AWAITS_INIT in each.detail for each in replies):
@@ -566,6 +624,52 @@ def _reference_image(images: Sequence[str]) -> str:
 def _has_valid_tag(image: str) -> bool:
     official = image.partition("@")[0].partition(":")[0].endswith(OFFICIAL_IMAGE)
     return not (official and image_tag(image)[:1].isdigit())
+
+
+@requirement("DB-FORM-004", supplementary=True)
+def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, database_ports: DatabasePorts) -> Verdict:
+    """Verify that no Ready pod refuses all connections to its SQL port, which its readiness probe does not use."""
+    port = database_of(plan).sql_port
+    expected = f"Ready database pods accept connections on port {port}"
+    to_pods = grouped(((exchange.pair.target[0], exchange.pod), exchange) for exchange in database_ports.exchanges)
+    ready = [pod for pod in workloads.pods if pod.ready and to_pods[pod.region, pod.name]]
+    if not ready:
+        return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
+    violations = []
+    for pod in ready:
+        if nodes := _refused_nodes(port, to_pods[pod.region, pod.name], database_ports.exchanges):
+            violations.append(
+                Finding(
+                    extend_location(PodRef(pod.region, pod.name), Traffic("TCP", port)),
+                    f"to accept connections on port {port}",
+                    f"is Ready, but refuses port {port} to the {pluralize(len(nodes), 'node')} that tried",
+                    cause="the database does not listen on that port, or a filter in front of it rejects connections",
+                    advice=NextCheck("Read the pod's log, and look for a filter for that port in the pod or its node."),
+                )
+            )
+    return conclude(
+        expected=expected,
+        examined=len(ready),
+        what="Ready database pods",
+        measured="none refuses all connections",
+        violations=violations,
+        gaps=(),
+    )
+
+
+def _refused_nodes(
+    port: int, to_pod: Sequence[PayloadExchange], to_all_pods: Sequence[PayloadExchange]
+) -> set[tuple[str, str]]:
+    """Return the nodes that tried a pod's port if all were refused, and otherwise none.
+
+    A policy can reject the probes too. The controls are therefore the pod's other ports, and that port of other pods.
+    """
+    if any((exchange.attempts[-1].outcome == "refused") != (exchange.port == port) for exchange in to_pod):
+        return set()
+    nodes = {exchange.pair.source for exchange in to_pod if exchange.port == port}
+    answered = (exchange for exchange in to_all_pods if exchange.attempts[-1].outcome == "answered")
+    has_control = any(exchange.port == port and exchange.pair.source in nodes for exchange in answered)
+    return nodes if has_control else set()
 
 
 @requirement("DB-FORM-004", supplementary=True)

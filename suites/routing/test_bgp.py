@@ -28,8 +28,8 @@ from meshproof.analysis.routing.expected import (
 from meshproof.analysis.routing.peerings import Peerings
 from meshproof.analysis.routing.stability import FLAPPING_RESTARTS, RECENT, changed_within
 from meshproof.analysis.routing.transit import RegionPair, refuted_questions, transit_only
-from meshproof.model.advice import Advice, Fix, FixKind, NextCheck
-from meshproof.model.cidr import covers
+from meshproof.model.advice import Advice, Fix, FixKind, Kubectl, NextCheck
+from meshproof.model.cidr import covers, parse_ipv4
 from meshproof.model.facts import (
     BgpPeering,
     BgpSession,
@@ -49,6 +49,9 @@ from meshproof.model.verdict import Finding, Findings, GapReason, Verdict, concl
 from meshproof.suites import skips
 
 _FULL_MESH = skips.not_applicable_if(lambda plan: plan.bgp is BgpTopology.FULL_MESH, "cni.bgp is full-mesh")
+
+ADDRESS_ANNOTATION = "projectcalico.org/IPv4Address"
+"""ADDRESS/PREFIX, from which a node's BIRD connects. calico-node writes it to the Node."""
 
 _REFLECTORS = Correction(SetupStep.ROUTE_REFLECTORS)
 _COMPARE_AS = NextCheck("Compare `regions[].as_number` in the environment file with the ASNs of both ends.")
@@ -537,7 +540,7 @@ class _SessionIndex:
         expected = "an Established session" + (f" with AS {planned.peer_as}" if planned.peer_as else "")
         sessions = self.find(planned)
         if not sessions:
-            return self._missing(node, peer, expected)
+            return _with_other_address(self._missing(node, peer, expected))
         session = max(sessions, key=lambda candidate: candidate.established)
         if self.routing.from_node_status:
             session = replace(session, peer_as=self._configured_as(node, peer))
@@ -554,7 +557,7 @@ class _SessionIndex:
         if session.established:
             return None
         fault = _SessionFault(node, peer, expected, describe_state(session), down_cause(session))
-        return self._with_wrong_as_at_peer(fault)
+        return _with_other_address(self._with_wrong_as_at_peer(fault))
 
     def _with_wrong_as_at_peer(self, fault: _SessionFault) -> _SessionFault:
         """The other end is not reported itself while it has a session with another reflector of this cluster."""
@@ -609,6 +612,18 @@ class _SessionIndex:
         to_peer = [each for each in self._peerings if each.peer_ip == peer.internal_ip]
         numbers = {each.as_number for each in to_peer if is_local(each, node)}
         return numbers.pop() if len(numbers) == 1 else None
+
+
+def _with_other_address(fault: _SessionFault) -> _SessionFault:
+    """Name an end for which Calico has another address than the kubelet. That can be intended, so it needs a fault."""
+    for node in (fault.node, fault.peer):
+        address = parse_ipv4(dict(node.annotations).get(ADDRESS_ANNOTATION, "").partition("/")[0])
+        if address and node.internal_ip and address != node.internal_ip and not fault.correction:
+            cause = f"{node.name} has the address {node.internal_ip}, but Calico has {address} for it"
+            check = f"Check whether the node still has {address}. calico-node sets {ADDRESS_ANNOTATION} as it starts."
+            command = Kubectl(node.region, ("describe", "node", node.name))
+            return replace(fault, cause=cause, advice=NextCheck(check, command))
+    return fault
 
 
 def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:

@@ -224,16 +224,20 @@ requirements:
     title: Every certificate in the database's Secrets and on its ports is valid and not overdue for renewal.
     severity: critical
     ground: proven
+    risk: A client cannot log in once its certificate, or the CA of that certificate, has expired.
     needs: [database-workload]
     method:
       observation: >-
         Reads the validity period of the planned CAs, of all certificates in the Secrets of the database's namespaces,
-        and of the chains that its pods present. Secrets are read only from the tier `secrets`.
+        and of the chains that its pods present. Secrets are read only from the tier `secrets`. A CA that a rotation has
+        left in ca.crt, and that no observed certificate needs, may have expired.
       met: >-
         Every certificate is valid at the time of observation and for `budgets.certificate` (default 30 days)
         afterwards. A leaf with a shorter lifetime needs 5 % of it; another leaf that cert-manager or the Helm chart
         renews needs 1 %. If the Secrets are not read, every leaf gets this allowance, with a remark.
-      violated: A certificate is not yet valid, has expired, or expires within that period.
+      violated: >-
+        A certificate is not yet valid, has expired, or expires within that period. It is an advisory for the client
+        certificate of `database.access`, and for such an old CA until it expires.
       inconclusive: Secrets could not be read, handshakes were not attempted, or a region's Secrets have no certificate.
     next_check: Check what is to renew that certificate, and whether the database has loaded the present one.
     remedy: Renew the certificate, update its Secret, and send SIGHUP to the database processes to reload it.

@@ -548,13 +548,14 @@ def test_key_file_modes(plan: Plan, tls: Tls) -> Verdict:
 def test_certificate_validity(plan: Plan, tls: Tls) -> Verdict:
     """Verify that every certificate is valid and not about to expire."""
     budget = plan.budgets.certificate
-    certificates = list(_all_certificates(tls))
+    certificates, replaced = list(_all_certificates(tls)), tls.replaced_cas
+    in_use = [(location, certificate) for location, certificate in certificates if certificate not in replaced]
     return conclude(
         expected=f"every certificate is valid now and for {budget.days} days, or is not overdue for renewal",
         examined=len({certificate.fingerprint for _, certificate in certificates}),
         measured=f"earliest expiry {tls.first_expiry or tls.at:%Y-%m-%d}",
         what="certificates",
-        violations=_invalid_certificates(tls, certificates, budget),
+        violations=[*_invalid_certificates(tls, in_use, budget), *_ending_client_access(tls, budget)],
         gaps=[
             *gap_findings(tls.gaps, "secrets", "other_secrets", "presented", "files"),
             *_unread_regions(plan, tls, _regions_with_certificates(tls), "its certificates"),
@@ -578,6 +579,21 @@ def _invalid_certificates(
             finding = Finding(location + f" ({certificate.subject})", expected, observed)
             violations.setdefault(certificate.fingerprint, finding)
     return list(violations.values())
+
+
+def _ending_client_access(tls: Tls, budget: timedelta) -> Iterator[Finding]:
+    """Yield advisories for what will keep only some clients out: the run's own certificate, and a replaced CA."""
+    expected = f"valid until {tls.at + budget:%Y-%m-%d}"
+    own = tls.client_certificate
+    if own and (observed := _date_problem(own, tls.at, _min_validity(own, budget, renewed=False))):
+        advice = NextCheck("Check what is to renew that file. Without it, runs cannot query the database.")
+        subject = f"the client certificate of `database.access` ({own.subject})"
+        yield Finding(subject, expected, observed, advice=advice, advisory=True, effects=())
+    for ca in sorted(tls.replaced_cas, key=lambda ca: ca.not_after):
+        if tls.at <= ca.not_after < tls.at + budget:
+            advice = NextCheck("Check whether it has signed a client's certificate. The run saw none that it has.")
+            observed = _date_problem(ca, tls.at, budget)
+            yield Finding(f"the old CA ({ca.subject})", expected, observed, advice=advice, advisory=True, effects=())
 
 
 def _date_problem(certificate: Certificate, now: datetime, min_validity: timedelta) -> str:

@@ -12,6 +12,7 @@ from meshproof.analysis.diagnosis.overlap import Topology
 from meshproof.analysis.diagnosis.traced_losses import traced_losses
 from meshproof.fixtures.checks import all_checks, call_check, first_skip
 from meshproof.fixtures.compliance import infer_steps
+from meshproof.fixtures.database_state import present_state
 from meshproof.fixtures.evaluation import CheckEvaluator
 from meshproof.gathering.cache import FactCache
 from meshproof.gathering.replay import Recording
@@ -85,8 +86,8 @@ class WholeReplay:
             raise RequirementInconclusive(denial)
         return verdict
 
-    def compliance(self):
-        """Return the content of compliance.json, without the database's present state."""
+    def compliance(self, *, with_database_state=False):
+        """Return the content of compliance.json; by default, without the database's present state."""
         plan, facts = self.fleet.plan, FactReader(self.run.facts)
         inventory = facts.read("inventory", Inventory) or Inventory((), (), ())
         losses = traced_losses((facts.read(TRACES, Traces) or Traces()).traces)
@@ -102,4 +103,5 @@ class WholeReplay:
         )
         mandatory = (REQUIREMENT,) if self.unreachable else ()
         gate = Gate(results, "must", plan.scope, plan.waivers, self.run.started.date(), mandatory=mandatory)
-        return build_compliance(Report(self.run, plan.name, self.fleet, gate, gate.exit_code))
+        state = present_state(self.run, self.fleet, self.catalogue, results) if with_database_state else None
+        return build_compliance(Report(self.run, plan.name, self.fleet, gate, gate.exit_code, database=state))

@@ -1,4 +1,5 @@
 DB-FORM-004 test_no_database_container_crashes: supplementary
+DB-FORM-004 test_ready_pods_accept_connections: supplementary
 DB-FORM-009 test_all_nodes_run_one_version: needs database-workload
 DB-SURV-001 test_failover_after_pod_loss: disruptive
 DB-SURV-002 test_failover_after_partition: disruptive

@@ -555,6 +555,8 @@ def _link_from_down(down: Violation, effect: Violation) -> Link:
         return Link(False, "the effect is a fault of its own")
     if not _may_affect(down, effect):
         return Link(False, "they concern other places, or the cause's finding rules the effect out")
+    if effect.shown_layer is Layer.MTU:
+        return Link(False, "what is down would lose small packets too")
     if _hides_new_pods(down, effect):
         return Link(True, "policy does not learn of new pods")
     if down.requirement.layer is Layer.SQL and effect.ends_at_unready_pods and _fails_although_allowed(effect):

@@ -89,8 +89,11 @@ def assess_members(plan: Plan, database: Database | None, listing: PodListing) -
         for candidate in unclaimed if pod is None else ():
             member = sources.possibly_in(member, candidate)
         members.append(replace(member, is_planned=node in current))
-    live = False if database.nodes else None  # Patroni forgets a dead member
-    members += (sources.member(str(pod), pod.region, pod, live=live) for pod in _unlisted_pods(plan, database))
+    for pod in _unlisted_pods(plan, database):
+        member = sources.member(str(pod), pod.region, pod, live=False if database.nodes else None)
+        if database.nodes and not has_primary(database):  # only Patroni forgets a dead member
+            member = replace(member, reason="not in the database's list of members", detail="")
+        members.append(member)
     return tuple(members)
 
 

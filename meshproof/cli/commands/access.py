@@ -145,12 +145,14 @@ def rbac(
     if disruption and fleet.tier < Tier.PROBES:
         raise ProvisionError("outages are measured from probe pods", where=str(file), expected="tier: probes or higher")
 
-    def objects(region: str, agents: str | None = None, names: DatabaseNames | None = None) -> list[KubeObject]:
+    def objects(
+        region: str, agents: str | None = None, names: DatabaseNames | None = None, *, is_old: bool = False
+    ) -> list[KubeObject]:
         granted = roles(fleet, region, agents, names)
         namespace = manifest.outage_namespace(fleet, region) if disruption else manifest.probe_namespace(fleet)
         return [
             *(() if no_namespace else [namespace]),
-            *(() if no_admission_policy else manifest.admission_objects(fleet, granted, *accounts)),
+            *(() if no_admission_policy or is_old else manifest.admission_objects(fleet, granted, *accounts)),
             *(() if disruption else manifest.limit_objects(fleet, region, own_namespace=not no_namespace)),
             *manifest.rbac_objects(fleet, granted, *accounts),
         ]
@@ -169,16 +171,19 @@ def rbac(
         return
     _require_no_outage(handles)
     click.echo("\n".join(warning))
-    for handle in handles:
+    old = [] if no_admission_policy else list(filter(_lacks_admission_policies, handles))
+    refused = old if fleet.tier >= Tier.PROBES else []  # below that tier, the account can create no pod
+    current = tuple(handle for handle in handles if handle not in refused)
+    for handle in current:
         with administrator(handle) as cluster:
-            if not no_admission_policy:
-                _require_admission_policies(cluster, handle.region)
             _require_namespaces(cluster, fleet, disruption=disruption, creates=not no_namespace)
             agents = fleet.plan.cni_settings.namespace or agents_namespace(cluster, fleet.plan.cni)
-            applied = objects(handle.region, agents, _granted_names(fleet, cluster))
+            applied = objects(handle.region, agents, _granted_names(fleet, cluster), is_old=handle in old)
             deleted = manifest.apply(cluster, account.namespace, applied)
         click.echo("\n  deleted ".join([f"{handle.region}: applied {len(applied)} objects", *dict.fromkeys(deleted)]))
-    _admit_probes(replace(fleet, clusters=tuple(handles)), revoke=no_network_policy, consent=override_deny)
+    if current:
+        _admit_probes(replace(fleet, clusters=current), revoke=no_network_policy, consent=override_deny)
+    _refuse_old_clusters([handle.region for handle in refused])
 
 
 def _require_compatible_options(
@@ -205,13 +210,20 @@ def _print_manifest(
     click.echo(yaml.safe_dump_all(first, sort_keys=False, explicit_start=True, width=120), nl=False)
 
 
-def _require_admission_policies(cluster: Cluster, region: str) -> None:
-    if not manifest.serves_admission_policies(cluster):
+def _lacks_admission_policies(handle: ClusterHandle) -> bool:
+    with administrator(handle) as cluster:
+        return not manifest.serves_admission_policies(cluster)
+
+
+def _refuse_old_clusters(regions: Sequence[str]) -> None:
+    """Without --region, --no-admission-policy would also delete the policy from the clusters that can have one."""
+    if regions:
+        options = format_list(f"`--region {region} --no-admission-policy`" for region in regions)
         raise ProvisionError(
-            "the API server has no ValidatingAdmissionPolicy",
-            where=region,
+            "nothing was applied where the API server has no ValidatingAdmissionPolicy",
+            where=format_list(regions),
             expected="Kubernetes 1.30 or later",
-            remedy="pass --no-admission-policy",
+            remedy=f"repeat this command with {options}; the account can then create any pod that Pod Security admits",
         )
 
 

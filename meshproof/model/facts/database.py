@@ -319,6 +319,7 @@ class Database(FactFamily):
         synchronous: whether commits always wait for a standby (PostgreSQL); None if unknown or unsupported.
         accepts_region_goal: whether a temporary database accepted `SURVIVE REGION FAILURE`; None if unknown.
         pods: (region, name) of the database pods, if they were listed.
+        decommissioned: (region, name) of the pods that still run a decommissioned node.
         licence_notices: the server's announcements that it will throttle transactions.
         licence_expiry: seconds until the licence expires; 0 without one, negative if expired, None if not reported.
         gaps: `Gap.parts` names the incomplete fields.
@@ -348,4 +349,5 @@ class Database(FactFamily):
     licence_notices: tuple[str, ...] = ()
     licence_expiry: float | None = None
     canaries: tuple[CanaryResult, ...] = ()
+    decommissioned: tuple[tuple[str, str], ...] = ()
     read_at: datetime | None = field(default=None, compare=False)

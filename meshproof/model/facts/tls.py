@@ -188,6 +188,7 @@ class Tls(FactFamily):
         handshakes_only: the tier allows reading neither Secrets nor the files of the pods.
         console_cas: the CA certificates that are declared for the console port.
         demo_users: the users of public tutorials that exist in the database; None if they were not looked up.
+        client_certificate: that of `database.access`; None with a password, or if it cannot be read.
     """
 
     EXTRA_PARTS = ("other_secrets",)
@@ -202,14 +203,37 @@ class Tls(FactFamily):
     handshakes_only: bool = False
     console_cas: tuple[Certificate, ...] = ()
     demo_users: tuple[str, ...] | None = None
+    client_certificate: Certificate | None = None
 
     @property
     def first_expiry(self) -> datetime | None:
-        """The earliest end of validity among all observed and planned certificates."""
-        chains = (
+        """The earliest end of validity among all observed and planned certificates, apart from `replaced_cas`."""
+        in_use = set().union(*self._bundles) - self.replaced_cas
+        return min((certificate.not_after for certificate in in_use), default=None)
+
+    @property
+    def replaced_cas(self) -> set[Certificate]:
+        """The CAs that a rotation has left behind. CockroachDB's procedure keeps the old CA in ca.crt.
+
+        Each file with such a CA also has a valid one that ends later. That one has the same key, or else no observed
+        certificate is signed with the old key.
+        """
+        observed = set().union(*self._bundles, filter(None, [self.client_certificate]))
+        signing_keys = {signed.issuer_key for signed in observed if signed.issuer_key != signed.key}
+        needed = set()
+        for bundle in self._bundles:
+            valid = [ca for ca in bundle if ca.is_ca and ca.not_before <= self.at <= ca.not_after]
+            for old in bundle:
+                later_keys = {ca.key for ca in valid if ca.not_after > old.not_after}
+                if not later_keys or old.key in signing_keys - later_keys:
+                    needed.add(old.fingerprint)
+        return {ca for ca in observed if ca.is_ca and ca.fingerprint not in needed}
+
+    @property
+    def _bundles(self) -> set[tuple[Certificate, ...]]:
+        return {
             self.trusted_cas,
             *(entry.certificates for entry in self.secrets),
             *(file.ca_bundle for file in self.files),
             *(handshake.chain for handshake in self.presented),
-        )
-        return min((certificate.not_after for chain in chains for certificate in chain), default=None)
+        }

@@ -474,6 +474,8 @@ class CockroachDB:
         except DatabaseError as error:
             status = statements.ClusterStatus((), None)
             gaps.append(Gap.of("", "links", error, ("links", "maximum_offset")))
+        with ignore_errors("looking for decommissioned nodes", DatabaseError):  # it only explains a pod's state
+            facts = replace(facts, decommissioned=self._locator.find_decommissioned(cluster))
         goals = collect("goals", partial(statements.read_goals, query), empty)
         facts = replace(
             facts,

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from meshproof.analysis.formation.members import region_of_node
+from meshproof.analysis.formation.members import PlannedMember, database_of, member_of, region_of_node
 from meshproof.model.facts import DatabaseNode
 from meshproof.model.plan import Plan
 from meshproof.probes.database.cockroachdb.console import ConsoleClient
-from meshproof.probes.database.cockroachdb.statements import locality_tier
+from meshproof.probes.database.cockroachdb.statements import QueryFunction, locality_tier, read_liveness
 from meshproof.probes.database.members import MemberCache
 
 
@@ -28,6 +28,20 @@ class NodeLocator:
             self._pods |= {node: (x.region, x.pod) for node, x in self._console.identify(self._members).items()}
         self._nodes = tuple(replace(node, pod=self._pods.get(node.name)) for node in nodes)
         return self._nodes
+
+    def find_decommissioned(self, query: QueryFunction) -> tuple[tuple[str, str], ...]:
+        """Return (region, name) of the pods that report the ID of a decommissioned node. Raises DatabaseError.
+
+        The record of such a node stays for good, and has no address. Call `locate` first.
+        """
+        database = database_of(self._plan)
+        pods = {PlannedMember(*pod, database.pod_fqdn(*pod)) for pod in self._members.pods}
+        pods -= {member_of(self._plan, node) for node in self._nodes}
+        if not (self._nodes and pods):
+            return ()
+        removed = {str(node) for node, record in read_liveness(query).items() if record.membership == "decommissioned"}
+        identified = self._console.identify(pods) if removed else {}
+        return tuple(sorted((pod.region, pod.pod) for node, pod in identified.items() if node in removed))
 
     def region_of(self, name: str) -> str:
         """Return the region of a node that has been located, given its ID; otherwise ""."""

@@ -10,6 +10,7 @@ from cryptography import x509
 
 from meshproof.analysis.formation.members import database_of
 from meshproof.kube.errors import ProbeError
+from meshproof.logs import ignore_errors
 from meshproof.model.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
 from meshproof.model.fleet import Capability
 from meshproof.probes.observers.database_pods import MemberPod, list_members
@@ -55,6 +56,10 @@ def observe_tls(clusters: Clusters, probe_set: ProbeSet) -> Tls:
     cas = tuple(describe_certificates(trusted))
     console_cas = _read_console_cas(access.console_ca_file, gaps) if access and access.console_ca_file else []
     facts = Tls(at, cas, gaps=tuple(gaps), console_cas=tuple(describe_certificates(console_cas)))
+    if access and access.certificate:
+        with ignore_errors("reading the client certificate", OSError, ValueError):  # the logins report that
+            chain = x509.load_pem_x509_certificates(Path(access.certificate).read_bytes())
+            facts = replace(facts, client_certificate=describe_certificates(chain, trusted)[0])
     if Capability.SECRETS not in clusters.fleet.effective_capabilities:
         facts = replace(facts, handshakes_only=True)
         return observe_authentication(clusters, probe_set, facts, members, trusted, console_cas)

@@ -25,7 +25,7 @@ NET-DNS-006 on cluster-ip-dns:
 - met: dns.services[0] {ports=[[grpc, 26257]]}
 - violated: dns.responses[kind=SRV][0] {targets=[]}
 - violated: dns.responses[kind=SRV][0] {addresses=[198.18.0.1]}; dns.owners added {region=us-east-1, namespace=web, pod=a, address=198.18.0.1, state=Running}; dns.owners copied {region=us-east-2}
-- violated: plan.database {replicas=2}
+- met: plan.database {replicas=2}
 - remark: dns.responses[kind=SRV][0] {truncated=true, targets=[]}
 - violated: dns.responses[kind=SRV][0] {truncated=true, targets=[]}; dns.responses[protocol=tcp] removed
 NET-DNS-007 on cluster-ip-dns:

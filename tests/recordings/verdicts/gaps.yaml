@@ -3,6 +3,7 @@ DB-FORM-002 test_all_regions_reach_one_database: {examined: 3, database: '* clus
 DB-FORM-003 test_localities_match_regions: {examined: 3, database: '* nodes regions'}
 DB-FORM-004 test_all_pods_are_ready_and_healthy: {examined: 3, database: '* health', workloads: '* pods stateful_sets'}
 DB-FORM-004 test_no_database_container_crashes: {examined: 3, crashes: all}
+DB-FORM-004 test_ready_pods_accept_connections: {examined: 3, database_ports: none, workloads: none}
 DB-FORM-007 test_join_lists_cover_all_regions: {}
 DB-FORM-008 test_nodes_advertise_fqdn: {examined: 3, database: '* nodes'}
 DB-FORM-009 test_all_nodes_run_one_version: {examined: 3, database: '* nodes', workloads: '* pods stateful_sets'}

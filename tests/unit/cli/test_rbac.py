@@ -1,5 +1,6 @@
 """`meshproof rbac` grants what the environment file needs, and nothing else."""
 
+import re
 from collections import namedtuple
 from contextlib import nullcontext
 from dataclasses import replace
@@ -225,6 +226,35 @@ def test_apply_keeps_the_pod_security_level_of_other_workloads(monkeypatch, pods
     monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _: Policies((), ()))
     assert main(["rbac", str(ROOT / "examples/environments/minimal.yaml"), "--apply", *options]) == code
     assert cluster.patch.called is (code == 0)
+
+
+@pytest.mark.parametrize(("tier", "code"), [("probes", 4), ("read-only", 0)])
+def test_an_old_cluster_does_not_cost_the_others_their_admission_policy(tmp_path, monkeypatch, capsys, tier, code):
+    data = yaml.safe_load((ROOT / "examples/environments/minimal.yaml").read_text())
+    (file := tmp_path / "env.yaml").write_text(yaml.safe_dump(data | {"tier": tier}))
+    old, *others = (region["name"] for region in data["regions"])
+    kinds = {}
+
+    def connect(handle):
+        cluster = Mock(region=handle.region, items=lambda *_, **__: [])
+        cluster.get.return_value = {"metadata": {}}
+        return nullcontext(cluster)
+
+    def apply(cluster, _installation, objects):
+        kinds[cluster.region] = {item["kind"] for item in objects}
+        return []
+
+    monkeypatch.setattr("meshproof.cli.commands.access.connected", connect)
+    monkeypatch.setattr("meshproof.cli.commands.access.read_policies", lambda _: Policies((), ()))
+    monkeypatch.setattr("meshproof.probes.runtime.rbac.serves_admission_policies", lambda api: api.region != old)
+    monkeypatch.setattr("meshproof.probes.runtime.rbac.apply", apply)
+    assert main(["rbac", str(file), "--apply"]) == code
+    if code:
+        assert list(kinds) == others
+        options = re.search("repeat this command with `(.*?)`", " ".join(capsys.readouterr().err.split()))[1]
+        assert main(["rbac", str(file), "--apply", *options.split()]) == 0
+    assert [region for region in kinds if "ValidatingAdmissionPolicy" in kinds[region]] == others
+    assert "ServiceAccount" in kinds[old]
 
 
 @pytest.mark.parametrize(

@@ -105,17 +105,18 @@ def test_counts_node_despite_wrong_locality(plan, database):
     assert test_membership.test_all_nodes_are_live(plan, broken).outcome is MET
 
 
-def test_replaced_node_is_a_warning(plan, database):
+def test_replaced_node_is_an_advisory(plan, database):
     dead = replace(database.nodes[0], name="10", live=False)
     verdict = test_membership.test_all_nodes_are_live(plan, replace(database, nodes=(*database.nodes, dead)))
-    assert verdict.outcome is MET
-    assert "decommission it" in verdict.warnings[0]
+    assert [(found.observed, found.advisory) for found in verdict.findings] == [
+        ("is dead, but not decommissioned", True)
+    ]
 
 
 def test_reports_extra_node(plan, database, first):
     extra = replace(database.nodes[0], name="10", advertised=f"elsewhere.{first}:26257")
     verdict = test_membership.test_all_nodes_are_live(plan, replace(database, nodes=(*database.nodes, extra)))
-    assert findings(verdict) == [f"database in {first}: 4 live nodes"]
+    assert findings(verdict) == [f"database in {first}: has 4 live nodes, and the file says 3"]
     assert verdict.cause is None
 
 
@@ -375,7 +376,11 @@ def test_planned_member_count(plan, stand_in):
 def test_a_tenth_node_is_not_blamed_on_start_flags(requirement, node, outcome):
     plan = aws_calico("demo", engine=COCKROACHDB).plan
     database = replace(cockroachdb(plan), nodes=(*cockroachdb(plan).nodes, node))
-    assert JUDGES[requirement](plan, database, workloads(plan)).outcome is outcome
+    verdict = JUDGES[requirement](plan, database, workloads(plan))
+    if requirement == "DB-FORM-001" and not node.live:
+        assert [finding.advisory for finding in verdict.findings] == [True]
+    else:
+        assert verdict.outcome is outcome
 
 
 def test_unready_pod_that_responds_to_other_pods_indicates_a_host_firewall(plan, database, first):

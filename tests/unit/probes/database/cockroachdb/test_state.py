@@ -451,6 +451,8 @@ def test_a_canary_that_the_server_rejects_refuses_an_outage():
 def outcomes(scenario):
     facts = scenario.read_status()
     verdicts = {name: JUDGES[name](scenario.plan, facts) for name in ("DB-FORM-001", "DB-FORM-010", "DB-FORM-013")}
+    if [finding.advisory for finding in verdicts["DB-FORM-001"].findings] == [True]:  # the node that was replaced
+        del verdicts["DB-FORM-001"]
     return {name: found.outcome.value for name, found in verdicts.items() if found.outcome is not Outcome.MET}
 
 
