@@ -418,7 +418,10 @@ def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: Mesh
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
         return findings
     fix, correction = tunnel_sources_fix(identity, list(missing)), Correction(SetupStep.TUNNEL_FIREWALL)
-    corrected = [replace(finding, advice=fix, correction=correction) for finding in findings[: len(missing)]]
+    observed = f"FelixConfiguration/default lists {format_list(accepted) or 'no other subnet'} as a tunnel source"
+    corrected = [
+        replace(found, observed=observed, advice=fix, correction=correction) for found in findings[: len(missing)]
+    ]
     excess = findings[len(missing) :]
     dropped = [node.internal_ip for node in inventory.registered_nodes if not covers(accepted, node.internal_ip)]
     each_has_a_node = all(any(covers([cidr], address) for address in dropped) for cidr in missing)
