@@ -20,8 +20,10 @@ from meshproof.analysis.formation.members import (
     database_region_gaps,
     describe_database_node,
     describe_replicas,
+    has_primary,
     planned_members,
     pod_templates,
+    region_of_node,
 )
 from meshproof.analysis.parsers.images import image_digest, image_tag, is_same_image
 from meshproof.analysis.service.health import check_readiness
@@ -231,10 +233,18 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
             subject,
             expected,
             f"has {pluralize(desired, 'replica')}, and the file says {planned}",
-            cause="the StatefulSet was scaled",
+            cause="the StatefulSet was scaled" + _describe_dead_members(plan, database, region) * (desired < planned),
             layer=Layer.AVAILABILITY if desired < planned else None,
             advice=NextCheck(f"Find out why it was scaled.{_describe_new_size(plan, workloads) if desired else ''}"),
         )
+
+
+def _describe_dead_members(plan: Plan, database: Database, region: str) -> str:
+    """Return a clause about the members that may be a region's and were stopped without decommissioning, or ""."""
+    dead = [node.name for node in database.nodes if node.live is False and region_of_node(plan, node) in (region, "")]
+    if has_primary(database) or not dead:
+        return ""
+    return f", but node {format_list(dead)} of the database is not decommissioned, and may still have replicas"
 
 
 def _describe_new_size(plan: Plan, workloads: Workloads) -> str:
@@ -634,7 +644,7 @@ def test_ready_pods_accept_connections(plan: Plan, workloads: Workloads, databas
     to_pods = grouped(((exchange.pair.target[0], exchange.pod), exchange) for exchange in database_ports.exchanges)
     ready = [pod for pod in workloads.pods if pod.ready and to_pods[pod.region, pod.name]]
     if not ready:
-        return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
+        return not_tested(expected, "needs a Ready database pod that the probe pods may connect to", opt_in=True)
     violations = []
     for pod in ready:
         if nodes := _refused_nodes(port, to_pods[pod.region, pod.name], database_ports.exchanges):

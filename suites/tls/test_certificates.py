@@ -584,14 +584,14 @@ def _invalid_certificates(
 def _ending_client_access(tls: Tls, budget: timedelta) -> Iterator[Finding]:
     """Yield advisories for what will keep only some clients out: the run's own certificate, and a replaced CA."""
     expected = f"valid until {tls.at + budget:%Y-%m-%d}"
-    own = tls.client_certificate
-    if own and (observed := _date_problem(own, tls.at, _min_validity(own, budget, renewed=False))):
-        advice = NextCheck("Check what is to renew that file. Without it, runs cannot query the database.")
-        subject = f"the client certificate of `database.access` ({own.subject})"
-        yield Finding(subject, expected, observed, advice=advice, advisory=True, effects=())
+    for own in tls.client_chain:
+        if observed := _date_problem(own, tls.at, _min_validity(own, budget, renewed=False)):
+            advice = NextCheck("Check what is to renew that file. Without it, runs cannot query the database.")
+            subject = f"the client certificate of `database.access` ({own.subject})"
+            yield Finding(subject, expected, observed, advice=advice, advisory=True, effects=())
     for ca in sorted(tls.replaced_cas, key=lambda ca: ca.not_after):
         if tls.at <= ca.not_after < tls.at + budget:
-            advice = NextCheck("Check whether it has signed a client's certificate. The run saw none that it has.")
+            advice = NextCheck("Check that every pod and client trusts the new CA, and needs only that one.")
             observed = _date_problem(ca, tls.at, budget)
             yield Finding(f"the old CA ({ca.subject})", expected, observed, advice=advice, advisory=True, effects=())
 

@@ -13,7 +13,7 @@ from meshproof.model.verdict import Finding
 _STALE_NODE = "kube-proxy or its replacement has stopped following the API on this node"
 _STALE_SERVER = "it has stopped following the API, and will keep the old address of the next database pod that restarts"
 _STALE_CLUSTER = "none of them follows the API, or kube-controller-manager no longer writes EndpointSlices"
-_STALE_CONTROLLER = "it has stopped, so Services keep the old addresses of pods that restart"
+_STALE_CONTROLLER = "it has stopped, or its writes are refused; Services then keep the addresses of old pods"
 
 _CHECK_CONTROLLER = NextCheck("Read its log, and check that it renews its Lease in kube-system.")
 _CHECK_NODE = NextCheck("Read the log of kube-proxy or its replacement on that node.")

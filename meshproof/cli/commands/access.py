@@ -218,7 +218,7 @@ def _lacks_admission_policies(handle: ClusterHandle) -> bool:
 def _refuse_old_clusters(regions: Sequence[str]) -> None:
     """Without --region, --no-admission-policy would also delete the policy from the clusters that can have one."""
     if regions:
-        options = format_list(f"`--region {region} --no-admission-policy`" for region in regions)
+        options = ", and then with ".join(f"`--region {region} --no-admission-policy`" for region in regions)
         raise ProvisionError(
             "nothing was applied where the API server has no ValidatingAdmissionPolicy",
             where=format_list(regions),

@@ -188,7 +188,7 @@ class Tls(FactFamily):
         handshakes_only: the tier allows reading neither Secrets nor the files of the pods.
         console_cas: the CA certificates that are declared for the console port.
         demo_users: the users of public tutorials that exist in the database; None if they were not looked up.
-        client_certificate: that of `database.access`; None with a password, or if it cannot be read.
+        client_chain: the certificates of `database.access`, leaf first; none if it has none that can be read.
     """
 
     EXTRA_PARTS = ("other_secrets",)
@@ -203,7 +203,7 @@ class Tls(FactFamily):
     handshakes_only: bool = False
     console_cas: tuple[Certificate, ...] = ()
     demo_users: tuple[str, ...] | None = None
-    client_certificate: Certificate | None = None
+    client_chain: tuple[Certificate, ...] = ()
 
     @property
     def first_expiry(self) -> datetime | None:
@@ -218,8 +218,9 @@ class Tls(FactFamily):
         Each file with such a CA also has a valid one that ends later. That one has the same key, or else no observed
         certificate is signed with the old key.
         """
-        observed = set().union(*self._bundles, filter(None, [self.client_certificate]))
-        signing_keys = {signed.issuer_key for signed in observed if signed.issuer_key != signed.key}
+        observed = set().union(*self._bundles)
+        signed = (*observed, *self.client_chain)
+        signing_keys = {certificate.issuer_key for certificate in signed if certificate.issuer_key != certificate.key}
         needed = set()
         for bundle in self._bundles:
             valid = [ca for ca in bundle if ca.is_ca and ca.not_before <= self.at <= ca.not_after]

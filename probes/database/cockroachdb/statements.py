@@ -227,12 +227,12 @@ def read_nodes(
                 decommissioning=record is not None and record.membership == "decommissioning",
             )
         )
-    missing = sorted(
-        node_id
+    in_gossip = {node.name for node in members}
+    members += [
+        DatabaseNode(str(node_id), "", "", "", record.live, "", decommissioning=record.membership == "decommissioning")
         for node_id, record in liveness.items()
-        if record.membership == "active" and str(node_id) not in {node.name for node in members}
-    )
-    members += [DatabaseNode(str(node_id), "", "", "", liveness[node_id].live, "") for node_id in missing]
+        if record.membership != "decommissioned" and str(node_id) not in in_gossip
+    ]
     return tuple(sorted(members, key=lambda node: int(node.name)))
 
 

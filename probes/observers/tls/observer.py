@@ -59,7 +59,7 @@ def observe_tls(clusters: Clusters, probe_set: ProbeSet) -> Tls:
     if access and access.certificate:
         with ignore_errors("reading the client certificate", OSError, ValueError):  # the logins report that
             chain = x509.load_pem_x509_certificates(Path(access.certificate).read_bytes())
-            facts = replace(facts, client_certificate=describe_certificates(chain, trusted)[0])
+            facts = replace(facts, client_chain=tuple(describe_certificates(chain, trusted)))
     if Capability.SECRETS not in clusters.fleet.effective_capabilities:
         facts = replace(facts, handshakes_only=True)
         return observe_authentication(clusters, probe_set, facts, members, trusted, console_cas)

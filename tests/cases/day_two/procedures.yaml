@@ -73,6 +73,27 @@ one region was scaled down:
   omits: [is down]
   passes with the printed line: true
 
+a dead member stays decommissioning:
+  file: {replicas_by_region: {us-west-1: 1}}
+  nodes: {6: {membership: decommissioning, live: false, gossip: false, pod: absent}}
+  exit: 0
+  causes: [DB-FORM-001]
+  says: ["node 6: is decommissioning"]
+  refuses outages: true
+
+one region was scaled down without decommissioning:
+  nodes: {6: {live: false, gossip: false, pod: absent}}
+  exit: 1
+  causes: [DB-FORM-004]
+  says: [node 6 of the database is not decommissioned]
+
+a member that the file lacks is down:
+  file: {replicas_by_region: {us-west-1: 1}}
+  nodes: {6: {live: false, ready: 503, pod: unready}}
+  exit: 1
+  causes: [DB-FORM-004]
+  omits: [1 advisory, not decommissioned]
+
 # https://github.com/cockroachdb/cockroach-operator/issues/1151
 a dead member was never decommissioned:
   file: {replicas_by_region: {us-west-1: 1}}
