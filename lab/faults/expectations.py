@@ -91,6 +91,7 @@ SAME_PATHS = (
 """(ids, further ids): a fault that can fail one of the former can fail the latter, which probe the same paths."""
 
 HARM_SHOWN_BY = {
+    "DB-FORM-001": "database-member-hung",
     "DB-FORM-003": "database-locality-missing",
     "MESH-CP-001": "stuck-cni-rollout",
     "NET-ADDR-002": "vpcs-overlap",
@@ -122,6 +123,7 @@ HARM_SHOWN_BY = {
     "NET-ROUTE-003": "reflector-unlabelled",
     "NET-ROUTE-006": "kvstore-not-deployed",
     "NET-ROUTE-008": "block-of-another-cluster",
+    "SEC-TLS-012": "tls-certificate-expired tls-certificate-expires-soon tls-expired-certificate-served",
 }
 """The names of harmful faults whose own requirement can be an advisory, by the requirement that shows their harm."""
 

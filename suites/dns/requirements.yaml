@@ -134,7 +134,7 @@ requirements:
         NET-DNS-013. A query that returns SERVFAIL or responds late is retried once. As Go does, it uses EDNS, also asks
         for AAAA, and tries a join name in the first search domain.
       met: >-
-        A pod's name resolves to exactly its IP, and the headless Service to exactly those of the `database.replicas`
+        A pod's name resolves to exactly its IP, and the headless Service to exactly those of the region's database
         pods. The SRV records name exactly those pods, with a port of the Service. The public Service resolves to its
         ClusterIP or, if headless, to the pod IPs. Truncated UDP responses produce a remark.
       violated: >-

@@ -36,7 +36,6 @@ SETUPS = {
     "gke": ("gcp", "network: 10.0.0.0/8, node_cidr: 10.N.0.0/20, pod_cidr: [10.1N.0.0/16, 10.2N.0.0/16]"),
     "aks": ("azure", "network: 10.N.0.0/16, node_cidr: 10.N.0.0/20, pod_cidr: 10.N.0.0/20"),
 }
-NOW = datetime.now(UTC)
 
 
 def plan_for(setup, keys="", **top):
@@ -55,10 +54,10 @@ def plan_for(setup, keys="", **top):
 def node_and_pod(region, index, label="pool=db", ready=True, age=timedelta(days=1), taint="", ip=None, reason=""):
     """Nodes rotate through the region's CIDRs. `ip` overrides the addresses of both objects."""
     nodes, pods = (cidrs[index % len(cidrs)] for cidrs in (region.node_cidrs, region.pod_cidrs))
-    name = f"{region.name}-{index}"
+    name, created = f"{region.name}-{index}", datetime.now(UTC) - age
     blocks = [] if region.allocates_per_pod or ip else [f"{pods[256 * index]}/24"]
     node = {
-        "metadata": {"name": name, "labels": dict([label.split("=")]), "creationTimestamp": (NOW - age).isoformat()},
+        "metadata": {"name": name, "labels": dict([label.split("=")]), "creationTimestamp": created.isoformat()},
         "spec": {"podCIDRs": blocks, "taints": [{"key": taint}] if taint else []},
         "status": {
             "addresses": [{"type": "InternalIP", "address": ip or str(nodes[10 + index])}],
@@ -81,7 +80,7 @@ def observe(plan, *extra):
 
     mesh = Clusters(SimpleNamespace(plan=plan, clusters=[cluster("r1"), cluster("r2")], unreachable=()), "run")
     mesh.cluster = cluster
-    probes = ProbeSet("run", "meshproof", (NOW + POD_TTL).isoformat(), ())
+    probes = ProbeSet("run", "meshproof", (datetime.now(UTC) + POD_TTL).isoformat(), ())
     observed = SimpleNamespace(
         inventory=observe_inventory(mesh, probes),
         addressing=native.observe_addressing(mesh, probes),

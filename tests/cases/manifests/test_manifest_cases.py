@@ -117,7 +117,7 @@ def judge_database(requirement, plan, mesh, clusters):
         gaps=gaps + file_gaps,
     )
     facts = SimpleNamespace(database=self_report(clusters), workloads=observe_database_workloads(mesh, None), tls=tls)
-    return judge(requirement, plan, facts)
+    return judge(requirement, plan, facts, only=vars(facts))
 
 
 def remarks(case, text):
