@@ -57,7 +57,7 @@ requirements:
     title: Every live database node's locality names its region, and the database has exactly the planned regions.
     severity: normal
     ground: declared
-    risk: No survival goal can name these regions, so replicas may move to where the loss of one costs their quorum.
+    risk: Replicas cannot be placed by region as intended, and may move to where the loss of one costs their quorum.
     needs: [database]
     method:
       observation: >-
@@ -69,7 +69,8 @@ requirements:
         region, produce a remark.
       violated: >-
         A node's `region` tier is missing or wrong, or the database has a missing or unplanned region. It is an advisory
-        if no locality names a planned region and no two regions share a locality; DB-FORM-014 then decides.
+        if no locality names a planned region and no two regions share a locality; DB-FORM-014 then decides. So is a region
+        that one of your databases has, but no node.
       inconclusive: Nodes or regions could not be read, or a node is not in gossip.
     next_check: Compare `regions[].name` in the environment file with the nodes' `--locality`.
     remedy: >-

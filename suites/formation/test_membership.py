@@ -207,6 +207,8 @@ def test_localities_match_regions(plan: Plan, database: Database) -> Verdict:
         violations = [_describe_other_localities(plan, nodes)]
     else:
         violations = [*_wrong_region_tiers(plan, nodes), *_wrong_region_list(plan, set(database.regions))]
+        if not (violations or gaps):
+            violations += _regions_without_nodes(database, nodes)
         if not database.regions and not gaps:
             gaps.append(Finding("the database", "a list of regions", "no regions reported"))
     return conclude(
@@ -245,6 +247,21 @@ def _wrong_region_list(plan: Plan, known: set[str]) -> Iterator[Finding]:
     parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
     subject = "the database's regions (" + format_list([*map(RegionRef, missing), *unplanned]) + ")"
     yield Finding(subject, f"exactly {format_list(names)}", "; ".join(parts))
+
+
+def _regions_without_nodes(database: Database, nodes: Iterable[DatabaseNode]) -> Iterator[Finding]:
+    """Yield an advisory for each region that was not dropped from a database before its nodes were removed."""
+    populated = {node.region for node in nodes}
+    databases = grouped((region, goal.database) for goal in database.goals for region in goal.regions)
+    for region in sorted(databases.keys() - populated):
+        yield Finding(
+            f"the region {region} of {format_list(databases[region])}",
+            "to have nodes",
+            "has no nodes",
+            advice=NextCheck("Check with `SHOW REGIONS FROM DATABASE` whether a removed region was never dropped."),
+            advisory=True,
+            effects=(),
+        )
 
 
 def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Finding:

@@ -97,8 +97,9 @@ requirements:
         needs this only with `cni.bgp: route-reflectors`.
       met: Every cluster has two on different nodes. If the plan names more than two route reflectors, all are Ready.
       violated: >-
-        A cluster has fewer, or another one reaches its NodePort through only one of its nodes. A waiver for a single
-        route reflector or replica does not cover a cluster that has none.
+        A cluster has fewer, or another one reaches its NodePort through only one of its nodes, or has an address for it
+        that no node has any more. A waiver for a single route reflector or replica does not cover a cluster that has
+        none.
       inconclusive: A cluster's inventory or component status (Cilium) could not be read.
     next_check: Check whether another node can run a second instance.
     remedy: Add a second instance on another node, or accept the risk with a waiver.

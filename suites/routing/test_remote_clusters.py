@@ -8,6 +8,7 @@ from meshproof import ClusterRef, NodeRef, PathRef, RegionRef, requirement
 from meshproof.analysis.cni_state import CANNOT_RECONNECT, disconnection_cause, slow_reconnect_gaps
 from meshproof.analysis.routing.expected import planned_nodes
 from meshproof.model.advice import NextCheck
+from meshproof.model.cidr import covers
 from meshproof.model.facts import (
     Component,
     Components,
@@ -27,6 +28,7 @@ from meshproof.model.formatting import (
     group_by_location,
     grouped,
     missing_region_gaps,
+    pluralize,
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
@@ -80,21 +82,32 @@ def test_clusters_have_several_addresses_of_a_node_port(
         *federation.alias_addresses,
         *((item.region, item.remote, item.addresses) for item in federation.settings),
     ]
+    registered = {node.internal_ip for node in inventory.registered_nodes}
     violations = []
     for region, name, addresses in dict.fromkeys(configured):
         nodes = [node for node in inventory.nodes if name in regions and node.region == regions[name].name]
         used = [node for node in nodes if node.internal_ip in addresses]
-        if len(set(addresses)) == len(used) == 1 < len(nodes):
-            violations.append(
-                Finding(
-                    f"the address of {name} in " + RegionRef(region),
-                    f"the addresses of {RECOMMENDED_REPLICAS} nodes, or of a load balancer",
-                    f"only {addresses[0]}, that of {used[0].name}",
-                    cause=f"{region} receives no updates from {used[0].region} while that node is down",
-                    effects=(),
-                    advice=NextCheck(f"Look at `ips` in the Helm value `clustermesh.config.clusters` of {region}."),
-                )
+        # Beside the address of a node, another one in the same subnets is no load balancer's.
+        stale = [address for address in addresses if used and covers(regions[name].node_cidrs, address)]
+        stale = [address for address in stale if address not in registered]
+        if stale:
+            observed = f"no node has {format_list(stale)}, which leaves {pluralize(len(used), 'node')}"
+            cause = "a node was replaced or removed, and the list was not updated"
+        elif len(set(addresses)) == len(used) == 1 < len(nodes):
+            observed = f"only {addresses[0]}, that of {used[0].name}"
+            cause = f"{region} receives no updates from {used[0].region} while that node is down"
+        else:
+            continue
+        violations.append(
+            Finding(
+                f"the address of {name} in " + RegionRef(region),
+                f"the addresses of {RECOMMENDED_REPLICAS} nodes, or of a load balancer",
+                observed,
+                cause=cause,
+                effects=(),
+                advice=NextCheck(f"Look at `ips` in the Helm value `clustermesh.config.clusters` of {region}."),
             )
+        )
     read = dict(federation.aliases)
     unread = missing_region_gaps(plan, read, "its addresses of the other clusters") if read else []
     return conclude(

@@ -27,7 +27,8 @@ METRICS = "/_status/vars?visibility=all"
 """From v26.3, `obs.metrics_scrape.default_visibility` can hide gauges from a request without that parameter."""
 
 _STORE_GAUGES = {name: metric.replace(".", "_") for name, metric in STORE_GAUGES.items()}
-_GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes", "broken_links": "rpc_connection_unhealthy"}
+BROKEN_LINKS = "rpc_connection_unhealthy"
+_GAUGES = _STORE_GAUGES | {"live_nodes": "liveness_livenodes", "broken_links": BROKEN_LINKS}
 CLOCK_OFFSET = "clock_offset_meannanos"
 LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
@@ -55,6 +56,10 @@ def parse_metrics(text: str) -> Mapping[str, float]:
         match = _SAMPLE.match(line)
         if match and (match["name"] not in totals or match["name"] in _STORE_GAUGES.values()):
             totals[match["name"]] = totals.get(match["name"], 0.0) + _parse_value(match["value"])
+    # With `server.child_metrics.enabled` there is a series for each peer, and their sum can be switched off.
+    series = parse_series(text, BROKEN_LINKS).items()
+    if by_label_count := grouped(((labels or "").count("="), value) for labels, value in series):
+        totals[BROKEN_LINKS] = sum(by_label_count[max(by_label_count)])
     return {name: total for name, total in totals.items() if math.isfinite(total)}
 
 

@@ -276,7 +276,14 @@ def test_working_reflectors_get_no_label_that_only_the_file_has(tmp_path, fast_p
 
 
 @pytest.mark.parametrize(
-    ("addresses", "verdict"), [(["10.1.1.4"], "violated"), (["10.1.1.4", "10.1.1.5"], "met"), (["10.1.9.9"], "met")]
+    ("addresses", "verdict"),
+    [
+        (["10.1.1.4"], "violated"),
+        (["10.1.1.4", "10.1.1.5"], "met"),
+        (["10.1.9.9"], "met"),
+        (["10.1.1.4", "10.1.1.99"], "violated"),
+        (["10.1.1.4", "203.0.113.9"], "met"),
+    ],
 )
 def test_the_address_of_only_one_node_is_an_advisory(run, addresses, verdict):
     def configure(federation):

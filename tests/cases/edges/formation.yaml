@@ -8,6 +8,7 @@ DB-FORM-003 on cockroachdb:
 - met: database.nodes[0] {advertised=elsewhere}
 - violated: database.nodes[0] {advertised=elsewhere, region=''}
 - remark: database.nodes {locality='zone=a,region=b'}
+- advisory: database.goals added {database=shop, goal=region, regions=[us-east-1, eu-west-1]}
 DB-FORM-004 on cockroachdb:
 - violated: workloads.pods[0] {ephemeral_store=true}
 - violated: database.health[0] {status=299}

@@ -31,3 +31,9 @@ def test_garbled_gauges_are_unknown(cluster, database):
 @pytest.mark.parametrize(("second", "total"), [("4", 7), ("x", None), ("", None)])
 def test_sum_needs_every_store(second, total):
     assert parse_metrics(f'ranges{{store="1"}} 3\nranges{{store="2"}} {second}\n').get("ranges") == total
+
+
+@pytest.mark.parametrize("aggregate", ['rpc_connection_unhealthy{node_id="1"} 3\n', ""])
+def test_failing_connections_are_counted_once_for_all_peers(aggregate):
+    peers = (f'rpc_connection_unhealthy{{node_id="1",peer="{count}"}} {count}\n' for count in range(3))
+    assert parse_metrics(aggregate + "".join(peers))["rpc_connection_unhealthy"] == 3
