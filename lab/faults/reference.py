@@ -44,7 +44,7 @@ while True:
     threading.Thread(target=echo, args=tcp.accept()[:1]).start()
 """
 _MEASURE = """
-import fcntl, json, socket, struct, sys
+import fcntl, json, socket, struct, subprocess, sys
 from concurrent.futures import ThreadPoolExecutor
 addresses, port, resolver, names, timeout = json.loads(sys.argv[1])
 def transfer(address):
@@ -61,6 +61,8 @@ def send_full_size(address):
     with socket.socket(type=socket.SOCK_DGRAM) as udp:
         udp.setsockopt(socket.IPPROTO_IP, 10, 3)  # IP_MTU_DISCOVER, IP_PMTUDISC_PROBE: DF, whatever PMTU is cached
         mtu = struct.unpack_from("i", fcntl.ioctl(udp, 0x8921, struct.pack("40s", b"eth0")), 16)[0]  # SIOCGIFMTU
+        route = subprocess.check_output(["ip", "route", "show", "default"], text=True).split()
+        mtu = int(route[route.index("mtu") + 1]) if "mtu" in route else mtu  # Cilium subtracts the tunnel header there
         udp.settimeout(timeout)
         udp.connect((address, port))
         udp.send(bytes(mtu - 28))

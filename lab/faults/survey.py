@@ -5,6 +5,7 @@ No requirement is consulted, so the list also has failures that no check was wri
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import product
@@ -71,9 +72,11 @@ def list_failures(control: Control, region: LabRegion) -> list[Failure]:
     """Return the failures of a healthy region, sorted by name. Raises FaultError."""
     pods = _items(control, region.name, f"/api/v1/pods?labelSelector=!{OWNED}")
     failures = [*_deletions(control, region), *_obstructions(region)]
+    # The name of such a workload identifies its pod.
+    single_pods = {workload for workload, count in Counter(map(workload_of, pods)).items() if count == 1}
     for node in region.nodes:
         own = [pod for pod in pods if pod["spec"].get("nodeName") == node.name]
-        failures += _frozen_processes(control, node, own)
+        failures += _frozen_processes(control, node, own, single_pods)
         failures += _closed_ports(control, node, node_location(node), node.alias, (node.name,))
         failures += _of_network(control, node)
         for pod in own:
@@ -84,7 +87,9 @@ def list_failures(control: Control, region: LabRegion) -> list[Failure]:
     return sorted({failure.name: failure for failure in failures}.values(), key=lambda failure: failure.name)
 
 
-def _frozen_processes(control: Control, node: LabNode, pods: list[KubeObject]) -> Iterator[Failure]:
+def _frozen_processes(
+    control: Control, node: LabNode, pods: list[KubeObject], single_pods: set[str]
+) -> Iterator[Failure]:
     # The kubelet knows a static pod by its hash, and not by the UID of its mirror.
     by_uid = {
         pod["metadata"].get("annotations", {}).get("kubernetes.io/config.hash", pod["metadata"]["uid"]): pod
@@ -99,6 +104,8 @@ def _frozen_processes(control: Control, node: LabNode, pods: list[KubeObject]) -
         label = program if workload in (program, node.name) else f"{program}-of-{workload}"
         # A static pod is named after its component and its node.
         names = (node.name, pod["metadata"]["name"].removesuffix(f"-{node.name}")) if pod else (node.name,)
+        if pod and workload in single_pods:
+            names = (*names, workload)
         step = hang_process(node, program, pod_uid=uid)
         yield Failure(f"freeze-{label}-{node.alias}", node.region, (step,), names, is_latent=program != "sshd")
 

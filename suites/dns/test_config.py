@@ -7,7 +7,18 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 from posixpath import dirname
 
-from meshproof import ClusterRef, Finding, Plan, PodRef, Subject, Verdict, conclude, gap_findings, requirement
+from meshproof import (
+    ClusterRef,
+    Finding,
+    Plan,
+    PodRef,
+    RegionRef,
+    Subject,
+    Verdict,
+    conclude,
+    gap_findings,
+    requirement,
+)
 from meshproof.analysis.availability import down_finding
 from meshproof.analysis.dns.coredns import (
     Forward,
@@ -44,7 +55,7 @@ from meshproof.analysis.dns.zones import (
 )
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
-from meshproof.analysis.reachability.localization import check_samples
+from meshproof.analysis.reachability.localization import check_samples, regions_with_faulty_server
 from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.facts import (
     Dns,
@@ -55,7 +66,7 @@ from meshproof.model.facts import (
     ProbeProtocol,
     SampleKind,
 )
-from meshproof.model.formatting import format_list, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.setup import Correction, SetupStep
@@ -460,8 +471,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
     if untested := untested_without_zones(plan, dns):
         return untested
-    violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
-    found = Findings(violations=violations, warnings=warnings)
+    found = _check_upstream_samples(plan, dns)
     for region, other, rule in planned_forwards(plan, dns):
         found.add(_check_upstreams(plan, dns, region.name, other.name, rule))
     found.gaps += _resolved_without_forwards(plan, dns)
@@ -474,6 +484,22 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
         gaps=[*found.gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
         warnings=[*found.warnings, *_public_load_balancers(dns)],
     )
+
+
+def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
+    """An upstream leads to the DNS pods of its zone's cluster, so it fails some queries if one of those does."""
+    faulty = regions_with_faulty_server(plan, dns.samples)
+    by_zone = grouped((sample.zone, sample) for sample in dns.samples if sample.kind is SampleKind.UPSTREAM)
+    found = Findings()
+    for zone, samples in by_zone.items():
+        violations, warnings = check_samples(plan, samples)
+        if zone in faulty:
+            violations = [
+                replace(finding, subject=Subject(finding.subject, RegionRef(zone)), symptom_of="NET-DNS-012")
+                for finding in violations
+            ]
+        found.add(Findings(violations=violations, warnings=warnings))
+    return found
 
 
 def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: RemoteForward) -> Findings:

@@ -127,6 +127,7 @@ class Topology:
         own_addresses: the addresses of the pods that the checks use.
         other_addresses: the addresses of other teams' pods.
         unready_pods: the pods that are not Ready, by (region, name).
+        mesh_api_nodes: the nodes that run clustermesh-apiserver.
     """
 
     leaves: frozenset[Place] = frozenset()
@@ -136,6 +137,7 @@ class Topology:
     own_addresses: frozenset[IPv4Address] = frozenset()
     other_addresses: frozenset[IPv4Address] = frozenset()
     unready_pods: frozenset[tuple[str, str]] = frozenset()
+    mesh_api_nodes: frozenset[Place] = frozenset()
 
     @classmethod
     def of(cls, plan: Plan, inventory: Inventory) -> "Topology":
@@ -144,6 +146,7 @@ class Topology:
         sql_ports = (plan.database.sql_port, plan.database.rpc_port) if plan.database else ()
         own_flows = (flow for flow in (plan.policy.all_flows if plan.policy else ()) if flow.source == DATABASE)
         dependencies = sorted({port for flow in own_flows if flow.target != DATABASE for port in flow.ports})
+        mesh_api_pods = (pod for pod in inventory.pods if ("k8s-app", "clustermesh-apiserver") in pod.labels)
         return cls(
             leaves=frozenset(Place(node.region, node.name) for node in leaves),
             hosts=_node_of_each_pod(inventory),
@@ -161,6 +164,7 @@ class Topology:
             own_addresses=frozenset(pod.ip for pod in inventory.pods if pod.ip),
             other_addresses=frozenset(address for each in inventory.other_pods for address in each.addresses),
             unready_pods=frozenset((pod.region, pod.name) for pod in inventory.pods if not pod.ready),
+            mesh_api_nodes=frozenset(Place(pod.region, pod.node) for pod in mesh_api_pods if pod.node),
         )
 
     def single_nodes(self, location: Location) -> frozenset[Place]:

@@ -69,6 +69,8 @@ class Violation:
         losses: where its paths lose packets; empty unless all of them were traced.
         nodes: the nodes that each of its findings is on, or has alone at one end of its path.
         ends_at_unready_pods: all its findings are paths to pods that are not Ready.
+        isolated: the node of all its failed paths, if that node's paths fail both within its cluster and to others.
+        isolates_mesh_api: that node runs clustermesh-apiserver.
     """
 
     requirement: Requirement
@@ -84,6 +86,8 @@ class Violation:
     losses: frozenset[TracedLoss] = frozenset()
     nodes: frozenset[Place] = frozenset()
     ends_at_unready_pods: bool = False
+    isolated: Place | None = None
+    isolates_mesh_api: bool = False
     findings: tuple[LocatedFinding, ...] = field(default=(), compare=False)
 
     def __str__(self) -> str:
@@ -227,7 +231,18 @@ def divide_findings(
     for group in groups:
         for same_cause in _split_by_cause(group, candidates):
             violations += map(_join, _split_by_hop(same_cause))
+    violations = [_with_isolated_node(violation, violations, topology) for violation in violations]
     return [replace(each, layer=None) if _follows_from_network(each, violations) else each for each in violations]
+
+
+def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topology: Topology) -> Violation:
+    """Set `isolated` on the failed paths of a node that neither its own cluster nor another one reaches."""
+    for other in violated:
+        for remote, local in ((paths, other), (other, paths)):
+            is_local = local.requirement.per_path and all(extent.is_local_path for extent in local.extents)
+            if is_local and (node := _shared_node(remote, local)):
+                return replace(paths, isolated=node, isolates_mesh_api=node in topology.mesh_api_nodes)
+    return paths
 
 
 def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool:
@@ -452,6 +467,22 @@ def _link(cause: Violation, effect: Violation) -> Link:
         return Link(False, "an object accounts for the effect")
     if cause.is_down:
         return _link_from_down(cause, effect)
+    return _link_of_isolated_node(cause, effect) or _link_on_path(cause, effect)
+
+
+def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
+    """Return the link between the paths of an isolated node and a failure between regions; None for other pairs."""
+    if effect.isolated and effect.isolated not in cause.nodes and len(cause.regions) > 1 and not cause.is_read:
+        return Link(False, "a fault between regions does not cut a node off from its own cluster")
+    if not (cause.isolated and cause.isolates_mesh_api and effect.step) or effect.isolated:
+        return None
+    if all(cause.isolated.region in extent.regions for extent in effect.extents):
+        return Link(True, f"{cause.isolated.node} is isolated, and runs clustermesh-apiserver")
+    return None
+
+
+def _link_on_path(cause: Violation, effect: Violation) -> Link:
+    """Return the link between two violations of which neither is down."""
     if not _may_affect(cause, effect):
         return Link(False, "they concern other paths or traffic, or the cause's finding rules the effect out")
     if cause.requirement is effect.requirement:

@@ -168,6 +168,13 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
     return violations, warnings
 
 
+def regions_with_faulty_server(plan: Plan, samples: Iterable[ServiceSample]) -> set[str]:
+    """Return the regions in which a DNS pod fails queries for local names, as `check_samples` judges them."""
+    local = (sample for sample in samples if sample.kind is SampleKind.SERVER and not sample.zone)
+    by_region = grouped((sample.source[0], sample) for sample in local)
+    return {region for region, regional in by_region.items() if check_samples(plan, regional)[0]}
+
+
 def describe_samples(samples: Iterable[ServiceSample]) -> str:
     """Return a suffix for `measured`, with the failure rate that the smallest sample rules out, or ""."""
     counts = [(each.failures, each.trials) for each in samples if each.failures < each.trials]
