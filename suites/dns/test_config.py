@@ -55,7 +55,7 @@ from meshproof.analysis.dns.zones import (
 )
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
-from meshproof.analysis.reachability.localization import check_samples, regions_with_faulty_server
+from meshproof.analysis.reachability.localization import check_samples, is_about_target, regions_with_faulty_server
 from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.facts import (
     Dns,
@@ -493,12 +493,13 @@ def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
     found = Findings()
     for zone, samples in by_zone.items():
         violations, warnings = check_samples(plan, samples)
-        if zone in faulty:
-            violations = [
-                replace(finding, subject=Subject(finding.subject, RegionRef(zone)), symptom_of="NET-DNS-012")
-                for finding in violations
-            ]
-        found.add(Findings(violations=violations, warnings=warnings))
+        found.warnings += warnings
+        for finding in violations:
+            if zone in faulty and is_about_target(finding):
+                subject = Subject(finding.subject, RegionRef(zone))
+                found.violations.append(replace(finding, subject=subject, symptom_of="NET-DNS-012"))
+            else:
+                found.violations.append(finding)
     return found
 
 

@@ -102,10 +102,11 @@ def test_all_nodes_are_live(plan: Plan, database: Database) -> Verdict:
 def _unfinished_removals(plan: Plan, database: Database) -> Iterator[Finding]:
     """Yield an advisory for each member that is decommissioning, or that was replaced and is still a member."""
     current = current_nodes(plan, database)
-    taken = {member_of(plan, node) for node in database.nodes if node.live}
+    running = (member_of(plan, node) for node in database.nodes if node.live)
+    vacant = set(database.pods) - {(pod.region, pod.pod) for pod in running if pod}
     for node in database.nodes:
         pod = member_of(plan, node)
-        may_return = pod is not None and pod not in taken and (pod.region, pod.pod) in database.pods
+        may_return = (pod.region, pod.pod) in vacant if pod else bool(vacant)
         if node.decommissioning:
             observed, advice = "is decommissioning", _CHECK_DECOMMISSIONING
         elif node not in current and not may_return:

@@ -240,8 +240,13 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
 
 
 def _describe_dead_members(plan: Plan, database: Database, region: str) -> str:
-    """Return a clause about the members that may be a region's and were stopped without decommissioning, or ""."""
-    dead = [node.name for node in database.nodes if node.live is False and region_of_node(plan, node) in (region, "")]
+    """Return a clause about a region's members that were stopped without decommissioning, or ""."""
+    live = Counter(region_of_node(plan, node) for node in database.nodes if node.live)
+    are_others_complete = all(
+        live[other.name] >= database_of(plan).replicas_in(other.name) for other in plan.others(region)
+    )
+    regions = (region, "") if are_others_complete else (region,)  # a node that has left gossip has no region
+    dead = [node.name for node in database.nodes if node.live is False and region_of_node(plan, node) in regions]
     if has_primary(database) or not dead:
         return ""
     return f", but node {format_list(dead)} of the database is not decommissioned, and may still have replicas"

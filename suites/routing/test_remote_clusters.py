@@ -28,7 +28,6 @@ from meshproof.model.formatting import (
     group_by_location,
     grouped,
     missing_region_gaps,
-    pluralize,
 )
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups, format_values
@@ -88,12 +87,13 @@ def test_clusters_have_several_addresses_of_a_node_port(
         nodes = [node for node in inventory.nodes if name in regions and node.region == regions[name].name]
         used = [node for node in nodes if node.internal_ip in addresses]
         # Beside the address of a node, another one in the same subnets is no load balancer's.
-        stale = [address for address in addresses if used and covers(regions[name].node_cidrs, address)]
-        stale = [address for address in stale if address not in registered]
-        if stale:
-            observed = f"no node has {format_list(stale)}, which leaves {pluralize(len(used), 'node')}"
+        lists_nodes = nodes and not registered.isdisjoint(addresses)
+        in_subnets = [address for address in addresses if lists_nodes and covers(regions[name].node_cidrs, address)]
+        if stale := [address for address in in_subnets if address not in registered]:
+            expected, observed = "only addresses of nodes", f"no node has {format_list(stale)}"
             cause = "a node was replaced or removed, and the list was not updated"
         elif len(set(addresses)) == len(used) == 1 < len(nodes):
+            expected = f"the addresses of {RECOMMENDED_REPLICAS} nodes, or of a load balancer"
             observed = f"only {addresses[0]}, that of {used[0].name}"
             cause = f"{region} receives no updates from {used[0].region} while that node is down"
         else:
@@ -101,7 +101,7 @@ def test_clusters_have_several_addresses_of_a_node_port(
         violations.append(
             Finding(
                 f"the address of {name} in " + RegionRef(region),
-                f"the addresses of {RECOMMENDED_REPLICAS} nodes, or of a load balancer",
+                expected,
                 observed,
                 cause=cause,
                 effects=(),

@@ -70,7 +70,7 @@ class Violation:
         nodes: the nodes that each of its findings is on, or has alone at one end of its path.
         ends_at_unready_pods: all its findings are paths to pods that are not Ready.
         isolated: the node of all its failed paths, if that node's paths fail both within its cluster and to others.
-        isolates_mesh_api: that node runs clustermesh-apiserver.
+        isolates_mesh_api: that node is the only one of its cluster to run clustermesh-apiserver.
     """
 
     requirement: Requirement
@@ -241,7 +241,8 @@ def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topolog
         for remote, local in ((paths, other), (other, paths)):
             is_local = local.requirement.per_path and all(extent.is_local_path for extent in local.extents)
             if is_local and (node := _shared_node(remote, local)):
-                return replace(paths, isolated=node, isolates_mesh_api=node in topology.mesh_api_nodes)
+                hosts = {host for host in topology.mesh_api_nodes if host.region == node.region}
+                return replace(paths, isolated=node, isolates_mesh_api=hosts == {node})
     return paths
 
 
@@ -476,7 +477,7 @@ def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
         return Link(False, "a fault between regions does not cut a node off from its own cluster")
     if not (cause.isolated and cause.isolates_mesh_api and effect.step) or effect.isolated:
         return None
-    if all(cause.isolated.region in extent.regions for extent in effect.extents):
+    if all(extent.is_remote_path and extent.ends[1].region == cause.isolated.region for extent in effect.extents):
         return Link(True, f"{cause.isolated.node} is isolated, and runs clustermesh-apiserver")
     return None
 

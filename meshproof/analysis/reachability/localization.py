@@ -14,7 +14,7 @@ from meshproof.model.facts import NodePair, SampleKind, ServiceSample
 from meshproof.model.formatting import grouped, qualify_name
 from meshproof.model.plan import Plan
 from meshproof.model.statistics import binomial_tail, upper_bound
-from meshproof.model.subjects import LinkRef, ObjectRef, PathRef, RegionRef
+from meshproof.model.subjects import LinkRef, ObjectRef, PathRef, RegionRef, locate
 from meshproof.model.verdict import Finding
 
 SIGNIFICANCE = 0.001
@@ -172,7 +172,13 @@ def regions_with_faulty_server(plan: Plan, samples: Iterable[ServiceSample]) -> 
     """Return the regions in which a DNS pod fails queries for local names, as `check_samples` judges them."""
     local = (sample for sample in samples if sample.kind is SampleKind.SERVER and not sample.zone)
     by_region = grouped((sample.source[0], sample) for sample in local)
-    return {region for region, regional in by_region.items() if check_samples(plan, regional)[0]}
+    findings = {region: check_samples(plan, regional)[0] for region, regional in by_region.items()}
+    return {region for region in findings if any(map(is_about_target, findings[region]))}
+
+
+def is_about_target(finding: Finding) -> bool:
+    """Return whether a finding of `check_samples` is about a target that fails all clients, and not about a client."""
+    return not any(place.node for place in locate(finding.subject).places)
 
 
 def describe_samples(samples: Iterable[ServiceSample]) -> str:

@@ -94,6 +94,13 @@ a member that the file lacks is down:
   causes: [DB-FORM-004]
   omits: [1 advisory, not decommissioned]
 
+that member has left gossip:
+  file: {replicas_by_region: {us-west-1: 1}}
+  nodes: {6: {live: false, gossip: false, pod: 1}}
+  exit: 1
+  causes: [DB-FORM-004]
+  omits: [1 advisory]
+
 # https://github.com/cockroachdb/cockroach-operator/issues/1151
 a dead member was never decommissioned:
   file: {replicas_by_region: {us-west-1: 1}}
