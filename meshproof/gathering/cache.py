@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from meshproof.analysis.diagnosis.partition import Partitions, find_partitions
-from meshproof.gathering.repetition import Failure, Repeater, combine
+from meshproof.gathering.repetition import QUIET_PERIOD, Failure, Repeater, combine
 from meshproof.gathering.replay import RecordingError, read_recorded
 from meshproof.gathering.scheduler import reserve_network
 from meshproof.gathering.source import Source
@@ -53,6 +53,9 @@ DATABASE_TIMEOUT = timedelta(minutes=2)
 
 _FINAL = "final-facts"
 """The name of the lock that is held for as long as a family may be gathered again."""
+
+_UNCONFIRMED = "unconfirmed-probes"
+"""The name of the lock that is held while the facts assume that a kubelet will not respond."""
 
 
 class FactCache:
@@ -115,8 +118,13 @@ class FactCache:
     def _version(self, family: str) -> int:
         return self.file(family).stat().st_mtime_ns
 
+    def await_probe_pods(self) -> None:
+        """Wait until it is known which nodes have probe pods."""
+        self.await_families([_UNCONFIRMED])
+
     def await_final(self, names: Collection[str]) -> None:
         """Wait for the families and, if something that they depend on has changed, for the end of all repetitions."""
+        self.await_probe_pods()
         self.await_families(names)
         changed = {change.dependency for change in self._log.read().changes}
         if changed and any(min(changed) <= families()[name].depends_on for name in names):
@@ -227,6 +235,7 @@ class Prefetch:
     the environment's lease until the last family is done, which defers disruptive checks.
 
     `find_failures` evaluates the checks, and returns the families of each that fails. It is only called after a change.
+    `confirm_probes` waits for the last probe pods, and returns False if all families have to be gathered again.
     """
 
     def __init__(
@@ -236,10 +245,12 @@ class Prefetch:
         run: Run,
         fleet: Fleet,
         find_failures: Callable[[], Mapping[Failure, Collection[str]]] = dict,
+        confirm_probes: Callable[[], bool] = lambda: True,
     ) -> None:
         self._facts = facts
         self._run = run
         self._find_failures = find_failures
+        self._confirm_probes = confirm_probes
         self._start = time.monotonic()
         self._observations: dict[str, Observation] = {}
         self._rounds: dict[str, datetime] = {}  # by family: when all that were gathered with it began
@@ -248,9 +259,11 @@ class Prefetch:
         locks = ExitStack()
         locks.enter_context(hold_lock(lease_folder(fleet), exclusive=False))
         locks.enter_context(facts.lock(_FINAL))
+        unconfirmed = ExitStack()
+        unconfirmed.enter_context(facts.lock(_UNCONFIRMED))
         self._threads = self._start_observers(names)
         self._repeating = False
-        self._supervisor = _start_thread("prefetch", self._supervise, locks)
+        self._supervisor = _start_thread("prefetch", self._supervise, locks, unconfirmed)
 
     def stop(self, cancel: Callable[[], None]) -> None:
         """If families are unfinished, call `cancel` to abort their observers, and wait for them to clean up."""
@@ -288,8 +301,13 @@ class Prefetch:
         for thread in self._threads.values():
             thread.join()
 
-    def _supervise(self, locks: ExitStack) -> None:
+    def _supervise(self, locks: ExitStack, unconfirmed: ExitStack) -> None:
         with locks, ignore_errors("repeating observations", CancelledError, OSError):
+            with unconfirmed:
+                if not self._confirm_probes():
+                    self._await_observers()
+                    self._sleep(QUIET_PERIOD.total_seconds())  # the test pods need time to disappear
+                    self._repeat(list(self._threads))
             self._await_observers()
             changes = ChangeLog(self._run)
             while changes.read().changes and (names := self._families_to_retry()):

@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Callable, Collection, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, suppress
 from copy import copy
 from dataclasses import replace
@@ -50,6 +50,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.measurements import MeasurementCache
 from meshproof.probes.runtime.probe_pods import POD_TTL, ProbeSet, UnprobedNode
 from meshproof.probes.runtime.replacement import misses_workloads, replace_lost_pods
+from meshproof.probes.runtime.startup import Startup, start_probe_pods
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.outages import OutageError
@@ -111,7 +112,9 @@ class LiveSource:
         self._monitor: ChangeMonitor | None = None
         self._measurements: dict[str, MeasurementCache] = {}
         self._dead_paths: NodePaths | None = None
-        self._readings = count(MAX_REPETITIONS + 1)
+        self._readings = count(MAX_REPETITIONS + 2)  # one more repetition follows a wrong `Startup.assumed`
+        self._startup: Startup | None = None
+        self._announced: list[UnprobedNode] = []
 
     @cached_property
     def provider(self) -> Provider:
@@ -145,7 +148,7 @@ class LiveSource:
             ready.add_done_callback(lambda _: monitor.start())  # the start of an environment is no change
             ready.add_done_callback(lambda _: self._watch_clusters(run, fleet))
             identities = executor.submit(preflight.identify_clusters, self.clusters(run, fleet))
-            self._deploy_probes(run, fleet, progress, environment_ready=ready)
+            self._deploy_probes(run, fleet, progress, executor, environment_ready=ready)
             self._undo.append(partial(self._drop_databases, run, fleet))
             progress.stage("routes and sessions")
             ready.result()
@@ -405,7 +408,9 @@ class LiveSource:
         elif regions := recorded_outages(fleet):
             self._leftovers.append(f"another run's outage (in {', '.join(regions)}); run `meshproof heal FILE`")
 
-    def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
+    def _deploy_probes(
+        self, run: Run, fleet: Fleet, progress: Progress, executor: Executor, environment_ready: Future[None]
+    ) -> None:
         try:
             clusters, ttl = self.clusters(run, fleet), POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
@@ -437,19 +442,39 @@ class LiveSource:
 
             self._undo.append(remove)
             self._announce_nodes(deployed.unprobed)
-            started = deploy.wait_ready(clusters, deployed)
-            self._announce_nodes([node for node in started.unprobed if node not in deployed.unprobed])
-            self._store_probe_set(run, fleet, started)
-            if self._monitor is not None:
-                self._monitor.end_setup(started)
+            self._startup = start_probe_pods(clusters, deployed, executor)
+            self._end_setup(run, fleet, self._startup.assumed)
         except ProbeError as error:
             # If the environment itself failed, report that instead of the resulting API error.
             environment_error = environment_ready.exception() if environment_ready.done() else None
             raise environment_error or ProvisionError(str(error), where=self.environment) from error
 
+    def _end_setup(self, run: Run, fleet: Fleet, probe_set: ProbeSet) -> None:
+        self._store_probe_set(run, fleet, probe_set)
+        if self._monitor is not None:
+            self._monitor.end_setup(probe_set)
+
+    def confirm_probes(self, run: Run, fleet: Fleet) -> bool:
+        """Wait for the kubelets that `open` went on without. Return False if the facts so far assume a wrong state."""
+        if self._startup is None:
+            return True
+        is_confirmed = False
+        with ignore_errors("waiting for the last probe pods", ProbeError):  # a repetition deploys them again
+            final = self._startup.final.result()
+            self._announce_nodes(final.unprobed)
+            is_confirmed = self._startup.is_confirmed()
+            if not is_confirmed:
+                with _lock_probe_set(run):
+                    self._end_setup(run, fleet, replace(final, generation=self.probe_set(run).generation + 1))
+        for region in {gap.region for gap in self._startup.assumed.gaps if gap.node}:
+            self.clusters(run, fleet).cluster(region).suspected_kubelets.clear()
+        return is_confirmed
+
     def _announce_nodes(self, nodes: Collection[UnprobedNode]) -> None:
-        """Print one line for each region and state."""
-        for alike in grouped(((node.region, node.problem.state), node) for node in nodes).values():
+        """Print one line for each region and state, with the nodes that are new."""
+        new = [node for node in nodes if node not in self._announced]
+        self._announced += new
+        for alike in grouped(((node.region, node.problem.state), node) for node in new).values():
             self.announce(format_list(alike, limit=1))
 
 

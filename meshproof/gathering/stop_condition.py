@@ -19,6 +19,7 @@ from meshproof.analysis.service.measure import Samples, measure_service
 from meshproof.analysis.survival.availability import is_error
 from meshproof.kube.errors import ProbeError
 from meshproof.logs import ignore_errors, log
+from meshproof.model.availability import State
 from meshproof.model.facts import PodSample, PodState, RangeSample
 from meshproof.model.facts.operation import CANARY, Operation, OperationResult, OperationType
 from meshproof.model.fleet import Capability, Fleet
@@ -35,7 +36,7 @@ from meshproof.probes.database.interface import (
 )
 from meshproof.probes.database.tunnel import Tunnels
 from meshproof.probes.database.workload import CATALOG_QUERY
-from meshproof.probes.observers.formation.workloads import sample_pods
+from meshproof.probes.observers.formation.workloads import all_database_pods, sample_pods
 from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.run_folder import Run
@@ -282,6 +283,14 @@ def wait_for_degradation(
             return ""
 
 
+def _has_member_on_down_node(clusters: Clusters, probe_set: ProbeSet) -> bool:
+    states = State.KUBELET_SILENT, State.NODE_NOT_READY
+    down = {(node.region, node.name) for node in probe_set.unprobed if node.problem.state in states}
+    with ignore_errors("listing the database's pods", ProbeError):
+        return bool(down) and any((pod.region, pod.node) in down for pod in all_database_pods(clusters))
+    return False
+
+
 class DatabaseWatch:
     """Evaluates the stop condition in a thread. When it trips, the guard refuses all faults and `tripped` is set."""
 
@@ -296,7 +305,8 @@ class DatabaseWatch:
         """Start, unless there is no database or the run only reads. `probe_set` returns the current probe pods.
 
         Waits for the first poll, so that the effects of the run's probes are not taken for the baseline. One that takes
-        longer than `POLL_INTERVAL` has met a database or a network that was slow already.
+        longer than `POLL_INTERVAL` has met a database or a network that was slow already. So will one that asks a
+        member on a node that is down, which is therefore not waited for.
         """
         self._first_pods = first_pods
         if {Capability.DATABASE_WORKLOAD, Capability.PROBE_PODS} <= fleet.effective_capabilities:
@@ -324,6 +334,8 @@ class DatabaseWatch:
             clusters = stack.enter_context(closing(Clusters(fleet, self._run.id)))
             clusters.read_unreachable = partial(read_unreachable, self._run)
             clusters.deadline = -math.inf  # to wait for one API server would suspend the polls of all regions
+            if _has_member_on_down_node(clusters, probe_set()):
+                self._has_baseline.set()
             tunnels = Tunnels(clusters, probe_set())
             database = None
             if Capability.DATABASE in fleet.effective_capabilities:

@@ -11,6 +11,7 @@ from meshproof.analysis.scope import component_of, mesh_namespaces
 from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.database import controller_of, may_be_member
 from meshproof.kube.errors import ApiError, NotRunning
+from meshproof.kube.labels import OWNED
 from meshproof.kube.nodes import is_unreachable
 from meshproof.kube.objects import is_ready
 from meshproof.kube.pod_status import pod_problem
@@ -107,7 +108,11 @@ class ObservedCluster(Cluster):
             node = _node_of(found)
             if error := self.unreachable_kubelets.get(node):
                 raise copy(error)  # threads must not share a traceback
-            if node in self.silent_nodes or is_unreachable(self.view.peek(NODES, node) or {}):
+            # The start of a probe pod is what shows that a suspected or silent kubelet responds after all.
+            is_own = OWNED in (found.get("metadata", {}).get("labels") or {})
+            if not is_own and (error := self.suspected_kubelets.get(node)):
+                raise copy(error)
+            if (node in self.silent_nodes and not is_own) or is_unreachable(self.view.peek(NODES, node) or {}):
                 raise NotRunning(f"{self.region}/{pod} is on node {node}, whose kubelet does not respond")
 
     def _require_container(self, namespace: str, pod: str, container: str | None) -> None:

@@ -87,6 +87,7 @@ class Cluster:
         before_request: called before each attempt of a request or exec, and may raise `ClusterUnreachable`.
         policy: the timeout and retries of its requests.
         unreachable_kubelets: by node, why no command or log is requested from it.
+        suspected_kubelets: the same while the kubelet is still waited for, so that only probe pods get commands.
         view: its nodes, pods, Services and EndpointSlices, and their changes.
 
     Raises:
@@ -108,6 +109,7 @@ class Cluster:
         self.policy = RequestPolicy(handle.request_timeout, is_denied=self._confirm_denial)
         self.before_delete: Callable[[str], None] = lambda _path: None
         self.unreachable_kubelets: dict[str, KubeletUnreachable] = {}
+        self.suspected_kubelets: dict[str, KubeletUnreachable] = {}
         self.view = ClusterView(self, mesh_namespaces)
         self._reads_view = bool(mesh_namespaces)
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)

@@ -8,6 +8,7 @@ import hashlib
 import re
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
+from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -35,7 +36,7 @@ from meshproof.logs import ignore_errors
 from meshproof.model.facts import Gap
 from meshproof.model.facts.availability import Problem, State
 from meshproof.model.fleet import Capability, Fleet
-from meshproof.model.formatting import NodeKey
+from meshproof.model.formatting import NodeKey, grouped
 from meshproof.model.verdict import GapReason
 from meshproof.polling import poll
 from meshproof.probes.runtime import ops
@@ -55,6 +56,9 @@ from meshproof.probes.runtime.workloads import (
 )
 
 T = TypeVar("T")
+
+StartHandler = Callable[[ProbePod], object]
+"""Called in any thread with each probe pod whose listeners have started."""
 
 EXPIRES = "meshproof/expires"
 CONTAINER = "probe"
@@ -174,7 +178,12 @@ def create_pods(clusters: Clusters, probe_set: ProbeSet, ttl: timedelta) -> Prob
     return replace(probe_set, pods=created, gaps=probe_set.gaps + gaps)
 
 
-def wait_ready(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
+def wait_ready(
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    within: timedelta = POD_READY_TIMEOUT,
+    on_started: StartHandler = lambda _pod: None,
+) -> ProbeSet:
     """Like `start_pods`. A set that is already ready is returned unchanged.
 
     Raises:
@@ -182,7 +191,7 @@ def wait_ready(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_
     """
     if all(pod.ready for pod in probe_set.pods):
         return _with_region_gaps(probe_set)
-    started = start_pods(clusters, probe_set, within)
+    started = start_pods(clusters, probe_set, within, on_started)
     if not started.pods and any(pod.node not in started.problems(pod.region) for pod in probe_set.pods):
         none = Gap("", "probe pods", "none was created")
         gap = max(reversed(started.gaps), key=lambda each: bool(each.node), default=none)
@@ -190,7 +199,12 @@ def wait_ready(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_
     return started
 
 
-def start_pods(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
+def start_pods(
+    clusters: Clusters,
+    probe_set: ProbeSet,
+    within: timedelta = POD_READY_TIMEOUT,
+    on_started: StartHandler = lambda _pod: None,
+) -> ProbeSet:
     """Wait for the pods that are not ready to run, and start their listeners.
 
     A node on which a pod does not start becomes `unprobed`. A failed request or a wrong setting becomes a gap.
@@ -198,17 +212,25 @@ def start_pods(clusters: Clusters, probe_set: ProbeSet, within: timedelta = POD_
     gaps = list(probe_set.gaps)
     ready = {pod.identity: pod for pod in probe_set.pods if pod.ready}
     failed: dict[ProbePod, ProbeError] = {}
-    outcomes = clusters.observe_regions(lambda cluster: _start_region(cluster, probe_set, within), gaps, "probe pods")
+    start_region = partial(_start_region, probe_set=probe_set, within=within, on_started=on_started)
+    outcomes = clusters.observe_regions(start_region, gaps, "probe pods")
     for pod, outcome in chain.from_iterable(outcomes.values()):
         if isinstance(outcome, ProbePod):
             ready[pod.identity] = outcome
         else:
             failed[pod] = outcome
+    return with_outcomes(replace(probe_set, gaps=tuple(gaps)), ready, failed)
+
+
+def with_outcomes(
+    probe_set: ProbeSet, ready: Mapping[str, ProbePod], failed: Mapping[ProbePod, ProbeError]
+) -> ProbeSet:
+    """Return the set with the pods that are `ready`, by identity, and a gap or an unprobed node for those `failed`."""
     faulty = _faulty_nodes(failed, ready.values())
-    gaps += (_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in faulty)
+    gaps = (*probe_set.gaps, *(_pod_gap(pod, error) for pod, error in failed.items() if pod.node_key not in faulty))
     pods = tuple(ready[pod.identity] for pod in probe_set.pods if pod.identity in ready and pod.node_key not in faulty)
     unprobed = (*probe_set.unprobed, *faulty.values())
-    return _with_region_gaps(replace(probe_set, pods=pods, gaps=tuple(gaps), unprobed=unprobed))
+    return _with_region_gaps(replace(probe_set, pods=pods, gaps=gaps, unprobed=unprobed))
 
 
 def _faulty_nodes(failed: Mapping[ProbePod, ProbeError], ready: Iterable[ProbePod]) -> dict[NodeKey, UnprobedNode]:
@@ -262,7 +284,7 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
     def clear(cluster: Cluster) -> None:
         # List by label: a create request whose response was lost may still have succeeded.
         for namespace in namespaces(clusters.fleet, cluster.region):
-            pods = cluster.items(_pods_path(namespace), labelSelector=selector)
+            pods = cluster.items(pods_path(namespace), labelSelector=selector)
             map_concurrently(partial(_delete_pod, cluster, namespace), pods, limit=IDLE_CONNECTIONS)
             delete_owner(cluster, namespace, probe_set.run)
         if not keep_namespace:
@@ -288,7 +310,7 @@ def delete_expired(clusters: Clusters) -> tuple[str, ...]:
     def clear(cluster: Cluster) -> list[str]:
         removed = []
         for pod_namespace in namespaces(clusters.fleet, cluster.region):
-            for pod in cluster.items(_pods_path(pod_namespace), labelSelector=f"{OWNED}=true"):
+            for pod in cluster.items(pods_path(pod_namespace), labelSelector=f"{OWNED}=true"):
                 if expired(pod):
                     cluster.delete(_pod_path(pod_namespace, pod["metadata"]["name"]), grace_seconds=0)
                     removed.append(f"{cluster.region}/{pod_namespace}/{pod['metadata']['name']}")
@@ -494,7 +516,7 @@ class PodBatch:
             return isinstance(error, ApiError) and bool(_TRANSIENT_REFUSAL.search(error.reason))
 
         def create() -> KubeObject:
-            return cluster.create(_pods_path(manifest["metadata"]["namespace"]), self._completed(cluster, manifest))
+            return cluster.create(pods_path(manifest["metadata"]["namespace"]), self._completed(cluster, manifest))
 
         with explained_refusal(manifest):
             return poll(create, until=lambda _: True, within=SERVICE_ACCOUNT_TIMEOUT, wait=0.2, transient=transient)
@@ -519,7 +541,7 @@ class PodBatch:
 
     def _require_undrained(self, cluster: Cluster, node: str) -> None:
         """Raise PodGone if the node is cordoned and loses its probe pod. Only that tells a drain from a cordon."""
-        path, selector = _pods_path(self._probe_set.namespace), f"{RUN}={self._probe_set.run},{ROLE}=pod"
+        path, selector = pods_path(self._probe_set.namespace), f"{RUN}={self._probe_set.run},{ROLE}=pod"
 
         def eviction_may_follow() -> bool:
             if not (cordoned := _cordoned_node(cluster, node)):
@@ -561,25 +583,22 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
 
 
 def _start_region(
-    cluster: Cluster, probe_set: ProbeSet, within: timedelta
+    cluster: Cluster, probe_set: ProbeSet, within: timedelta, on_started: StartHandler
 ) -> list[tuple[ProbePod, ProbePod | ProbeError]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region and not pod.ready]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
 
     def start(cluster: Cluster, pod: ProbePod) -> ProbePod:
-        if probe_set.is_temporary:
-            return _start_listeners(cluster, pod, ttl=ttl)
-        with watching_kubelet(cluster, pod):
-            return _start_listeners(cluster, pod, ttl=ttl)
+        with nullcontext() if probe_set.is_temporary else watching_kubelet(cluster, pod):
+            started = _start_listeners(cluster, pod, ttl=ttl)
+        on_started(started)
+        return started
 
     for pod in pods:
         cluster.unreachable_kubelets.pop(pod.node, None)
-    outcomes: list[tuple[ProbePod, ProbePod | ProbeError]] = []
-    for namespace in dict.fromkeys(pod.namespace for pod in pods):
-        faulty = _faulty_nodes({pod: each for pod, each in outcomes if isinstance(each, ProbeError)}, ready=())
-        awaited = [pod for pod in pods if pod.namespace == namespace and pod.node_key not in faulty]
-        outcomes += start_when_ready(cluster, awaited, probe_set.run, within, start)
-    return outcomes
+    by_namespace = grouped((pod.namespace, pod) for pod in pods)
+    start_namespace = partial(start_when_ready, cluster, run=probe_set.run, within=within, start=start)
+    return [outcome for _, outcomes in map_concurrently(start_namespace, by_namespace.values()) for outcome in outcomes]
 
 
 def start_when_ready(
@@ -630,8 +649,13 @@ def _follow_pods(
         for kind, resource in _watch_pods(cluster, namespace, selector, end - start):
             yield resource, _DELETED if kind == "DELETED" else pod_state(resource)
         events = warning_events(cluster, namespace)
-        for resource in cluster.items(_pods_path(namespace), labelSelector=selector):
+        for resource in cluster.items(pods_path(namespace), labelSelector=selector):
             yield resource, _state_after(resource, events, waited=end, within=within)
+
+
+def state_if_kubelet_is_silent(resource: KubeObject) -> "PodState":
+    """Return the state that a pod ends in if it has no further update and no event."""
+    return _state_after(resource, (), waited=POD_READY_TIMEOUT, within=POD_READY_TIMEOUT)
 
 
 def _state_after(
@@ -649,7 +673,7 @@ def _state_after(
 
 def _watch_pods(cluster: Cluster, namespace: str, selector: str, within: timedelta) -> Iterator[tuple[str, KubeObject]]:
     """An API server that has restarted cannot continue a watch, so the pods are then listed once more."""
-    watch = partial(cluster.watch, _pods_path(namespace), within=within, labelSelector=selector)
+    watch = partial(cluster.watch, pods_path(namespace), within=within, labelSelector=selector)
     with suppress_status(HTTPStatus.GONE):
         yield from watch()
         return
@@ -683,6 +707,11 @@ class PodState:
     error: type[ProbeError] = ProbeError
     problem: Problem | None = None
     """Kubernetes' reason for a final state."""
+
+    @property
+    def is_ignored(self) -> bool:
+        """Whether the kubelet has posted no status for the pod."""
+        return self.problem is not None and self.problem.state is State.KUBELET_SILENT
 
     def omits_cause_of(self, earlier: "PodState") -> bool:
         """Return whether this is the back-off after a failed pull, whose error older kubelets do not repeat."""
@@ -749,12 +778,13 @@ def ipv6_of(pod: KubeObject) -> IPv6Address | None:
     return next((IPv6Address(text) for text in texts if ":" in text), None)
 
 
-def _pods_path(namespace: str) -> str:
+def pods_path(namespace: str) -> str:
+    """Return the API path of a namespace's pods."""
     return f"/api/v1/namespaces/{namespace}/pods"
 
 
 def _pod_path(namespace: str, name: str) -> str:
-    return f"{_pods_path(namespace)}/{name}"
+    return f"{pods_path(namespace)}/{name}"
 
 
 def pod_path(pod: ProbePod) -> str:

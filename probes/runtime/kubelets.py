@@ -61,13 +61,21 @@ def watching_kubelet(cluster: Cluster, pod: ProbePod) -> Iterator[None]:
         has_ended.set()
 
 
+def suspect_kubelet(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | None:
+    """Return the error that a pod's kubelet will get if it stays as it is; None if a command runs in `GRACE_PERIOD`."""
+    return _ping_error(cluster, pod, min(cluster.policy.timeout, GRACE_PERIOD))
+
+
 def _unreachable(cluster: Cluster, pod: ProbePod) -> KubeletUnreachable | None:
     """Return the error if no command runs, although the API server answers and the pod is Ready. Raises ApiError."""
-    within = cluster.policy.timeout
-    detail = _ping_failure(cluster, pod, within)
-    if not detail or not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
+    error = _ping_error(cluster, pod, cluster.policy.timeout)
+    if not error or not is_ready(cluster.get(f"/api/v1/namespaces/{pod.namespace}/pods/{pod.name}")):
         return None
-    if not _ping_failure(cluster, pod, min(within, GRACE_PERIOD)):  # the API server itself was away until now
+    return error if suspect_kubelet(cluster, pod) else None  # the API server itself may have been away until now
+
+
+def _ping_error(cluster: Cluster, pod: ProbePod, within: timedelta) -> KubeletUnreachable | None:
+    if not (detail := _ping_failure(cluster, pod, within)):
         return None
     reason = f"the API server cannot run a command through the kubelet of {NodeRef(pod.region, pod.node)} ({detail})"
     return KubeletUnreachable(reason, _NEXT_CHECK, GapReason.UNOBSERVED)
@@ -80,7 +88,7 @@ def _ping_failure(cluster: Cluster, pod: ProbePod, within: timedelta) -> str:
         # A slow kubelet gets all the time, and one that refuses connections enough of it to restart.
         poll(ping, until=lambda _: True, within=within / 3, wait=1, transient=_may_be_restart)
     except DeadlineExceeded:
-        return f"no answer within {within.total_seconds():.0f} s"
+        return "no answer"
     except RequestError as error:
         return str(error) if _may_be_restart(error) else ""
     return ""

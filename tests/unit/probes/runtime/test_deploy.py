@@ -120,7 +120,7 @@ def test_skips_region_without_pods(make_mesh, make_cluster, cluster):
 
 
 def test_cleans_up_when_no_pod_is_ready(mesh, cluster, monkeypatch):
-    monkeypatch.setattr(deploy, "_start_region", lambda *_: [])
+    monkeypatch.setattr(deploy, "_start_region", lambda *_, **__: [])
     with pytest.raises(ProbeError):
         deploy.deploy(mesh)
     assert [path.split("/")[-2] for path in cluster.deleted] == ["pods"] * 4 + ["jobs"]

@@ -1,0 +1,103 @@
+"""Let a run gather facts while a kubelet that does not respond is still waited for.
+
+Such a kubelet gets as much time as a slow one needs. Meanwhile the run assumes that it will not respond. No check uses
+the facts before that is confirmed, and they are gathered again if it is not.
+"""
+
+from collections.abc import Sequence
+from concurrent.futures import Executor, Future
+from dataclasses import dataclass
+from datetime import timedelta
+from queue import Empty, SimpleQueue
+
+from meshproof.kube.cluster import Cluster
+from meshproof.kube.errors import KubeletUnreachable, ProbeError
+from meshproof.kube.labels import OWNED, RUN
+from meshproof.probes.runtime import deploy
+from meshproof.probes.runtime.clusters import Clusters
+from meshproof.probes.runtime.kubelets import suspect_kubelet
+from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
+
+QUIET_PERIOD = timedelta(seconds=3)
+"""How long no probe pod must have started before the kubelets of the remaining ones are looked at."""
+
+
+@dataclass(frozen=True)
+class Startup:
+    """The start of a run's probe pods.
+
+    Attributes:
+        assumed: the probe pods if the kubelets that have not responded never do.
+        final: the result of `deploy.wait_ready`, which may still be running.
+    """
+
+    assumed: ProbeSet
+    final: Future[ProbeSet]
+
+    def is_confirmed(self) -> bool:
+        """Wait for `final`, and return whether it is what was assumed. Raises ProbeError as `deploy.wait_ready`."""
+        return _outline(self.final.result()) == _outline(self.assumed)
+
+
+def _outline(probe_set: ProbeSet) -> tuple[object, ...]:
+    """Leave out the messages, which have times."""
+    gaps = {(gap.region, gap.node, gap.reason, gap.next_check) for gap in probe_set.gaps}
+    return set(probe_set.pods), gaps, {(node.region, node.name, node.problem.state) for node in probe_set.unprobed}
+
+
+def start_probe_pods(clusters: Clusters, created: ProbeSet, executor: Executor) -> Startup:
+    """Wait until each pod has started or failed, or until all that remain are on nodes whose kubelets do not respond.
+
+    Raises:
+        ProbeError: as `deploy.wait_ready`.
+    """
+    updates: SimpleQueue[ProbePod | None] = SimpleQueue()
+    final = executor.submit(deploy.wait_ready, clusters, created, on_started=updates.put)
+    final.add_done_callback(lambda _: updates.put(None))
+    started: dict[str, ProbePod] = {}
+    while not final.done():
+        try:
+            if pod := updates.get(timeout=QUIET_PERIOD.total_seconds()):
+                started[pod.identity] = pod
+            continue
+        except Empty:
+            remaining = [pod for pod in created.pods if pod.identity not in started]
+        # If no pod has started, the host or a setting is more likely to be the reason than the kubelets.
+        failures = _assume_failures(clusters, created.run, remaining) if started else {}
+        if failures and updates.empty():
+            _mark_kubelets(clusters, failures)
+            return Startup(deploy.with_outcomes(created, started, failures), final)
+    return Startup(final.result(), final)
+
+
+def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]) -> dict[ProbePod, ProbeError]:
+    """Return the error that each pod gets if its kubelet never responds; none if any pod is late for another reason."""
+    namespaces = dict.fromkeys((pod.region, pod.namespace) for pod in remaining)
+    resources = {}
+    for (region, _), listed in clusters.each(
+        namespaces,
+        lambda key: key[0],
+        lambda cluster, key: cluster.items(deploy.pods_path(key[1]), labelSelector=f"{OWNED}=true,{RUN}={run}"),
+    ):
+        if not isinstance(listed, ProbeError):
+            resources |= {(region, resource["metadata"]["name"]): resource for resource in listed}
+    states = {
+        pod: deploy.state_if_kubelet_is_silent(resource)
+        for pod in remaining
+        if (resource := resources.get((pod.region, pod.name)))
+    }
+    if len(states) < len(remaining) or not all(state.address or state.is_ignored for state in states.values()):
+        return {}
+
+    def assume(cluster: Cluster, pod: ProbePod) -> ProbeError | None:
+        return suspect_kubelet(cluster, pod) if states[pod].address else states[pod].as_error()
+
+    outcomes = clusters.each(remaining, lambda pod: pod.region, assume)
+    failures = {pod: error for pod, error in outcomes if isinstance(error, deploy.PodNotStarted | KubeletUnreachable)}
+    return dict(failures) if len(failures) == len(remaining) else {}
+
+
+def _mark_kubelets(clusters: Clusters, failures: dict[ProbePod, ProbeError]) -> None:
+    for pod, error in failures.items():
+        if isinstance(error, KubeletUnreachable):
+            clusters.cluster(pod.region).suspected_kubelets[pod.node] = error
