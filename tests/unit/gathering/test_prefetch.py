@@ -1,7 +1,7 @@
 """Concurrent gathering: order, locks and cancellation."""
 
 import fcntl
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import permutations, product
 from threading import Barrier, Event, Thread
 from unittest.mock import Mock
@@ -165,3 +165,19 @@ def test_families_of_controls_are_needed_and_those_of_skipped_checks_are_not(mon
     monkeypatch.setattr(evaluation, "read_selection", lambda _run: checks)
     evaluated = evaluation.evaluated_checks(None, load_catalogue(), fleet_of(capabilities=ALL - {Capability.POLICY}))
     assert needed_families(evaluated) == {"inventory", *controls}
+
+
+@pytest.mark.parametrize(("is_confirmed", "rounds"), [(True, 1), (False, 2)])
+def test_no_check_gets_facts_that_assume_a_wrong_set_of_probe_pods(run, monkeypatch, is_confirmed, rounds):
+    monkeypatch.setattr("meshproof.gathering.cache.QUIET_PERIOD", timedelta(0))
+    observed, has_gathered = [], Event()
+    source = Source(lambda family: (observed.append(family), has_gathered.set()))
+    source.prepare_repetition = lambda *_: None
+
+    def confirm_probes():
+        assert has_gathered.wait(TIMEOUT_S)  # the gathering does not wait for the confirmation
+        return is_confirmed
+
+    Prefetch(FactCache(source, run, FLEET), ["inventory"], run, FLEET, confirm_probes=confirm_probes)
+    FactCache(Source(pytest.fail), run, FLEET).await_final(["inventory"])
+    assert observed == ["inventory"] * rounds

@@ -8,7 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from meshproof.kube.absence import ObservedCluster
-from meshproof.kube.errors import ApiUnreachable, DeadlineExceeded, ExecFailed, KubeletUnreachable
+from meshproof.kube.errors import ApiUnreachable, DeadlineExceeded, ExecFailed, KubeletUnreachable, NotRunning
+from meshproof.kube.labels import OWNED
 from meshproof.model.facts import Gap
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.verdict import GapReason
@@ -101,3 +102,12 @@ def test_only_a_node_without_a_probe_has_an_obstacle():
 
     gaps = gap(POD.node, "set probes.host_network"), gap("b", "set probes.labels"), gap("b", "other"), gap("c", "")
     assert ProbeSet("run", "meshproof", "", (POD,), gaps).obstacles() == (gaps[1],)
+
+
+@pytest.mark.parametrize("mark", ["suspected_kubelets", "silent_nodes"])
+def test_only_probe_pods_get_commands_while_a_kubelet_is_waited_for(cluster, mark):
+    setattr(cluster, mark, {POD.node: KubeletUnreachable("no answer", "", GapReason.UNOBSERVED)})
+    with pytest.raises((KubeletUnreachable, NotRunning)):
+        cluster._require_kubelet("kube-system", "coredns")
+    cluster.view.peek = lambda *_: pod_object(True) | {"metadata": {"labels": {OWNED: "true"}}}
+    cluster._require_kubelet(POD.namespace, POD.name)
