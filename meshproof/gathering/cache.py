@@ -236,6 +236,9 @@ class Prefetch:
 
     `find_failures` evaluates the checks, and returns the families of each that fails. It is only called after a change.
     `confirm_probes` waits for the last probe pods, and returns False if all families have to be gathered again.
+
+    Attributes:
+        is_confirmed: the facts rest on no assumption about a kubelet, so checks may be evaluated.
     """
 
     def __init__(
@@ -251,6 +254,7 @@ class Prefetch:
         self._run = run
         self._find_failures = find_failures
         self._confirm_probes = confirm_probes
+        self.is_confirmed = False
         self._start = time.monotonic()
         self._observations: dict[str, Observation] = {}
         self._rounds: dict[str, datetime] = {}  # by family: when all that were gathered with it began
@@ -268,7 +272,7 @@ class Prefetch:
     def stop(self, cancel: Callable[[], None]) -> None:
         """If families are unfinished, call `cancel` to abort their observers, and wait for them to clean up."""
         self._stopped.set()
-        if self._repeating or any(thread.is_alive() for thread in self._threads.values()):
+        if self._repeating or not self.is_confirmed or any(thread.is_alive() for thread in self._threads.values()):
             self._facts.cancelled = True
             cancel()
         self._supervisor.join(CLEANUP_TIMEOUT.total_seconds())
@@ -308,6 +312,7 @@ class Prefetch:
                     self._await_observers()
                     self._sleep(QUIET_PERIOD.total_seconds())  # the test pods need time to disappear
                     self._repeat(list(self._threads))
+                self.is_confirmed = not self._facts.cancelled
             self._await_observers()
             changes = ChangeLog(self._run)
             while changes.read().changes and (names := self._families_to_retry()):

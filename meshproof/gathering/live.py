@@ -455,20 +455,21 @@ class LiveSource:
             self._monitor.end_setup(probe_set)
 
     def confirm_probes(self, run: Run, fleet: Fleet) -> bool:
-        """Wait for the kubelets that `open` went on without. Return False if the facts so far assume a wrong state."""
+        """Wait for the kubelets that `open` went on without. Return False if the facts so far assume a wrong state.
+
+        Raises:
+            CancelledError: `cancel` was called.
+        """
         if self._startup is None:
             return True
-        is_confirmed = False
         with ignore_errors("waiting for the last probe pods", ProbeError):  # a repetition deploys them again
-            final = self._startup.final.result()
+            final = self._startup.await_final(self.clusters(run, fleet))
             self._announce_nodes(final.unprobed)
-            is_confirmed = self._startup.is_confirmed()
-            if not is_confirmed:
-                with _lock_probe_set(run):
-                    self._end_setup(run, fleet, replace(final, generation=self.probe_set(run).generation + 1))
-        for region in {gap.region for gap in self._startup.assumed.gaps if gap.node}:
-            self.clusters(run, fleet).cluster(region).suspected_kubelets.clear()
-        return is_confirmed
+            if self._startup.matches(final):
+                return True
+            with _lock_probe_set(run):
+                self._end_setup(run, fleet, replace(final, generation=self.probe_set(run).generation + 1))
+        return False
 
     def _announce_nodes(self, nodes: Collection[UnprobedNode]) -> None:
         """Print one line for each region and state, with the nodes that are new."""

@@ -288,13 +288,13 @@ class ChangeMonitor:
 
     def end_setup(self, probe_set: ProbeSet) -> None:
         """Note the nodes that are down by now. Kubernetes may have noticed that only during the setup, or not yet."""
+        lost: dict[ClusterView, Mapping[str, str]] = {}
         for region in {node.region for node in probe_set.unprobed}:
             cluster = self._clusters.cluster(region)
             down = read_unavailable_nodes(cluster, self._clusters.fleet.plan, probe_set.silent_nodes(region))
-            with self._lock:
-                self._lost_in_setup[cluster.view] = {
-                    name: down[name] for name in probe_set.problems(region) if name in down
-                }
+            lost[cluster.view] = {name: down[name] for name in probe_set.problems(region) if name in down}
+        with self._lock:
+            self._lost_in_setup = lost
 
     def stop(self) -> None:
         """Write nothing more."""

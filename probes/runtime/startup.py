@@ -5,7 +5,7 @@ the facts before that is confirmed, and they are gathered again if it is not.
 """
 
 from collections.abc import Sequence
-from concurrent.futures import Executor, Future
+from concurrent.futures import CancelledError, Executor, Future, wait
 from dataclasses import dataclass
 from datetime import timedelta
 from queue import Empty, SimpleQueue
@@ -21,6 +21,8 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 QUIET_PERIOD = timedelta(seconds=3)
 """How long no probe pod must have started before the kubelets of the remaining ones are looked at."""
 
+_CANCEL_INTERVAL = timedelta(milliseconds=250)
+
 
 @dataclass(frozen=True)
 class Startup:
@@ -29,14 +31,25 @@ class Startup:
     Attributes:
         assumed: the probe pods if the kubelets that have not responded never do.
         final: the result of `deploy.wait_ready`, which may still be running.
+        suspected_regions: those whose clients have `suspected_kubelets`.
     """
 
     assumed: ProbeSet
     final: Future[ProbeSet]
+    suspected_regions: frozenset[str] = frozenset()
 
-    def is_confirmed(self) -> bool:
-        """Wait for `final`, and return whether it is what was assumed. Raises ProbeError as `deploy.wait_ready`."""
-        return _outline(self.final.result()) == _outline(self.assumed)
+    def await_final(self, clusters: Clusters) -> ProbeSet:
+        """Return `final`, and suspect no kubelet any more. Raises ProbeError, or CancelledError with the `clusters`."""
+        while not wait([self.final], timeout=_CANCEL_INTERVAL.total_seconds()).done:
+            if clusters.cancelled:
+                raise CancelledError
+        for region in self.suspected_regions:
+            clusters.cluster(region).suspected_kubelets.clear()
+        return self.final.result()
+
+    def matches(self, final: ProbeSet) -> bool:
+        """Return whether the same pods have started as were assumed to, and the others have failed in the same way."""
+        return _outline(final) == _outline(self.assumed)
 
 
 def _outline(probe_set: ProbeSet) -> tuple[object, ...]:
@@ -62,12 +75,18 @@ def start_probe_pods(clusters: Clusters, created: ProbeSet, executor: Executor) 
             continue
         except Empty:
             remaining = [pod for pod in created.pods if pod.identity not in started]
-        # If no pod has started, the host or a setting is more likely to be the reason than the kubelets.
-        failures = _assume_failures(clusters, created.run, remaining) if started else {}
+        # The set-up goes on to probe from every region, and what it finds is not looked at again.
+        if not set(map(_kind, remaining)) <= set(map(_kind, started.values())):
+            continue
+        failures = _assume_failures(clusters, created.run, remaining)
         if failures and updates.empty():
-            _mark_kubelets(clusters, failures)
-            return Startup(deploy.with_outcomes(created, started, failures), final)
+            suspected_regions = _suspect_kubelets(clusters, failures)
+            return Startup(deploy.with_outcomes(created, started, failures), final, suspected_regions)
     return Startup(final.result(), final)
+
+
+def _kind(pod: ProbePod) -> tuple[str, bool, bool]:
+    return pod.region, pod.on_host, pod.client_only
 
 
 def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]) -> dict[ProbePod, ProbeError]:
@@ -97,7 +116,9 @@ def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]
     return dict(failures) if len(failures) == len(remaining) else {}
 
 
-def _mark_kubelets(clusters: Clusters, failures: dict[ProbePod, ProbeError]) -> None:
-    for pod, error in failures.items():
-        if isinstance(error, KubeletUnreachable):
-            clusters.cluster(pod.region).suspected_kubelets[pod.node] = error
+def _suspect_kubelets(clusters: Clusters, failures: dict[ProbePod, ProbeError]) -> frozenset[str]:
+    """Set the clients' `suspected_kubelets`, and return the regions that have any."""
+    unreachable = {pod: error for pod, error in failures.items() if isinstance(error, KubeletUnreachable)}
+    for pod, error in unreachable.items():
+        clusters.cluster(pod.region).suspected_kubelets[pod.node] = error
+    return frozenset(pod.region for pod in unreachable)

@@ -148,7 +148,8 @@ class MeshUpdates:
         sources = sorted(source for reader, source in self.working if reader == local)
         if readers and not sources:
             evidence = f"{local} reads no cluster, while {format_list(readers)} can read {remote}"
-            cause = f"the client certificate, trusted CA or KVStoreMesh of {local} is at fault: {evidence}"
+            suspects = "Secret cilium-clustermesh, client certificate, trusted CA or KVStoreMesh"
+            cause = f"the {suspects} of {local} is at fault: {evidence}"
             return Explanation(cause, _check_handshake(local), SetupStep.MESH_CA)
         if sources and not readers:
             evidence = f"no cluster reads {remote}, while {local} can read {format_list(sources)}"

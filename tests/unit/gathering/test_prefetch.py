@@ -178,6 +178,7 @@ def test_no_check_gets_facts_that_assume_a_wrong_set_of_probe_pods(run, monkeypa
         assert has_gathered.wait(TIMEOUT_S)  # the gathering does not wait for the confirmation
         return is_confirmed
 
-    Prefetch(FactCache(source, run, FLEET), ["inventory"], run, FLEET, confirm_probes=confirm_probes)
+    prefetch = Prefetch(FactCache(source, run, FLEET), ["inventory"], run, FLEET, confirm_probes=confirm_probes)
     FactCache(Source(pytest.fail), run, FLEET).await_final(["inventory"])
     assert observed == ["inventory"] * rounds
+    assert prefetch.is_confirmed

@@ -220,7 +220,7 @@ def pods(at, *, ready):
 def test_no_fault_is_injected_once_the_watch_has_failed(run, monkeypatch, disruptive):
     monkeypatch.setattr(stop_condition, "Tunnels", Mock(side_effect=OSError("too many open files")))
     capabilities = frozenset(Capability) - (set() if disruptive else {Capability.DISRUPTION})
-    DatabaseWatch(run).start(Fleet(PLAN, "model", (), capabilities), Mock(), ())
+    DatabaseWatch(run).start(Fleet(PLAN, "model", (), capabilities), lambda: ProbeSet("run", "meshproof", "", ()), ())
     for thread in threading.enumerate():
         if thread.name == "stop-condition":
             thread.join()

@@ -1,7 +1,7 @@
 """When a run goes on without a kubelet that does not respond, and how that is confirmed."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address
@@ -73,31 +73,47 @@ def ignored(_pod):
 
 
 @pytest.mark.parametrize(("outcome", "is_confirmed"), [(ignored, True), (None, False)], ids=["silent", "slow"])
-def test_a_kubelet_that_posts_no_status_is_assumed_to_be_silent(start, outcome, is_confirmed):
+def test_a_kubelet_that_posts_no_status_is_assumed_to_be_silent(start, mesh, outcome, is_confirmed):
     result = start(NO_STATUS, outcome)
     assert not result.final.done()
     assert [pod.node for pod in result.assumed.pods] == ["east-1"]
     assert [(node.name, node.problem.state) for node in result.assumed.unprobed] == [(LATE, State.KUBELET_SILENT)]
     start.release()
-    assert result.is_confirmed() is is_confirmed
+    assert result.matches(result.await_final(mesh)) is is_confirmed
 
 
 @pytest.mark.parametrize("is_closed", [True, False], ids=["closed", "slow"])
-def test_a_kubelet_that_runs_no_command_is_assumed_to_be_unreachable(start, cluster, is_closed):
+def test_a_kubelet_that_runs_no_command_is_assumed_to_be_unreachable(start, mesh, cluster, is_closed):
     result = start(None, (lambda pod: kubelets.suspect_kubelet(cluster, pod)) if is_closed else None)
     assert not result.final.done()
     assert [gap.node for gap in result.assumed.obstacles()] == list(cluster.suspected_kubelets) == [LATE]
     assert not cluster.unreachable_kubelets  # the first command goes on
     start.release()
-    assert result.is_confirmed() is is_closed
+    assert result.matches(result.await_final(mesh)) is is_closed
+    assert not cluster.suspected_kubelets
 
 
 @pytest.mark.parametrize("status", [PULLING, None], ids=["pulls its image", "runs a command"])
-def test_a_pod_whose_kubelet_responds_is_waited_for(start, cluster, monkeypatch, status):
+def test_a_pod_whose_kubelet_responds_is_waited_for(start, mesh, cluster, monkeypatch, status):
     cluster.ping_kubelet.side_effect = None
     assume_failures = startup._assume_failures
     monkeypatch.setattr(startup, "_assume_failures", lambda *given: assume_failures(*given) or start.release())
     result = start(status)
     assert [pod.node for pod in result.assumed.pods] == ["east-1", LATE]
-    assert result.is_confirmed()
+    assert result.matches(result.await_final(mesh))
     assert not cluster.suspected_kubelets
+
+
+def test_an_interrupted_run_does_not_wait_for_the_kubelet(start):
+    result = start(NO_STATUS)
+    with pytest.raises(CancelledError):
+        result.await_final(Mock(cancelled=True))
+
+
+def test_the_last_probe_pod_of_a_region_is_waited_for(start, monkeypatch):
+    def other_kind(pod):
+        start.release()
+        return pod.node
+
+    monkeypatch.setattr(startup, "_kind", other_kind)
+    assert len(start(NO_STATUS).assumed.pods) == 2
