@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from queue import Empty, SimpleQueue
 
-from meshproof.kube.cluster import Cluster
+from meshproof.kube.cluster import Cluster, KubeObject
 from meshproof.kube.errors import KubeletUnreachable, ProbeError
 from meshproof.kube.labels import OWNED, RUN
 from meshproof.probes.runtime import deploy
@@ -92,7 +92,7 @@ def _kind(pod: ProbePod) -> tuple[str, bool, bool]:
 def _assume_failures(clusters: Clusters, run: str, remaining: Sequence[ProbePod]) -> dict[ProbePod, ProbeError]:
     """Return the error that each pod gets if its kubelet never responds; none if any pod is late for another reason."""
     namespaces = dict.fromkeys((pod.region, pod.namespace) for pod in remaining)
-    resources = {}
+    resources: dict[tuple[str, str], KubeObject] = {}
     for (region, _), listed in clusters.each(
         namespaces,
         lambda key: key[0],

@@ -8,7 +8,7 @@ from functools import cached_property
 from meshproof.analysis.firewall_rules import check_rules
 from meshproof.analysis.routing.mesh_fixes import KVSTORE, MeshFixes
 from meshproof.model.advice import Advice, Kubectl, NextCheck
-from meshproof.model.facts import DatastoreProbe, Federation, Inventory, ProbeOutcome
+from meshproof.model.facts import DatastoreProbe, Federation, Inventory, Pod, ProbeOutcome
 from meshproof.model.facts.findings import OUTCOME_TEXT
 from meshproof.model.fleet import Fleet
 from meshproof.model.formatting import format_list
@@ -51,6 +51,10 @@ class MeshUpdates:
         trials = self.federation.balance
         return frozenset((each.region, name) for each in trials for name, _ in each.served_by if name != each.region)
 
+    @cached_property
+    def _ready_kvstores(self) -> list[Pod]:
+        return [pod for pod in self.inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels]
+
     def explain(self, local: str, remote: str) -> Explanation:
         """Return why the region `local` receives no updates from `remote`."""
         rules: Sequence[Callable[[str, str], Explanation | None]] = (
@@ -63,7 +67,7 @@ class MeshUpdates:
         return next(explanations, None) or replace(self._side_at_fault(local, remote), needs_control=True)
 
     def _kvstore_is_down(self, local: str, remote: str) -> Explanation | None:
-        ready = {pod.region for pod in self.inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels}
+        ready = {pod.region for pod in self._ready_kvstores}
         if not ready or self.inventory.gaps:  # the mesh may use external kvstores
             return None
         for region in (remote, local):  # with KVStoreMesh, the agents read the local one
@@ -114,9 +118,11 @@ class MeshUpdates:
             compare = f"Compare the Helm value `clustermesh.config.clusters` of {local} with the nodes of {remote}."
             advice = NextCheck(compare)
             return Explanation(f"{cause}; no node of {remote} has such an address", advice, SetupStep.MESH_CONNECTIONS)
+        if backends := [f"{pod.name} on {pod.node}" for pod in self._ready_kvstores if pod.region == remote]:
+            cause += f"; Ready: {format_list(backends)}"
         dropped = [each.name for each in plan.others(remote) if self._is_dropped(each.name, remote)]
         if local not in dropped:
-            return Explanation(cause)
+            return Explanation(cause, step=SetupStep.MESH_API_SERVER)
         rule = check_rules(plan, f"TCP {probes[0].port}", ((source, remote) for source in dropped))
         return Explanation(cause, NextCheck(rule), SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
 

@@ -85,7 +85,7 @@ def calls(monkeypatch) -> list[str]:
     deployed = ProbeSet("run-1", "meshproof", "2030-01-01T00:00:00+00:00", ())
 
     def stub(name: str, result: object = None) -> Callable[..., object]:
-        return lambda *_: (calls.append(name), result)[1]
+        return lambda *_, **__: (calls.append(name), result)[1]
 
     monkeypatch.setattr(preflight, "check", stub("preflight"))
     monkeypatch.setattr(deploy, "delete_expired", stub("sweep"))
@@ -281,7 +281,7 @@ def test_rejects_allow_disruption_for_other_environment(run, calls):
 
 
 def test_environment_error_takes_precedence_over_probe_error(run, calls, monkeypatch):
-    def fail(*_: object) -> None:
+    def fail(*_: object, **__: object) -> None:
         raise ProbeError("connection refused")
 
     monkeypatch.setattr(deploy, "wait_ready", fail)
