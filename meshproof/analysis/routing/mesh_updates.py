@@ -120,14 +120,17 @@ class MeshUpdates:
             return Explanation(f"{cause}; no node of {remote} has such an address", advice, SetupStep.MESH_CONNECTIONS)
         if backends := [f"{pod.name} on {pod.node}" for pod in self._ready_kvstores if pod.region == remote]:
             cause += f"; Ready: {format_list(backends)}"
-        dropped = [each.name for each in plan.others(remote) if self._is_dropped(each.name, remote)]
-        if local not in dropped:
+        outcomes = {
+            reader.name: {probe.outcome for probe in self._failed_probes(reader.name, remote)}
+            for reader in plan.others(remote)
+        }
+        if all(seen == {ProbeOutcome.REFUSED} for seen in outcomes.values()):
             return Explanation(cause, step=SetupStep.MESH_API_SERVER)
+        dropped = [reader for reader, seen in outcomes.items() if seen == {ProbeOutcome.DROPPED}]
+        if local not in dropped:
+            return Explanation(cause)
         rule = check_rules(plan, f"TCP {probes[0].port}", ((source, remote) for source in dropped))
         return Explanation(cause, NextCheck(rule), SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
-
-    def _is_dropped(self, local: str, remote: str) -> bool:
-        return {each.outcome for each in self._failed_probes(local, remote)} == {ProbeOutcome.DROPPED}
 
     def _address_is_missing(self, local: str, remote: str) -> Explanation | None:
         """A cluster can also be given a DNS name, so this rests on the other clusters or on the Service's type."""
