@@ -78,9 +78,10 @@ def connect(monkeypatch):
         lists["r1", PODS] = pods
         return mesh_of(plan, [ObservedCluster(name, (), plan) for name in ("r1", "r2")])[1]
 
-    monkeypatch.setattr(
-        Cluster, "__init__", lambda self, region, _: vars(self).update(region=region, unreachable_kubelets={})
-    )
+    def init(self, region, _namespaces):
+        self.region, self.unreachable_kubelets, self.suspected_kubelets = region, {}, {}
+
+    monkeypatch.setattr(Cluster, "__init__", init)
     monkeypatch.setattr(Cluster, "items", items)
     monkeypatch.setattr(deploy, "ensure_namespace", lambda *_: None)
     return connect

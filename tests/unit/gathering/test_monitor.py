@@ -6,6 +6,8 @@ from unittest.mock import Mock
 
 from meshproof.gathering.monitor import ChangeMonitor
 from meshproof.kube.view import NODES, Change
+from meshproof.model.availability import Problem, State
+from meshproof.probes.runtime.probe_pods import ProbeSet, UnprobedNode
 from tests.topologies import aws_calico
 
 
@@ -35,3 +37,13 @@ def test_a_change_is_written_without_a_call_of_flush():
         assert "node one" in str(written.get()[0])
     finally:
         monitor.stop()
+
+
+def test_a_node_that_was_only_slow_is_no_longer_lost(monkeypatch):
+    monkeypatch.setattr("meshproof.gathering.monitor.read_unavailable_nodes", lambda *_: {"slow": "it is needed"})
+    monitor = ChangeMonitor(Mock(), Mock())
+    silent = UnprobedNode("east", "slow", Problem(State.KUBELET_SILENT, ""))
+    monitor.end_setup(ProbeSet("run", "meshproof", "", (), unprobed=(silent,)))
+    assert list(monitor._lost_in_setup.values()) == [{"slow": "it is needed"}]
+    monitor.end_setup(ProbeSet("run", "meshproof", "", ()))
+    assert not monitor._lost_in_setup
