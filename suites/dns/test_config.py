@@ -55,7 +55,7 @@ from meshproof.analysis.dns.zones import (
 )
 from meshproof.analysis.formation.members import database_of
 from meshproof.analysis.parsers.corefile import Corefile
-from meshproof.analysis.reachability.localization import check_samples, is_about_target, regions_with_faulty_server
+from meshproof.analysis.reachability.localization import check_samples, regions_with_faulty_server
 from meshproof.model.advice import Kubectl, NextCheck
 from meshproof.model.facts import (
     Dns,
@@ -66,7 +66,7 @@ from meshproof.model.facts import (
     ProbeProtocol,
     SampleKind,
 )
-from meshproof.model.formatting import format_list, grouped, pluralize
+from meshproof.model.formatting import format_list, grouped, pluralize, qualify_name
 from meshproof.model.layer import Layer
 from meshproof.model.measurements import format_counts, format_groups
 from meshproof.model.setup import Correction, SetupStep
@@ -487,15 +487,19 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
-    """An upstream leads to the DNS pods of its zone's cluster, so it fails some queries if one of those does."""
+    """An upstream leads to the DNS pods of its zone's cluster, so it fails some queries if one of those does.
+
+    A sample is small, so that may show for only one client. A client that gets no response at all has its own fault.
+    """
     faulty = regions_with_faulty_server(plan, dns.samples)
     by_zone = grouped((sample.zone, sample) for sample in dns.samples if sample.kind is SampleKind.UPSTREAM)
     found = Findings()
     for zone, samples in by_zone.items():
         violations, warnings = check_samples(plan, samples)
         found.warnings += warnings
+        unanswered = {qualify_name(sample.source) for sample in samples if sample.failures == sample.trials}
         for finding in violations:
-            if zone in faulty and is_about_target(finding):
+            if zone in faulty and finding.subject not in unanswered:
                 subject = Subject(finding.subject, RegionRef(zone))
                 found.violations.append(replace(finding, subject=subject, symptom_of="NET-DNS-012"))
             else:

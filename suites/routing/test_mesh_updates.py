@@ -73,11 +73,23 @@ def _check_updates(
     found = Findings()
     for path, local, remote in _paths(plan, inventory, lacking):
         why = mesh.explain(local, remote)
-        if why.needs_control and not mesh.working and (local, remote) in reached:  # only global Services may be broken
+        if _has_no_backends(trials, remote):
+            found.gaps.append(Finding(path, "to be observed", f"the new global Service has no backends in {remote}"))
+        elif (
+            why.needs_control and not mesh.working and (local, remote) in reached
+        ):  # only global Services may be broken
             found.gaps.append(_unsupported(path, _NOT_SHARED))
         else:
             found.violations.append(_without_updates(plan, path, why))
     return found
+
+
+def _has_no_backends(trials: Sequence[LoadBalancingTrial], region: str) -> bool:
+    """Return whether not even a region's own nodes use its backends, as when nothing writes its EndpointSlices."""
+    own = [trial for trial in trials if trial.region == region]
+    if not own or any(trial.failed for trial in own):
+        return False
+    return not any(region in dict(trial.served_by) for trial in trials)
 
 
 def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:

@@ -173,10 +173,10 @@ def regions_with_faulty_server(plan: Plan, samples: Iterable[ServiceSample]) -> 
     local = (sample for sample in samples if sample.kind is SampleKind.SERVER and not sample.zone)
     by_region = grouped((sample.source[0], sample) for sample in local)
     findings = {region: check_samples(plan, regional)[0] for region, regional in by_region.items()}
-    return {region for region in findings if any(map(is_about_target, findings[region]))}
+    return {region for region in findings if any(map(_is_about_target, findings[region]))}
 
 
-def is_about_target(finding: Finding) -> bool:
+def _is_about_target(finding: Finding) -> bool:
     """Return whether a finding of `check_samples` is about a target that fails all clients, and not about a client."""
     return not any(place.node for place in locate(finding.subject).places)
 

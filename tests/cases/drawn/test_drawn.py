@@ -23,6 +23,7 @@ SCREENS = {
     "delete-secrets-remote-cluster-secret-cluster-us-west-1": "not found: remote-cluster-secret-cluster-us-west-1",
     "delete-statefulsets-cockroachdb": "us-east-1/cockroachdb: not found, nor a StatefulSet for them",
     "refuse-tcp-2379-clustermesh-apiserver-node-2": "(refused); Ready: clustermesh-apiserver-",
+    "drop-tcp-2379-clustermesh-apiserver-node-2": "It looks the same if eastus/clustermesh-apiserver-",
 }
 """By failure, a part of the last screen."""
 
