@@ -28,7 +28,7 @@ from meshproof.model.plan import (
 )
 from meshproof.model.quantity import parse_bytes, parse_millicores
 from meshproof.provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
-from meshproof.provision.addons.cluster import AddonCluster, ClusterNode, Installation
+from meshproof.provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
 from meshproof.provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
 from meshproof.provision.environment.model import Environment
 from meshproof.provision.environment.sections.addons import Addon
@@ -61,6 +61,14 @@ def selected_addons(environment: Environment) -> list[Addon]:
         "policy": environment.protects_database,
     }
     return [name for name, wanted in implied.items() if wanted and name not in environment.addons.skip]
+
+
+def pinned_cni_chart(environment: Environment) -> Chart | None:
+    """Return the CNI's pinned chart; None if no CNI is installed, or `addons.charts` replaces the chart."""
+    if "cni" not in selected_addons(environment):
+        return None
+    chart = calico.CHART if environment.cni is Cni.CALICO_BGP else cilium.CHART
+    return None if chart.release in environment.addons.charts else chart
 
 
 def required_tools(environment: Environment) -> tuple[str, ...]:

@@ -14,6 +14,7 @@ from meshproof.provision.environment.sections.provider import (
     ProvisionedSettings,
     SshSettings,
 )
+from meshproof.provision.releases import RELEASES, release_of
 
 RESERVED_CIDRS = tuple(
     map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "168.63.129.16/32", "169.254.0.0/16", "224.0.0.0/3"))
@@ -35,6 +36,7 @@ def check_provider(environment: Environment) -> Iterator[Problem]:
         yield from _check_generated_keys(environment)
         yield from _check_provisionable(environment)
         yield from _check_distribution(environment, provider)
+        yield from _check_version(provider.kubernetes_version)
     if isinstance(provider, CloudSettings):
         yield from _check_cloud(environment, provider)
     if isinstance(provider, SshSettings):
@@ -86,9 +88,20 @@ def _check_distribution(environment: Environment, provider: ProvisionedSettings)
         for name in (each for each in region.route_reflector_nodes if each not in names):
             at: Location = ("regions", index, "route_reflectors", "nodes")
             yield Problem(at, "lists a node that will not exist", one_of(name, names), name)
-    version = provider.kubernetes_version
-    if tuple(map(int, version.split(".")[:2])) < (1, 31):
-        yield Problem(("provider", "kubernetes_version"), "is too old to provision", "1.31 or later", version)
+
+
+def _check_version(version: str) -> Iterator[Problem]:
+    """Reject a release whose requirements are unknown; it could fail only after the machines were created."""
+    at, oldest, newest = ("provider", "kubernetes_version"), RELEASES[0].name, RELEASES[-1].name
+    attach = "create the clusters yourself and use provider attach"
+    try:
+        release_of(version)
+    except KeyError:
+        if int(version.split(".")[1]) < int(oldest.split(".")[1]):
+            yield Problem(at, "is too old to provision", f"{oldest} or later; or {attach}", version)
+        else:
+            advice = f"{oldest} to {newest}; for a later release, upgrade meshproof, or {attach}"
+            yield Problem(at, "is not a release whose requirements meshproof knows", advice, version)
 
 
 def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[Problem]:

@@ -6,7 +6,7 @@ import shlex
 import sys
 from collections import Counter
 from dataclasses import asdict
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from pathlib import Path
 
 import click
@@ -14,8 +14,15 @@ import click
 from meshproof.cli.output import StatusLine, echo_tables, json_option
 from meshproof.model.fleet import ClusterHandle
 from meshproof.model.values import serialize_memory
-from meshproof.provision.addons.stage import check_design, install_addons, selected_addons, with_database_access
+from meshproof.provision.addons.stage import (
+    check_design,
+    install_addons,
+    pinned_cni_chart,
+    selected_addons,
+    with_database_access,
+)
 from meshproof.provision.cloud.tags import EXPIRES_TAG
+from meshproof.provision.cluster_spec import Distribution
 from meshproof.provision.environment.file import load_environment
 from meshproof.provision.environment.sections.provider import CloudSettings
 from meshproof.provision.errors import CompoundError, ProvisionError
@@ -23,6 +30,7 @@ from meshproof.provision.infrastructure.cost import describe_cost, require_budge
 from meshproof.provision.outages.guard import interrupt_on_termination
 from meshproof.provision.pipeline import ADDONS, Pipeline
 from meshproof.provision.provider import STAGES
+from meshproof.provision.releases import end_of_life_warning, release_of, untested_warning
 from meshproof.provision.steps import ProgressLog, StepRunner
 
 
@@ -42,6 +50,7 @@ def plan(file: str) -> None:
         "name": planned.name,
         "provider": settings.kind,
         "kubernetes": f"{settings.distribution.value} {settings.kubernetes_version}, {planned.cni.value}",
+        **_version_notes(pipeline, datetime.now(UTC).date()),
     }
     if isinstance(settings, CloudSettings):
         fields["machines"] = f"{pipeline.node_count} x {settings.machine_type}, {serialize_memory(settings.disk)} disk"
@@ -158,6 +167,21 @@ def _load_pipeline(file: str) -> Pipeline:
     if not path.suffix and not path.is_file():
         raise ProvisionError("no such environment file", where=file, remedy="for a lab, see `meshproof lab --help`")
     return Pipeline(load_environment(path, kubeconfigs=False), ProgressLog())
+
+
+def _version_notes(pipeline: Pipeline, today: date) -> dict[str, str]:
+    """Return the warnings about the Kubernetes release, and what it requires of the user's hosts. Some are empty."""
+    settings, chart = pipeline.settings, pinned_cni_chart(pipeline.environment)
+    release = release_of(settings.kubernetes_version)
+    notes = {"unsupported": end_of_life_warning(release, today)}
+    if chart:
+        notes["untested"] = untested_warning(release, f"{chart.release} {chart.version}")
+    if not isinstance(settings, CloudSettings):
+        needs = ["cgroup v2"] if release.needs_cgroup_v2 else []
+        if settings.distribution is Distribution.KUBEADM:
+            needs.append(f"containerd {release.minimum_containerd} or later, installed or available from apt")
+        notes["hosts need"] = "; ".join(needs)
+    return notes
 
 
 def _kubeconfig(pipeline: Pipeline) -> str:
