@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel coverage check docs pictures dist image prove draw proof-table sweep bench lab-up lab-down schema verdicts lock clean
+.PHONY: help setup demo verify verify-all verify-real test test-lab test-clouds test-kernel test-machines coverage check docs pictures dist image prove draw proof-table sweep bench lab-up lab-down schema verdicts lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -24,7 +24,7 @@ TARGET :=
 IS_LAB = $(filter lab lab:%,$(ENV))$(shell grep -Els '^[^\#]*kind.?: *.?lab' '$(ENV)')
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
 	@echo '  ENV=FILE      the environment (default: lab:aws-calico)      make verify ENV=prod.yaml'
 	@echo '  ARGS="..."    further options, see ARGS=--help               make verify ARGS="--requirement NET-POD"'
@@ -72,6 +72,10 @@ test-kernel: ## Run tests/namespaces, or `make TARGET`, in a virtual machine wit
 	@.ci/setup.sh --kernel
 	@$(AS_ROOT) .ci/test-kernel.sh \
 		$(if $(TARGET),make $(TARGET),$(AS_ROOT) $(PYTEST) -p tests.no_skips -o testpaths=tests/namespaces $(ARGS))
+
+test-machines: ## Provision stock Debian machines with real systemd, cloud-init and apt; reboot them, and interrupt `up`
+	@.ci/setup.sh --all
+	@$(AS_ROOT) $(PYTHON_BIN) -m tests.machines $(ARGS)
 
 coverage: ## Run `make test` and measure its line coverage (reports/coverage/index.html)
 	@rm -rf reports/coverage

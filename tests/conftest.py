@@ -17,7 +17,7 @@ from meshproof.lab.runtime import speed
 from tests.fork_server import fork_server
 
 pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab", "tests.snapshot_plugin"]
-collect_ignore = ["clouds"]  # make test-clouds
+collect_ignore = ["clouds", "machines"]  # each has a target of its own
 
 MAX_SLEEP = 5
 """Seconds."""

@@ -19,6 +19,7 @@ jobs:
           - test-lab
           - test-clouds
           - test-kernel
+          - test-machines
           - prove ARGS="--batch 8 --reports reports/batch"
           - prove ARGS="--sample 20 --reports reports/sample"
           - verify-real PROFILE=aws-calico

@@ -120,7 +120,7 @@ boot() {
     umount --lazy /mnt/host
     mount --make-rshared /
     echo "$pid" >&8
-    exec env -i PATH=$PATH catatonit -- bash /usr/local/sbin/init 8>&- 9<>/dev/kmsg
+    exec env -i PATH=$PATH bash /usr/local/sbin/init 8>&- 9<>/dev/kmsg
 }
 
 # The node's network namespace outlives it. So do those of its pods, for as long as closed sockets retransmit, and the

@@ -17,6 +17,7 @@ from meshproof.provision.bootstrap.kubeadm import Kubeadm
 from meshproof.provision.bootstrap.ssh import RemoteHost
 from meshproof.provision.cluster_spec import ClusterSpec, Distribution, Host
 from meshproof.provision.errors import ProvisionError
+from meshproof.provision.releases import release_of
 from meshproof.provision.steps import Step, StepContext, StepRunner
 
 if TYPE_CHECKING:
@@ -62,14 +63,19 @@ def bootstrap(
 def _check_steps(cluster: ClusterSpec, remote: RemoteHost, ssh_timeout: float) -> Iterator[Step[None]]:
     host = remote.host
     yield Step("wait for SSH", f"{cluster.name}/{host.name}", remote.wait, ssh_timeout)
-    variables = {"identity": _identity(cluster, host), "address": str(host.private_address)}
+    variables = {
+        "identity": _identity(cluster, host),
+        "address": str(host.private_address),
+        "needs_cgroup_v2": "yes" if release_of(cluster.version).needs_cgroup_v2 else "",
+    }
     yield _script_step(cluster, remote, "check host", "host:check", **variables)
 
 
 def _install_steps(cluster: ClusterSpec, remote: RemoteHost) -> Iterator[Step[None]]:
     step, distribution = partial(_script_step, cluster, remote), cluster.distribution.value
     yield step("prepare host", "host:prepare", identity=_identity(cluster, remote.host))
-    yield step(f"install {distribution}", f"{distribution}:install_kubernetes", version=cluster.version)
+    versions = {"version": cluster.version, "minimum_containerd": release_of(cluster.version).minimum_containerd}
+    yield step(f"install {distribution}", f"{distribution}:install_kubernetes", **versions)
     if cluster.native_routing:
         yield step("configure native routing", "host:native_routing", **_native_routing(cluster, remote.host))
 

@@ -14,6 +14,8 @@ from meshproof.provision.steps import StepContext, StepTimeoutError
 SCRIPTS = Path(__file__).with_name("scripts")
 
 _SSH_FAILED = 255
+_SCRIPT_FAILED = 70
+"""The status of `fail` in host.sh, whose last two lines are the problem and its remedy."""
 
 
 @dataclass(frozen=True)
@@ -79,7 +81,7 @@ class RemoteHost:
         """
         script, _, name = function.partition(":")
         lines = (
-            *((SCRIPTS / f"{each}.sh").read_text() for each in dict.fromkeys(("host", script))),
+            *((SCRIPTS / f"{stem}.sh").read_text() for stem in dict.fromkeys(("host", script))),
             *(f"{key.upper()}={shlex.quote(value)}" for key, value in variables.items()),
             f"{name} 3>&1 1>&2 </dev/null\n",
         )
@@ -87,6 +89,9 @@ class RemoteHost:
         result = step.run([*self.command, *shell], stdin="\n".join(lines), log_stdout=False, check=False)
         if result.returncode == _SSH_FAILED:
             raise ProvisionError("the SSH connection failed", where=self.host.address)
+        if result.returncode == _SCRIPT_FAILED:
+            what, remedy = ["", "", *result.stderr.splitlines()][-2:]
+            raise ProvisionError(what, where=self.host.address, remedy=remedy)
         if result.returncode:
             raise ProvisionError(f"{function} exited with status {result.returncode}", where=self.host.address)
         return result.stdout

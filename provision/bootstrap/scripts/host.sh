@@ -1,60 +1,90 @@
 # shellcheck shell=bash
-# Functions for every distribution. See Remote.call in ../ssh.py for how they are called.
+# Functions for every distribution. See RemoteHost.call in ../ssh.py for how they are called.
 set -euo pipefail
 umask 022
 export DEBIAN_FRONTEND=noninteractive PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 STATE=/var/lib/meshproof
-CNI_PLUGINS=v1.8.0
+CNI_PLUGINS=v1.9.1
 
-fail() { echo "error: $*" && exit 1; }
+# fail WHAT REMEDY. The status tells the caller that the last two lines are for the user.
+fail() { printf '%s\n%s\n' "$1" "$2" && exit 70; }
 have() { command -v "$1" >/dev/null; }
 
 # write MODE PATH, from stdin, atomically
-write() { install -D -m "$1" /dev/stdin "$2.new" && mv "$2.new" "$2"; }
+write() { install -D -m "$1" /dev/stdin "$2.new" && sync "$2.new" && mv "$2.new" "$2"; }
 
 # need PROGRAM:PACKAGE...
 need() {
-    local each missing=()
-    for each; do have "${each%:*}" || missing+=("${each#*:}"); done
+    local pair missing=()
+    # An interrupted installation leaves programs whose packages are incomplete.
+    if [[ -e $STATE/installing ]]; then read -ra missing <"$STATE/installing"; fi
+    for pair; do have "${pair%:*}" || missing+=("${pair#*:}"); done
     ((${#missing[@]})) || return 0
-    local apt=(apt-get -qq -o DPkg::Lock::Timeout=300 -o Acquire::Retries=3 -o DPkg::Options::=--force-confold)
-    dpkg --force-confold --configure -a || true # an interrupted run may have left packages half installed
-    # DPkg::Lock::Timeout does not cover the lock of the package lists, which apt-daily may hold after a boot.
-    local attempts=12
-    until "${apt[@]}" update; do ((--attempts)) && sleep 10 || fail "apt-get update failed"; done
-    "${apt[@]}" install --no-install-recommends "${missing[@]}"
+    write 644 "$STATE/installing" <<<"${missing[*]}"
+    # apt-daily may hold a lock for minutes after a boot, and `update` and dpkg cannot wait for one.
+    local deadline=$((SECONDS + 300))
+    until install_packages "${missing[@]}"; do
+        ((SECONDS < deadline)) || fail "apt cannot install ${missing[*]}" "correct what apt reports in the log, and try again"
+        sleep 10
+    done
+    rm "$STATE/installing"
+}
+
+install_packages() {
+    local apt=(apt-get -qq -o Acquire::Retries=3 -o DPkg::Options::=--force-confold)
+    # After an interruption apt refuses to run until dpkg has, even if dpkg alone cannot finish the work.
+    dpkg --force-confold --configure -a || true
+    "${apt[@]}" update && "${apt[@]}" install --no-install-recommends --fix-broken --no-remove "$@"
+}
+
+# fetch URL PATH
+fetch() {
+    need curl:curl update-ca-certificates:ca-certificates
+    # --retry alone gives up on a transfer that breaks off, and never ends one that stalls.
+    local retries=(--retry 5 --retry-all-errors --connect-timeout 20 --speed-limit 1000 --speed-time 30)
+    curl --fail --silent --show-error --location --proto '=https' "${retries[@]}" --output "$2" "$1" && return
+    rm -f "$2"
+    fail "cannot download $1" "check the version and the host's access to the internet, and try again"
 }
 
 # download URL CHECKSUMS_URL PATH
 download() {
-    need curl:curl update-ca-certificates:ca-certificates
-    local curl=(curl --fail --silent --show-error --location --proto '=https' --retry 5) digest published
-    "${curl[@]}" --output "$3.new" "$1"
-    published=$("${curl[@]}" "$2")
+    local digest published
+    fetch "$2" "$3.new"
+    published=$(<"$3.new")
+    fetch "$1" "$3.new"
     digest=$(sha256sum <"$3.new")
-    [[ $published == *"${digest%% *}"* ]] || fail "$1 does not have the SHA-256 that $2 lists"
+    if [[ $published != *"${digest%% *}"* ]]; then
+        rm "$3.new"
+        fail "$1 does not have the SHA-256 that $2 lists" "nothing of it was installed; check the host's proxy, and try again"
+    fi
     chmod 755 "$3.new"
+    sync "$3.new"
     mv "$3.new" "$3"
 }
 
 # Changes nothing. Later steps reset half-made nodes, so a node of any other cluster must be refused here.
 check() {
     if have cloud-init; then cloud-init status --wait >/dev/null || true; fi
-    have dpkg || fail "only Debian and Ubuntu are supported"
-    [[ -n $(ip -4 -oneline address show to "$ADDRESS/32") ]] || fail "no interface has the private address $ADDRESS"
+    local other="use another host" path
+    have dpkg || fail "only Debian and Ubuntu are supported" "$other"
+    [[ -n $(ip -4 -oneline address show to "$ADDRESS/32") ]] ||
+        fail "no interface has the private address $ADDRESS" "correct the host's private_address"
+    [[ -z $NEEDS_CGROUP_V2 || -e /sys/fs/cgroup/cgroup.controllers ]] ||
+        fail "the host has cgroup v1, with which the kubelet of this Kubernetes release does not start" \
+            "boot it with systemd.unified_cgroup_hierarchy=1"
     if [[ -e $STATE/identity ]]; then
         [[ $(<"$STATE/identity") == "$IDENTITY" ]] ||
-            fail "bootstrapped as '$(<"$STATE/identity")', not '$IDENTITY'; uninstall Kubernetes and remove $STATE to start over"
-    else
-        local path
-        for path in /etc/kubernetes/kubelet.conf /var/lib/{kubelet/pods,etcd/member,rancher,k0s} /var/snap/microk8s; do
-            [[ ! -e $path ]] || fail "$path exists: this host belongs to a cluster that meshproof did not create"
-        done
-        # Debian's etcd package keeps its data in /var/lib/etcd/default.
-        [[ -z $(find /var/lib/etcd/ -type f -print -quit 2>/dev/null) ]] ||
-            fail "/var/lib/etcd holds data that meshproof did not create, and 'kubeadm reset' would delete it"
+            fail "bootstrapped as '$(<"$STATE/identity")', not '$IDENTITY'" "uninstall Kubernetes and remove $STATE to start over"
+        return
     fi
+    for path in /etc/kubernetes/kubelet.conf /var/lib/{kubelet/pods,etcd/member,rancher,k0s} /var/snap/microk8s; do
+        [[ ! -e $path ]] || fail "$path exists: this host belongs to a cluster that meshproof did not create" "$other"
+    done
+    # Debian's etcd package keeps its data in /var/lib/etcd/default.
+    [[ -z $(find /var/lib/etcd/ -type f -print -quit 2>/dev/null) ]] ||
+        fail "/var/lib/etcd holds data that meshproof did not create, and 'kubeadm reset' would delete it" "$other"
 }
 
 prepare() {

@@ -3,9 +3,7 @@
 
 install_kubernetes() {
     [[ ! -e $STATE/k3s-install.sh ]] || return 0
-    need curl:curl update-ca-certificates:ca-certificates
-    curl --fail --silent --show-error --location --proto '=https' --retry 5 --output "$STATE/k3s-install.new" \
-        "https://raw.githubusercontent.com/k3s-io/k3s/v$VERSION%2Bk3s1/install.sh"
+    fetch "https://raw.githubusercontent.com/k3s-io/k3s/v$VERSION%2Bk3s1/install.sh" "$STATE/k3s-install.new"
     mv "$STATE/k3s-install.new" "$STATE/k3s-install.sh"
 }
 
@@ -17,7 +15,9 @@ start() {
     fi
     local unit=k3s
     [[ $ROLE == server ]] || unit=k3s-agent
-    systemctl start $unit || { journalctl --no-pager --lines 30 --unit $unit && fail "$unit did not start"; }
+    systemctl start $unit && return
+    journalctl --no-pager --lines 30 --unit $unit
+    fail "$unit did not start" "correct what its journal reports in the log, and try again"
 }
 
 # Returns the join token on the first line, then the admin kubeconfig.

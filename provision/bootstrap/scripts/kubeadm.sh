@@ -13,8 +13,13 @@ cni = {bin_dir = "/opt/cni/bin", conf_dir = "/etc/cni/net.d"}
 runtime_type = "io.containerd.runc.v2"
 options = {SystemdCgroup = true}
 END
-        need containerd:containerd
     fi
+    need containerd:containerd
+    local version
+    read -r _ _ version _ < <(containerd --version)
+    dpkg --compare-versions "${version#v}" ge "$MINIMUM_CONTAINERD" ||
+        fail "containerd is $version, and Kubernetes $VERSION needs $MINIMUM_CONTAINERD" \
+            "install a later containerd, or choose an earlier provider.kubernetes_version"
     systemctl enable containerd
     systemctl start containerd
 }
@@ -26,7 +31,8 @@ install_kubernetes() {
         url=https://dl.k8s.io/release/v$VERSION/bin/linux/$(dpkg --print-architecture)/$program
         have $program || download "$url" "$url.sha256" /usr/local/bin/$program
     done
-    [[ $(kubelet --version) == *" v${VERSION%.*}."* ]] || fail "$(kubelet --version) is installed, expected v$VERSION"
+    [[ $(kubelet --version) == *" v${VERSION%.*}."* ]] ||
+        fail "$(kubelet --version) is installed, expected v$VERSION" "remove kubeadm, kubelet and kubectl from the host"
     mkdir -p /etc/kubernetes/manifests # a worker's kubelet logs its absence every second
     write 644 /etc/systemd/system/kubelet.service <<END
 [Unit]
@@ -69,7 +75,10 @@ init() {
         hook post-init
         touch "$STATE/initialized"
     fi
-    until kubectl get --raw /readyz >/dev/null; do ((SECONDS < 300)) && sleep 2 || fail "the API server is not ready"; done
+    until kubectl get --raw /readyz >/dev/null; do
+        ((SECONDS < 300)) || fail "the API server is not ready" "read 'journalctl --unit kubelet' on the host"
+        sleep 2
+    done
     kubectl create --validate=false -f - <<<"$TOKEN_SECRET" >/dev/null
     cat $KUBECONFIG >&3
 }

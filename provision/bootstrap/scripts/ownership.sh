@@ -6,7 +6,8 @@ owner() { if [[ -e $OWNER_FILE ]]; then cat "$OWNER_FILE" >&3; fi; }
 
 claim() {
     if [[ -e $OWNER_FILE || -e $STATE/identity ]]; then
-        grep -qsxF "$OWNER" "$OWNER_FILE" || fail "this host belongs to another environment; see $STATE"
+        grep -qsxF "$OWNER" "$OWNER_FILE" ||
+            fail "this host belongs to another environment; see $STATE" "use another host, or delete that environment"
     fi
     write 644 "$OWNER_FILE" <<<"$OWNER"
 }

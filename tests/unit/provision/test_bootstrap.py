@@ -1,4 +1,6 @@
-"""The bootstrap stage without Kubernetes. tests/clouds/test_kubeadm_lab.py runs it against real nodes."""
+"""The bootstrap stage without Kubernetes. tests/clouds/test_kubeadm_lab.py runs it against real nodes,
+and tests/machines against stock ones.
+"""
 
 import asyncio
 import hashlib
@@ -23,10 +25,12 @@ from meshproof.provision.cluster_spec import ClusterSpec, Distribution, Host
 from meshproof.provision.errors import ProvisionError
 from meshproof.provision.progress import NoProgress
 from meshproof.provision.steps import StepContext
+from tests.programs import require_program
 
 HOSTS = tuple(Host(f"n{index}", "127.0.0.1", IPv4Address("10.0.1.10") + index) for index in range(4))
 CLUSTER = ClusterSpec("east", HOSTS, IPv4Network("10.10.0.0/16"), IPv4Network("10.43.0.0/16"))
 K3S = replace(CLUSTER, distribution=Distribution.K3S)
+FAILED = 70
 CREDENTIALS = """join-token
 clusters: [{cluster: {certificate-authority-data: Q0E=, insecure-skip-tls-verify: true}}]
 users: [{user: {client-certificate-data: Q1JU, client-key-data: S0VZ, exec: {command: anything}}}]
@@ -145,32 +149,33 @@ def test_download_verifies_checksum(tmp_path, served, installed):
         need() {{ :; }}
         curl() {{
             if [[ $* == *sums ]]; then echo {hashlib.sha256(b"binary").hexdigest()} name
-            else printf {served} > "${{@: -2:1}}"; fi
+            else printf {served}; fi > "${{@: -2:1}}"
         }}
         download url sums kubelet
     """
     result = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True)
 
-    assert (result.returncode == 0, (tmp_path / "kubelet").exists()) == (installed, installed)
+    assert result.returncode == (0 if installed else FAILED)
+    assert [file.name for file in tmp_path.iterdir()] == (["kubelet"] if installed else [])
 
 
 def on_host(root, files, commands):
-    """Run shell functions with /etc and /var below `root`, and no program on the PATH that could change this host."""
+    """Run shell functions with /etc, /sys and /var below `root`, and no program on the PATH that could change this host."""
     for file in files:
         (root / file).parent.mkdir(parents=True, exist_ok=True)
         (root / file).write_text("ours\n")
-    for program in ("cat", "find", "grep", "rm", "rmdir", "sed"):
+    for program in ("cat", "find", "grep", "install", "mv", "rm", "rmdir", "sed", "sync"):
         (root / program).symlink_to(shutil.which(program))
     scripts = "".join((SCRIPTS / name).read_text() for name in ("host.sh", "ownership.sh"))
-    stubs = 'PATH=$PWD OWNER=ours ADDRESS=10.0.1.10; dpkg() { :; }; ip() { echo "ip $*"; }'
-    script = "\n".join((re.sub("/(etc|var)/", r"./\1/", scripts), stubs, commands))
+    stubs = 'PATH=$PWD OWNER=ours ADDRESS=10.0.1.10 NEEDS_CGROUP_V2=; dpkg() { :; }; ip() { echo "ip $*"; }'
+    script = "\n".join((re.sub("/(etc|sys|var)/", r"./\1/", scripts), stubs, commands))
     return subprocess.run(["bash", "-c", script], cwd=root, capture_output=True, text=True)
 
 
 @pytest.mark.parametrize("file", ["etcd/member/snap/db", "etcd/default/member/snap/db", "k0s/pki", "rancher/k3s", "x"])
 def test_rejects_host_with_other_cluster_data(tmp_path, file):
     result = on_host(tmp_path, [f"var/lib/{file}"], "check")
-    assert (result.returncode, "did not create" in result.stdout) == ((0, False) if file == "x" else (1, True))
+    assert (result.returncode, "did not create" in result.stdout) == ((0, False) if file == "x" else (FAILED, True))
 
 
 @pytest.mark.parametrize("uninstall", ["k3s-uninstall.sh", "k3s-agent-uninstall.sh"])
@@ -188,7 +193,50 @@ def test_release_removes_cilium_and_then_a_k3s_server_or_agent(tmp_path, uninsta
     assert not (tmp_path / "var/lib/meshproof").exists()
 
 
-@pytest.mark.parametrize(("failures", "status"), [(2, 0), (99, 1)])
+@pytest.mark.parametrize(("failures", "status"), [(2, 0), (99, FAILED)])
 def test_locked_package_lists_are_retried(tmp_path, failures, status):
-    commands = f"left={failures}; sleep() {{ :; }}; apt-get() {{ ((--left < 0)); }}; need nft:nftables"
+    commands = f"left={failures}; sleep() {{ ((SECONDS += $1)); }}; apt-get() {{ ((--left < 0)); }}; need nft:nftables"
     assert on_host(tmp_path, [], commands).returncode == status
+
+
+def test_an_interrupted_installation_is_finished_although_its_program_exists(tmp_path):
+    interrupted = "(apt-get() { exit 137; }; need nft:nftables) || true"
+    commands = (
+        f'{interrupted}; nft() {{ :; }}; apt-get() {{ echo "${{@: -1}}"; }}; need nft:nftables; need nft:nftables'
+    )
+    assert on_host(tmp_path, [], commands).stdout == "update\nnftables\n"
+
+
+@pytest.mark.parametrize(
+    ("needed", "files", "status"), [("", [], 0), ("yes", [], FAILED), ("yes", ["sys/fs/cgroup/cgroup.controllers"], 0)]
+)
+def test_cgroup_v1_is_refused_if_the_kubelet_would_not_start(tmp_path, needed, files, status):
+    assert on_host(tmp_path, files, f"NEEDS_CGROUP_V2={needed} check").returncode == status
+
+
+def test_the_release_decides_what_a_host_needs(calls, tmp_path):
+    bootstrap([replace(K3S, hosts=HOSTS[:1], version="1.38.0")], tmp_path, NoProgress())
+
+    variables = {function: given for _, function, given in calls}
+    assert variables["host:check"]["needs_cgroup_v2"]
+    assert variables["k3s:install_kubernetes"]["minimum_containerd"] == "2.0"
+
+
+@pytest.mark.parametrize(("version", "status"), [("1.7.24~ds1", FAILED), ("2.0.0~ds1", 0), ("v2.2.1", 0)])
+def test_too_old_a_containerd_is_refused(tmp_path, version, status):
+    commands = f"""
+        . {SCRIPTS}/kubeadm.sh
+        dpkg() {{ {require_program("dpkg")} "$@"; }}
+        containerd() {{ echo containerd github.com/containerd/containerd {version} revision; }}
+        systemctl() {{ :; }}
+        VERSION=1.38.0 MINIMUM_CONTAINERD=2.0 install_containerd
+    """
+    assert on_host(tmp_path, [], commands).returncode == status
+
+
+def test_the_error_of_a_script_has_its_problem_and_remedy(tmp_path):
+    script = f". {SCRIPTS}/host.sh; echo noise >&2; fail problem remedy >&2"
+    with pytest.raises(ProvisionError) as raised:
+        RemoteHost(HOSTS[0], ("bash", "-c", script)).call(StepContext(tmp_path / "log", 60), "host:check")
+
+    assert (raised.value.what, raised.value.remedy) == ("problem", "remedy")
