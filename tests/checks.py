@@ -30,7 +30,7 @@ def by_requirement(checks, inputs):
 
     functions = grouped((check.requirement, check.function) for check in checks)
     assert functions, "no check was selected"
-    return {requirement: partial(run, each) for requirement, each in functions.items()}
+    return {requirement: partial(run, checks) for requirement, checks in functions.items()}
 
 
 def with_waivers(requirement, verdict, waivers):

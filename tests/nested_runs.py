@@ -19,7 +19,7 @@ def preload():
         markdown._environment().get_template(name)
 
 
-_PLUGINS = list({each.dist: None for each in importlib.metadata.entry_points(group="pytest11")})
+_PLUGINS = list({point.dist: None for point in importlib.metadata.entry_points(group="pytest11")})
 
 
 def plugin_distributions():

@@ -43,7 +43,7 @@ SVG = """\
 WAIT_FOR_ALLURE = """new Promise(resolve => {
     const check = () => document.body.innerText.includes("NET-ROUTE") ? resolve() : setTimeout(check, 100);
     check();
-}).then(() => document.fonts.ready).then(() => Promise.all(document.getAnimations().map(each => each.finished)))"""
+}).then(() => document.fonts.ready).then(() => Promise.all(document.getAnimations().map(effect => effect.finished)))"""
 
 
 def meshproof(folder: Path, *arguments: str, exit_code: int = 0) -> str:

@@ -64,7 +64,7 @@ def restricted_path(directory: Path, *users: str) -> str:
     declared = programs(*users)
     listing = _query("--show", "--showformat=${Essential} ${Package}\n")
     essential = [line.removeprefix("yes ") for line in listing if line.startswith("yes ")]
-    files = _query("--listfiles", *essential, *PREREQUISITES, *(name for each in declared.values() for name in each))
+    files = _query("--listfiles", *essential, *PREREQUISITES, *(name for names in declared.values() for name in names))
     names = {name for folder, _, name in (file.rpartition("/") for file in files) if folder in _DIRECTORIES}
     links = directory / "sbin"  # `search_path` adds nothing to a PATH with this name
     links.mkdir(parents=True)

@@ -24,8 +24,8 @@ def _marks(html):
 def _decided(row):
     """Return the marks that a requirement which fails the default gate can have."""
     marks = set() if row["verdict"] == "violated" else {"undecided"}
-    for check in (each for each in row["tests"] if each["fails_gate"]):
-        statuses = {each["decision"]["status"] for each in check["findings"] if each["decision"]}
+    for check in (test for test in row["tests"] if test["fails_gate"]):
+        statuses = {finding["decision"]["status"] for finding in check["findings"] if finding["decision"]}
         if "fails" in statuses:
             marks.add("failed")
         if "undecided" in statuses or check["verdict"] != "violated" or len(check["findings"]) == MAX_FINDINGS:
@@ -41,12 +41,14 @@ def assert_marks_follow_decisions(folder):
     assert _marks(page) <= set().union(*decided.values())
     for name, ids in SUBJECTS.items():
         (section,) = re.findall(f'<section id="{name}">.*?</section>', page, re.DOTALL)
-        assert _marks(section) <= {mark for each in decided if each.startswith(ids) for mark in decided[each]}, name
+        assert _marks(section) <= {
+            mark for requirement in decided if requirement.startswith(ids) for mark in decided[requirement]
+        }, name
     rows = dict(re.findall(r'<summary class="requirement"><span class="id">(.*?)</span>(.*?</span>)', page))
-    shown = {each: _marks(row) for each, row in rows.items() if _marks(row)}
+    shown = {requirement: _marks(row) for requirement, row in rows.items() if _marks(row)}
     assert shown.keys() == decided.keys()
-    assert all(shown[each] <= decided[each] for each in shown)
-    if any((each["question"], each["answer"]) == ("survival", "no") for each in report["answers"]):
+    assert all(shown[requirement] <= decided[requirement] for requirement in shown)
+    if any((answer["question"], answer["answer"]) == ("survival", "no") for answer in report["answers"]):
         assert not re.search(r'survive a region loss</small><b class="ok">', page)
     for listed in re.findall(r"<dt>Advisories</dt>.*?</dd>", page, re.DOTALL):
         assert not decided.keys() & set(re.findall(r'href="#(.*?)"', listed))

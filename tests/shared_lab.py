@@ -172,8 +172,8 @@ def pytest_configure(config):
 
 
 def pytest_collection_modifyitems(items):
-    for item in [each for each in items if each.get_closest_marker("ends_lab")]:
-        last = max(index for index, each in enumerate(items) if each.path.parent == item.path.parent)
+    for item in [test for test in items if test.get_closest_marker("ends_lab")]:
+        last = max(index for index, test in enumerate(items) if test.path.parent == item.path.parent)
         items.insert(last, items.pop(items.index(item)))
 
 

@@ -34,8 +34,8 @@ UPDATED = defaultdict(set)
 
 def format_fields(item, *, without):
     """Return `name=value` for each field of a dataclass that does not have its default."""
-    values = ((each, getattr(item, each.name)) for each in fields(item) if each.name not in without)
-    return [f"{each.name}={getattr(value, 'value', value)}" for each, value in values if value != each.default]
+    values = ((field, getattr(item, field.name)) for field in fields(item) if field.name not in without)
+    return [f"{field.name}={getattr(value, 'value', value)}" for field, value in values if value != field.default]
 
 
 def format_advice(advice):
@@ -45,10 +45,10 @@ def format_advice(advice):
 def format_findings(verdict):
     """Return a line for the first finding of each kind. Those of one kind differ only in subjects and numbers."""
     kinds = {}
-    for each in verdict.findings:
-        values = format_fields(each, without=("subject", "observed", "setting", "decision", "advice"))
-        details = " | ".join([*values, format_advice(each.advice)] if each.advice else values)
-        line = f"{'gap: ' if each in verdict.gaps else ''}{each.subject}: {each.observed} | {details}"
+    for finding in verdict.findings:
+        values = format_fields(finding, without=("subject", "observed", "setting", "decision", "advice"))
+        details = " | ".join([*values, format_advice(finding.advice)] if finding.advice else values)
+        line = f"{'gap: ' if finding in verdict.gaps else ''}{finding.subject}: {finding.observed} | {details}"
         kinds.setdefault(re.sub(r"\S*\d\S*", "", details), line)
         if len(kinds) == MAX_FINDINGS:
             break
@@ -66,7 +66,7 @@ def format_verdict(verdict):
         " | ".join(filter(None, (verdict.expected or "skipped", verdict.remedy))),
         " | ".join((verdict.outcome.value, *counts, *format_fields(verdict, without=omitted))),
         *format_findings(verdict),
-        *(f"remark: {each}" for each in verdict.warnings),
+        *(f"remark: {warning}" for warning in verdict.warnings),
     ]
     heading, *entry = (" ".join(line.split()) for line in lines)
     return f"# {heading}", "\n  ".join(entry)
@@ -87,7 +87,7 @@ def recording(initialize, format_result, results):
 
 @cache
 def read_snapshot(path):
-    sections = (re.split(r"\n(?! )", each) for each in path.read_text(encoding="utf-8").strip().split("\n\n"))
+    sections = (re.split(r"\n(?! )", block) for block in path.read_text(encoding="utf-8").strip().split("\n\n"))
     return {(heading, entry) for heading, *entries in sections for entry in entries}
 
 

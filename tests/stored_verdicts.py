@@ -20,7 +20,7 @@ def recorded_rows(report):
 
 def assert_answers_agree_with_gate(report):
     """Assert that no answer in compliance.json is yes while one of its essential requirements fails the gate."""
-    essential = {each.name: each.essential.keys() for each in load_catalogue().questions}
+    essential = {question.name: question.essential.keys() for question in load_catalogue().questions}
     for answer in report["answers"]:
         if essential[answer["question"]] & set(report["gate"]["blocking"]):
             assert answer["answer"] != "yes", answer

@@ -42,4 +42,6 @@ def judge(requirement, plan, facts, *, without=(), only=()):
         for check in checks_on(*(only or families().keys() - {"crashes"}))
         if check.requirement == requirement and set(check.marks.get("needs", ())).isdisjoint(without)
     ]
-    return worst_outcome(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)
+    return worst_outcome(verdict.outcome for verdict in verdicts).value, "; ".join(
+        verdict.observed for verdict in verdicts
+    )

@@ -42,7 +42,7 @@ GKE = managed.plan_for("gke", "max_node_count: 3")
 PLAN = replace(
     GKE,
     database=DatabasePlan(namespaces=(("r1", "sql"), ("r2", "sql"))),
-    regions=tuple(replace(each, route_reflectors=RouteReflectors(label="reflector=")) for each in GKE.regions),
+    regions=tuple(replace(region, route_reflectors=RouteReflectors(label="reflector=")) for region in GKE.regions),
 )
 
 
@@ -106,7 +106,7 @@ def test_absent_node_is_reported_once_and_not_observed(connect, nodes, pods, rea
     mesh = connect(nodes, pods, ready)
     inventory, cluster = inventory_of(mesh), mesh.cluster("r1")
     assert [
-        bool(each.advisory) for each in allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
+        bool(finding.advisory) for finding in allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
     ] == advisories
     assert cluster.items(PODS) == pods[1:]
     assert "old" not in deploy.prepare_cluster(SimpleNamespace(plan=PLAN, capabilities=()), cluster, set).nodes
@@ -117,10 +117,10 @@ def test_absent_node_is_reported_once_and_not_observed(connect, nodes, pods, rea
 
 @pytest.mark.parametrize(("ready", "down", "advisory"), [(2, 20, False), (2, 1, True), (8, 2, True), (7, 2, False)])
 def test_only_a_small_share_may_be_absent(connect, ready, down, advisory):
-    plan = replace(PLAN, regions=tuple(replace(each, node_count=2, max_node_count=30) for each in PLAN.regions))
+    plan = replace(PLAN, regions=tuple(replace(region, node_count=2, max_node_count=30) for region in PLAN.regions))
     nodes = [{"metadata": {"name": f"old-{number}"}, "spec": {}} for number in range(down)]
     verdict = allocation.test_planned_nodes_are_ready(plan, inventory_of(connect(nodes, [], ready, plan)))
-    assert [each.advisory for each in verdict.findings] == [advisory] * down
+    assert [finding.advisory for finding in verdict.findings] == [advisory] * down
 
 
 @pytest.mark.parametrize("maximum", [3, 5])
@@ -137,12 +137,12 @@ def test_only_a_small_share_may_be_absent(connect, ready, down, advisory):
     ],
 )
 def test_needed_node_fails_the_gate(connect, node, pods, ready, reason, maximum):
-    plan = replace(PLAN, regions=tuple(replace(each, max_node_count=maximum) for each in PLAN.regions))
+    plan = replace(PLAN, regions=tuple(replace(region, max_node_count=maximum) for region in PLAN.regions))
     mesh = connect([node], pods, ready, plan)
     finding = allocation.test_planned_nodes_are_ready(plan, inventory_of(mesh)).violations[-1]
     assert (reason in finding.observed, bool(finding.advisory), finding.layer) == (True, False, Layer.AVAILABILITY)
-    assert "old" not in {each.name for each in inventory_of(mesh).nodes}
-    assert mesh.cluster("r1").items(PODS) == [each for each in pods if each is not AGENT or not ready]
+    assert "old" not in {node.name for node in inventory_of(mesh).nodes}
+    assert mesh.cluster("r1").items(PODS) == [pod for pod in pods if pod is not AGENT or not ready]
 
 
 @pytest.mark.parametrize("node", [old(), LEAVING], ids=["down", "leaving"])
@@ -185,7 +185,7 @@ def test_database_pod_of_a_deleted_node_stays_and_fails_the_gate(connect):
     inventory = inventory_of(mesh)
     (finding,) = allocation.test_planned_nodes_are_ready(PLAN, inventory).findings
     assert finding.observed == "is not Ready (the Node was deleted); it runs pod cockroachdb-0 of the database"
-    assert (mesh.cluster("r1").items(PODS), [each.name for each in inventory.pods]) == ([MEMBER], ["cockroachdb-0"])
+    assert (mesh.cluster("r1").items(PODS), [pod.name for pod in inventory.pods]) == ([MEMBER], ["cockroachdb-0"])
 
 
 @pytest.mark.parametrize(
@@ -237,10 +237,12 @@ def test_ready_node_that_starts_no_probe_pod(connect, state, unprobed, member, f
     mesh = connect([], [pod("cockroachdb", "StatefulSet", member, "sql")])
     inventory = observe_inventory(mesh, ProbeSet("run", "meshproof", "", (), unprobed=nodes))
     verdict = allocation.test_planned_nodes_are_ready(PLAN, inventory)
-    assert [each.layer for each in verdict.violations if not each.advisory] == [Layer.AVAILABILITY] * failing
-    texts = [*verdict.warnings, *(each.observed for each in verdict.findings)]
+    assert [violation.layer for violation in verdict.violations if not violation.advisory] == [
+        Layer.AVAILABILITY
+    ] * failing
+    texts = [*verdict.warnings, *(finding.observed for finding in verdict.findings)]
     assert sum(f"{state.value} (Why)" in text for text in texts) == max(1, failing)
-    assert (len(inventory.nodes), [each.name for each in inventory.pods]) == (6 - unprobed, ["cockroachdb-0"])
+    assert (len(inventory.nodes), [pod.name for pod in inventory.pods]) == (6 - unprobed, ["cockroachdb-0"])
 
 
 @pytest.mark.parametrize(
@@ -284,8 +286,8 @@ def test_nothing_is_asked_of_what_is_down(connect, reason, silent, waiting, sent
 
 
 def test_absent_node_prevents_the_deletion_of_pods():
-    declared = (each for each in vars(disruption).values() if isinstance(each, disruption.Disruption))
-    assert all("NET-ADDR-013" in each.requires for each in declared if each.requires)
+    declared = (value for value in vars(disruption).values() if isinstance(value, disruption.Disruption))
+    assert all("NET-ADDR-013" in change.requires for change in declared if change.requires)
 
 
 def with_last_node_absent(world, needed="", **fields):
@@ -297,22 +299,28 @@ def with_last_node_absent(world, needed="", **fields):
         problem=Problem(State.NODE_NOT_READY),
         **fields,
     )
-    pods = tuple(each for each in world.inventory.pods if each.node != last.name)
+    pods = tuple(pod for pod in world.inventory.pods if pod.node != last.name)
     return replace(world, inventory=replace(world.inventory, nodes=tuple(nodes), pods=pods, excluded_nodes=(absent,)))
 
 
 def powered_off(world, needed=""):
     """Return the world after its last node's routes were withdrawn, and that node's block."""
     last = world.inventory.nodes[-1]
-    block = next(each for each in world.addressing.blocks if each.node == last.name)
-    world = world.edit("forwarding", "routes", remove_item, lambda x: x.node == last.name or x.prefix == block.cidr)
+    block = next(block for block in world.addressing.blocks if block.node == last.name)
+    world = world.edit(
+        "forwarding", "routes", remove_item, lambda route: route.node == last.name or route.prefix == block.cidr
+    )
     if world.routing.sessions:
-        world = world.edit("routing", "routes", remove_item, lambda x: x.node == last.name or x.prefix == block.cidr)
+        world = world.edit(
+            "routing", "routes", remove_item, lambda route: route.node == last.name or route.prefix == block.cidr
+        )
         world = world.edit("routing", "sessions", remove_item, where(node=last.name))
         peers = where(peer_address=last.internal_ip)
-        world = world.edit("routing", "sessions", lambda x: replace(x, state="Connect"), peers)
+        world = world.edit("routing", "sessions", lambda session: replace(session, state="Connect"), peers)
     else:
-        world = world.edit("federation", "health", lambda x: replace(x, reachable=False), where(name=last.name))
+        world = world.edit(
+            "federation", "health", lambda health: replace(health, reachable=False), where(name=last.name)
+        )
         for table in ("nodes", "health", "remotes", "identities", "connects"):
             world = world.edit("federation", table, remove_item, where(node=last.name))
     return with_last_node_absent(world, needed), block

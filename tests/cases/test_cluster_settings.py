@@ -19,11 +19,16 @@ def violations(world, configure):
     """Return what NET-MTU-006 observes, which must not depend on whether the nodes' interfaces were read."""
     configured = tuple(map(configure, world.components.datapaths))
     default, higher = (
-        test_path_mtu.test_encapsulation_is_consistent(world.plan, world.inventory, world.addressing, each).violations
-        for each in (Components((), configured, configured_only=True), replace(world.components, configured=configured))
+        test_path_mtu.test_encapsulation_is_consistent(
+            world.plan, world.inventory, world.addressing, components
+        ).violations
+        for components in (
+            Components((), configured, configured_only=True),
+            replace(world.components, configured=configured),
+        )
     )
     assert default == higher
-    return [each.observed for each in default]
+    return [finding.observed for finding in default]
 
 
 @pytest.mark.parametrize(
@@ -69,4 +74,4 @@ def test_the_limit_of_connected_clusters(limit, expected):
     plan = perfect_cilium().plan
     configuration = MeshConfiguration(tuple(map(identity, plan.regions)))
     verdict = test_cluster_id.test_cluster_identifiers_are_unique(plan, perfect_cilium().inventory, configuration)
-    assert [each.subject for each in verdict.violations] == expected
+    assert [violation.subject for violation in verdict.violations] == expected

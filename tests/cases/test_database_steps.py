@@ -38,7 +38,7 @@ def run(tmp_path, fast_python):
 
 def each_of(field, change, where=lambda _: True):
     def edit(facts):
-        return replace(facts, **{field: tuple(change(x) if where(x) else x for x in getattr(facts, field))})
+        return replace(facts, **{field: tuple(change(item) if where(item) else item for item in getattr(facts, field))})
 
     return edit
 
@@ -52,8 +52,10 @@ def without_zones(pattern, regions):
         is_remote = response.region not in ("", response.source.region)
         return is_remote and response.source.region in regions and re.search(pattern, response.name)
 
-    configure = each_of("configurations", remove_blocks, lambda each: each.region in regions)
-    deny = each_of("responses", lambda each: replace(each, code="NXDOMAIN", addresses=(), targets=()), is_affected)
+    configure = each_of("configurations", remove_blocks, lambda config: config.region in regions)
+    deny = each_of(
+        "responses", lambda response: replace(response, code="NXDOMAIN", addresses=(), targets=()), is_affected
+    )
     return lambda dns: deny(configure(dns))
 
 
@@ -70,7 +72,7 @@ def changes_of(script):
 
 
 def answer(report, question):
-    return next(each for each in report["answers"] if each["question"] == question)
+    return next(answer for answer in report["answers"] if answer["question"] == question)
 
 
 @pytest.mark.parametrize("fleet", [lambda fleet: fleet, without_database], ids=["database", "no-database"])
@@ -120,12 +122,14 @@ def test_the_zones_of_one_application_require_no_others(run):
 def waiting_database(regions, joins=None, problem=Problem(State.NOT_READY)):  # noqa: B008
     """Return the edits for CockroachDB, whose pods in `regions` are not Ready. `joins` has other flags by region."""
 
-    def start(each):
-        command = ("cockroach", "start", (joins or {}).get(each.region, JOIN))
-        return replace(each, command=command, ready=type(each.ready)(each.region not in regions))
+    def start(member):
+        command = ("cockroach", "start", (joins or {}).get(member.region, JOIN))
+        return replace(member, command=command, ready=type(member.ready)(member.region not in regions))
 
     def workloads(facts):
-        down = (Down(x.region, "pod", x.namespace, x.name, problem) for x in facts.pods if x.region in regions)
+        down = (
+            Down(pod.region, "pod", pod.namespace, pod.name, problem) for pod in facts.pods if pod.region in regions
+        )
         return replace(each_of("pods", start)(each_of("stateful_sets", start)(facts)), down=tuple(down))
 
     def health(response):
@@ -137,7 +141,7 @@ def waiting_database(regions, joins=None, problem=Problem(State.NOT_READY)):  # 
     return {
         "fleet": fleet,
         "workloads": workloads,
-        "database": each_of("health", health, lambda x: x.region in regions),
+        "database": each_of("health", health, lambda node: node.region in regions),
     }
 
 
@@ -200,7 +204,9 @@ def test_a_wrong_certificate_is_named(run, fields, edits, remedy):
 
 def without_policy(regions):
     def edit(policies):
-        kept = (each for each in policies.objects if each.name != "database-isolation" or each.region not in regions)
+        kept = (
+            policy for policy in policies.objects if policy.name != "database-isolation" or policy.region not in regions
+        )
         return replace(policies, objects=tuple(kept))
 
     return edit

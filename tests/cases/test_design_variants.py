@@ -63,8 +63,8 @@ def test_closed_nodes_need_no_administrators():
 def test_tunnel_sources_per_node(omitted, maximum, outcome):
     world = healthy_world()
     hosts = tuple(IPv4Network(node.internal_ip) for node in world.inventory.nodes[omitted:])
-    world = world.edit("configuration", "identities", lambda each: replace(each, accepted_tunnel_sources=hosts))
-    plan = replace(world.plan, regions=tuple(replace(each, max_node_count=maximum) for each in world.plan.regions))
+    world = world.edit("configuration", "identities", lambda identity: replace(identity, accepted_tunnel_sources=hosts))
+    plan = replace(world.plan, regions=tuple(replace(region, max_node_count=maximum) for region in world.plan.regions))
     assert (
         test_tunnels_are_accepted_from_remote_nodes_only(
             plan, world.inventory, world.configuration, world.forwarding

@@ -73,7 +73,7 @@ def observe(plan, *extra):
 
     def cluster(name):
         options = [{}, {}, {}, *(extra if name == "r1" else ())]
-        pairs = [node_and_pod(plan.region(name), index, **each) for index, each in enumerate(options)]
+        pairs = [node_and_pod(plan.region(name), index, **settings) for index, settings in enumerate(options)]
         nodes, pods = zip(*pairs, strict=True)
         lists = {"/api/v1/nodes": nodes, "/api/v1/pods": pods}
         return SimpleNamespace(region=name, items=lambda path: lists.get(path, []))
@@ -126,10 +126,10 @@ def test_autoscaling(extra, met):
 @pytest.mark.parametrize("drafted", [2, 5])
 def test_a_count_without_limits_is_no_design(drafted):
     plan = plan_for("eks")
-    plan = replace(plan, regions=tuple(replace(each, node_count=drafted) for each in plan.regions))
+    plan = replace(plan, regions=tuple(replace(region, node_count=drafted) for region in plan.regions))
     inventory = observe(plan, {"ready": False}).inventory
     verdict = test_planned_nodes_are_ready(plan, inventory)
-    assert [each.advisory for each in verdict.findings] == [True]
+    assert [finding.advisory for finding in verdict.findings] == [True]
     assert f"r2 has 3 nodes, and node_count is {drafted}" in verdict.warnings
     assert expected_instances(plan.regions[1], inventory) <= 3
 

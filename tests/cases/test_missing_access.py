@@ -69,15 +69,15 @@ def check_property(inputs, checks):
     for check in checks:
         if is_skipped(check, fleet) or not check.families <= inputs.keys() or not check.families & OBJECTS:
             continue
-        reduced = [each for each in with_less_access(fleet) if is_skipped(check, each)]
+        reduced = [limited for limited in with_less_access(fleet) if is_skipped(check, limited)]
         in_objects = subjects(evaluator(fleet, objects).call(check)) if reduced else set()
         if not in_objects:
             continue
         violated = subjects(evaluator(fleet, inputs).call(check))
-        for each in reduced:
-            found = subjects(evaluator(each, inputs).refutation(check))
-            assert violated & in_objects <= found, f"{check.name} hides a violation at the tier {each.tier}"
-            assert violated or not found, f"{check.name} invents a violation at the tier {each.tier}"
+        for limited in reduced:
+            found = subjects(evaluator(limited, inputs).refutation(check))
+            assert violated & in_objects <= found, f"{check.name} hides a violation at the tier {limited.tier}"
+            assert violated or not found, f"{check.name} invents a violation at the tier {limited.tier}"
             kept |= {check.requirement} if found else set()
     return kept
 
@@ -124,11 +124,11 @@ def test_join_lists_need_no_certificate_and_no_pod():
 
 
 @pytest.mark.parametrize(
-    "check", [x for x in CHECKS if "refutes_without" in x.marks], ids=lambda x: x.function.__name__
+    "check", [check for check in CHECKS if "refutes_without" in check.marks], ids=lambda check: check.function.__name__
 )
 def test_a_check_does_without_what_it_names(check):
     """A run would take an exception for the absence of a violation."""
-    needs = {each.value for each in check.needs | CATALOGUE.get(check.requirement).needs}
+    needs = {capability.value for capability in check.needs | CATALOGUE.get(check.requirement).needs}
     assert set(check.marks["refutes_without"]) <= check.families | needs
     inputs = vars(healthy()) | {"plan": healthy().fleet.plan, "evidence": MagicMock()}
     inputs |= {name: empty_facts(name) for name in check.refutes_without}

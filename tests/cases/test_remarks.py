@@ -18,7 +18,7 @@ def mesh():
 
 
 def result(verdict, remark):
-    return verdict.outcome.value, any(remark in each for each in verdict.warnings)
+    return verdict.outcome.value, any(remark in warning for warning in verdict.warnings)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_locality_tiers(mesh, first, others, remarks):
 
 @pytest.mark.parametrize("spreads", [True, False, None])
 def test_pods_that_are_apart_by_chance(mesh, spreads):
-    sets = tuple(replace(each, replicas=3, spreads_pods=spreads) for each in mesh.workloads.stateful_sets)
+    sets = tuple(replace(workload, replicas=3, spreads_pods=spreads) for workload in mesh.workloads.stateful_sets)
     verdict = test_pods.test_pods_run_on_separate_nodes(mesh.plan, replace(mesh.workloads, stateful_sets=sets))
     assert result(verdict, "anti-affinity") == ("met", spreads is False)
 
@@ -67,8 +67,8 @@ def test_pods_that_are_apart_by_chance(mesh, spreads):
 @pytest.mark.parametrize("evicting", [1, 2])
 def test_budgets_of_several_clusters_add_up(mesh, evicting):
     limits = (
-        replace(each, max_unavailable="1" if n < evicting else "0", reported=None)
-        for n, each in enumerate(mesh.workloads.budgets)
+        replace(budget, max_unavailable="1" if n < evicting else "0", reported=None)
+        for n, budget in enumerate(mesh.workloads.budgets)
     )
     verdict = test_pods.test_disruption_budget_limits_evictions(
         mesh.plan, replace(mesh.workloads, budgets=tuple(limits))
@@ -86,7 +86,7 @@ def test_dns_load_balancer_with_a_public_address(mesh, address, remarked):
 @pytest.mark.parametrize("mode", ["ambient", "none"])
 def test_database_namespace_in_ambient_mode(mesh, mode):
     label = "istio.io/dataplane-mode", mode
-    namespaces = tuple(replace(each, labels=(*each.labels, label)) for each in mesh.policies.namespaces)
+    namespaces = tuple(replace(namespace, labels=(*namespace.labels, label)) for namespace in mesh.policies.namespaces)
     policies = replace(mesh.policies, namespaces=namespaces)
     verdict = test_allowed.test_database_pods_reach_peers_and_dependencies(mesh.plan, policies, mesh.enforcement)
     assert result(verdict, "TCP 15008")[1] == (mode == "ambient")

@@ -20,7 +20,7 @@ WORLD = healthy_world()
 
 
 def in_one_subnet(plan):
-    return replace(plan, regions=tuple(replace(each, networks=(), node_cidrs=(SUBNET,)) for each in plan.regions))
+    return replace(plan, regions=tuple(replace(region, networks=(), node_cidrs=(SUBNET,)) for region in plan.regions))
 
 
 PLAN = in_one_subnet(WORLD.plan)
@@ -28,7 +28,7 @@ PLAN = in_one_subnet(WORLD.plan)
 
 def environment(**sections):
     base = read_case(ROOT / "tests/cases/manifests/base.yaml")["environment"]
-    regions = [each | {"node_cidr": str(SUBNET)} for each in base["regions"]]
+    regions = [region | {"node_cidr": str(SUBNET)} for region in base["regions"]]
     return yaml.safe_dump(base | {"regions": regions} | sections)
 
 
@@ -67,7 +67,7 @@ def test_equal_node_addresses_are_violated():
 
 @pytest.mark.parametrize(("change", "outcome"), [({"as_number": 65400}, "met"), ({}, "violated")])
 def test_the_asn_tells_a_router_from_a_stale_peer(change, outcome):
-    peering = next(each for each in WORLD.configuration.peerings if each.peer_ip)
+    peering = next(peering for peering in WORLD.configuration.peerings if peering.peer_ip)
     world = WORLD.add("configuration", "peerings", replace(peering, name="further", peer_ip=SUBNET[1], **change))
     assert judge("NET-ROUTE-007", PLAN, world, without=["cilium"])[0] == outcome
 
@@ -98,8 +98,8 @@ def test_packets_without_a_tunnel(shared, cross_subnet, outcome):
         )
 
     captures = tuple(
-        replace(each, packets=tuple(plain(packet) for packet in each.packets if packet.inner_destination))
-        for each in observed.captures
+        replace(capture, packets=tuple(plain(packet) for packet in capture.packets if packet.inner_destination))
+        for capture in observed.captures
     )
     verdict = check_encapsulated(
         in_one_subnet(plan) if shared else plan,

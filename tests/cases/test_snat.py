@@ -12,7 +12,7 @@ from tests.cases.isolation.test_isolation import observe
 
 @pytest.mark.parametrize("last", [True, None])
 def test_the_count_of_further_findings_is_an_advisory_only_if_they_all_are(last):
-    findings = [Finding("", "", "", advisory=each) for each in [True] * 30 + [last]]
+    findings = [Finding("", "", "", advisory=advisory) for advisory in [True] * 30 + [last]]
     assert truncate(findings, "groups")[-1].advisory is last
 
 
@@ -43,14 +43,14 @@ def admitting_nodes_by_group():
 def test_snat_fails_the_gate_only_if_policy_denies_the_node(case, outcome):
     plan, facts = observe({"recording": "real-calico"} | case)
     matrix, nodes = facts.reachability, {node.name: node.internal_ip for node in facts.inventory.nodes}
-    probes = (replace(each, seen_source=nodes[matrix.endpoints[each.source].node]) for each in matrix.probes)
+    probes = (replace(probe, seen_source=nodes[matrix.endpoints[probe.source].node]) for probe in matrix.probes)
     matrix = replace(matrix, probes=tuple(probes))
 
     measured = test_matrix.test_no_snat_across_clusters(plan, matrix, facts.inventory)
     evaluated = test_snat.test_policy_admits_translated_sources(plan, matrix, facts.policies)
 
-    assert {each.advisory for each in measured.violations} == {True}
+    assert {violation.advisory for violation in measured.violations} == {True}
     assert evaluated.outcome.value == outcome
     undeclared = test_snat.test_policy_admits_translated_sources(replace(plan, policy=None), matrix, facts.policies)
     assert undeclared.outcome.value == outcome
-    assert not any(each.advisory for each in evaluated.violations)
+    assert not any(violation.advisory for violation in evaluated.violations)

@@ -64,16 +64,20 @@ class ArmDouble(CloudDouble):
         self.granted = {action.lower() for file in files for action in json.loads(file.read_text())["Actions"]}
 
     def all(self, kind, under=""):
-        return [each for key, each in self.store.items() if each["type"] == kind and key.startswith(under.lower())]
+        return [
+            resource
+            for key, resource in self.store.items()
+            if resource["type"] == kind and key.startswith(under.lower())
+        ]
 
     def inventory(self):
-        return Counter(each["type"] for each in self.store.values() if each["type"] != DEPLOYMENT)
+        return Counter(resource["type"] for resource in self.store.values() if resource["type"] != DEPLOYMENT)
 
     def stopped(self):
         return Counter(vm["location"] for vm in self.all(VM) if vm["power"] != "running")
 
     def cut_pairs(self):
-        connected = [each for each in self.all(PEERING) if each["properties"]["peeringState"] == "Connected"]
+        connected = [peering for peering in self.all(PEERING) if peering["properties"]["peeringState"] == "Connected"]
         pairs = {frozenset(pair) for pair in combinations((vnet["name"] for vnet in self.all(VNET)), 2)}
         return pairs - {frozenset(end["id"].split("/")[-3::2]) for end in connected}
 
@@ -156,11 +160,15 @@ class ArmDouble(CloudDouble):
             return {"value": [{"name": name, "currentValue": 0, "limit": self.vcpu_quota, "unit": "Count"}]}
         if last == "resources":
             parent = f"{SCOPE}/resourceGroups/" + re.fullmatch("resourceGroup eq '(.*)'", query)[1]
-            inside = (each for each in self.store.values() if each["type"] not in (GROUP, DEPLOYMENT))
-            inside = (each for each in inside if self.is_reader or f"{each['type']}/read".lower() in self.granted)
-            return {"value": [each for each in inside if parent_of(each["id"]) == self._get(parent)["id"]]}
+            inside = (resource for resource in self.store.values() if resource["type"] not in (GROUP, DEPLOYMENT))
+            inside = (
+                resource for resource in inside if self.is_reader or f"{resource['type']}/read".lower() in self.granted
+            )
+            return {"value": [resource for resource in inside if parent_of(resource["id"]) == self._get(parent)["id"]]}
         if kind.endswith(f"/{last}"):
-            return {"value": [self._view(each) for each in self.all(kind, path.partition("/providers/")[0] + "/")]}
+            return {
+                "value": [self._view(resource) for resource in self.all(kind, path.partition("/providers/")[0] + "/")]
+            }
         return self._view(self._get(path))
 
     def _view(self, stored):
@@ -221,8 +229,12 @@ class ArmDouble(CloudDouble):
             namespace, *types = resource["type"].split("/")
             names = "/".join(map("/".join, zip(types, resource["name"].split("/"), strict=True)))
             target = f"{group}/providers/{namespace}/{names}"
-            earlier[target] = {each for direct in resource["dependsOn"] for each in (direct, *earlier[direct])}
-            assert {each.partition("/subnets/")[0] for each in references(resource)} <= earlier[target], target
+            earlier[target] = {
+                dependency for direct in resource["dependsOn"] for dependency in (direct, *earlier[direct])
+            }
+            assert {reference.partition("/subnets/")[0] for reference in references(resource)} <= earlier[target], (
+                target
+            )
             self.unfinished.append((target, resource))
         body = self.store[path.lower()] = {"id": path, "type": DEPLOYMENT, "properties": SUCCEEDED}
         try:
@@ -289,13 +301,13 @@ class ArmDouble(CloudDouble):
 
     def _other_end(self, peering):
         remote = self.all(PEERING, f"{references(peering)[0]}/")
-        return next((each["properties"] for each in remote if references(each) == [parent_of(peering["id"])]), {})
+        return next((other["properties"] for other in remote if references(other) == [parent_of(peering["id"])]), {})
 
     def _delete(self, path):
         resource = self._get(path)
         if resource["type"] in (NIC, PUBLIC_IP):
             user = VM if resource["type"] == NIC else NIC
-            if any(path in references(each) for each in self.all(user)):
+            if any(path in references(resource) for resource in self.all(user)):
                 raise CloudApiError(400, "InUse", path)
         if resource["type"] == DISK and resource["managedBy"].lower() in self.store:
             raise CloudApiError(409, "OperationNotAllowed", f"{path} is attached")
@@ -306,8 +318,10 @@ class ArmDouble(CloudDouble):
                 del self.store[f"{parent_of(path)}/providers/{DISK}/{disk['name']}".lower()]
         if resource["type"] == PEERING:
             self._other_end(resource)["peeringState"] = "Disconnected"
-        self.store = {key: each for key, each in self.store.items() if not f"{key}/".startswith(f"{path}/".lower())}
-        self.unfinished = [each for each in self.unfinished if not each[0].startswith(f"{path}/")]
+        self.store = {
+            key: resource for key, resource in self.store.items() if not f"{key}/".startswith(f"{path}/".lower())
+        }
+        self.unfinished = [operation for operation in self.unfinished if not operation[0].startswith(f"{path}/")]
         self.changed(f"delete {path}")
 
 

@@ -79,9 +79,9 @@ class Site:
                 double.on_change = lambda: None
                 runner = psutil.Process(process.pid)
                 runner.suspend()
-                for each in (*runner.children(recursive=True), runner):
+                for started in (*runner.children(recursive=True), runner):
                     with suppress(psutil.NoSuchProcess):
-                        each.kill()
+                        started.kill()
 
         with double.lock:
             double.on_change = watch

@@ -57,11 +57,11 @@ class Ec2Double(CloudDouble):
 
     def grant(self, *policies):
         files = (PERMISSIONS / f"aws-{name}.json" for name in policies)
-        self.statements = [each for file in files for each in json.loads(file.read_text())["Statement"]]
+        self.statements = [statement for file in files for statement in json.loads(file.read_text())["Statement"]]
         self.granted = {action for statement in self.statements for action in statement["Action"]}
 
     def instances(self, region):
-        return [each for each in self.regions[region].all_instances() if each.state != "terminated"]
+        return [instance for instance in self.regions[region].all_instances() if instance.state != "terminated"]
 
     def inventory(self):
         """Count all resources in moto's models, tagged or not, except each VPC's default group and route table."""
@@ -72,8 +72,8 @@ class Ec2Double(CloudDouble):
                 "vpc": backend.vpcs,
                 "subnet": backend.describe_subnets(),
                 "internet-gateway": backend.internet_gateways,
-                "route-table": [each for each in backend.route_tables.values() if not each.main_association_id],
-                "security-group": [each for each in backend.describe_security_groups() if each.name != "default"],
+                "route-table": [table for table in backend.route_tables.values() if not table.main_association_id],
+                "security-group": [group for group in backend.describe_security_groups() if group.name != "default"],
                 "vpc-peering-connection": peerings,
                 "key-pair": backend.key_pairs,
                 "elastic-ip": backend.addresses,
@@ -85,7 +85,7 @@ class Ec2Double(CloudDouble):
         return counts - self._defaults
 
     def stopped(self):
-        return Counter(name for name in REGIONS for each in self.instances(name) if each.state != "running")
+        return Counter(name for name in REGIONS for instance in self.instances(name) if instance.state != "running")
 
     def denied(self, region):
         """(egress, CIDR) of the deny entries that come before the default ACL's rule 100."""
@@ -163,10 +163,10 @@ class Ec2Double(CloudDouble):
         checks = [
             (
                 action,
-                f"arn:aws:ec2:{region}:{ARNS.get(each.split('-')[0])}/{each}",
-                {f"aws:ResourceTag/{key}": value for key, value in tags(self.regions[region], each).items()},
+                f"arn:aws:ec2:{region}:{ARNS.get(resource_id.split('-')[0])}/{resource_id}",
+                {f"aws:ResourceTag/{key}": value for key, value in tags(self.regions[region], resource_id).items()},
             )
-            for each in named
+            for resource_id in named
         ]
         if action == "DeleteKeyPair":
             pair = self.regions[region].key_pairs.get(form["KeyName"])

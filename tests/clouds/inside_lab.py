@@ -129,7 +129,7 @@ def test_aws_isolation(folder, lab, design, tmp_path):
     }
     with on_aws(LabEc2(folder, lab), design | {"scope": {"exclude": ["NET-UNDR-008"]}}, file) as ec2:
         workloads.install(folder)
-        selected = (f"--requirement={each}" for each in ("NET-ADDR", "NET-UNDR", "NET-POD-002", "DB-SURV-002"))
+        selected = (f"--requirement={selector}" for selector in ("NET-ADDR", "NET-UNDR", "NET-POD-002", "DB-SURV-002"))
         met = verify(file, "-n2", "--allow-disruption=e2e", *selected)
         assert {"NET-UNDR-004", "NET-UNDR-012", "NET-POD-002", "DB-SURV-002"} <= met
         assert any(change.endswith("CreateNetworkAclEntry") for change in ec2.changes)

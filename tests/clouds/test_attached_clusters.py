@@ -204,9 +204,11 @@ def test_api_server_accepts_addon_manifests(file, kind, tmp_path):
     """All but custom resources, whose definitions come with the vendors' charts and images."""
     recorder = Recorder(sample(kind)).install(tmp_path)
     objects = recorder.objects(recorder.environment.regions[0].name)
-    items = [each for each in objects if not each["apiVersion"].startswith(("projectcalico.org", "cilium.io"))]
-    for each in (each for each in items if "namespace" in each["metadata"]):
-        each["metadata"]["namespace"] = "default"  # a dry run creates no namespace
+    items = [
+        manifest for manifest in objects if not manifest["apiVersion"].startswith(("projectcalico.org", "cilium.io"))
+    ]
+    for manifest in (item for item in items if "namespace" in item["metadata"]):
+        manifest["metadata"]["namespace"] = "default"  # a dry run creates no namespace
     document = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
     output = kubectl(EAST, "apply", "--server-side", "--dry-run=server", "--validate=strict", "-f-", stdin=document)
     assert output.count("(server dry run)") == len(items)

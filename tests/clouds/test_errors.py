@@ -26,7 +26,7 @@ TRANSIENT = {
 
 
 def test_retries_transient_errors(site, cloud):
-    site.double.faults = [ApiFault(*each) for each in TRANSIENT[cloud]]
+    site.double.faults = [ApiFault(*fault) for fault in TRANSIENT[cloud]]
     site.provision("up")
     site.assert_complete()
     site.provision("down")

@@ -133,7 +133,7 @@ def test_disk_survives_power_cycle(bare):
 def test_containers_exit_when_owner_is_killed(bare):
     ctr = ("ctr", "--namespace=k8s.io", "run", "--detach", "--null-io")
     bare.run(WORKER, *ctr, "example.test/own:1", "own", "sleep", "infinity")
-    groups = [Path(each) for each in bare.lab.state.cgroups]
+    groups = [Path(cgroup) for cgroup in bare.lab.state.cgroups]
     assert {group.exists() for group in groups} == {True}
 
     bare.owner.kill()

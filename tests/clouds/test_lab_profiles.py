@@ -88,9 +88,9 @@ def test_bgp_routes_equal_those_of_real_calico(lab):
 def test_bgp_sessions_equal_those_of_real_calico(lab):
     def sessions(output):
         return {
-            each.name: (bgp.state, bgp.peer_address, bgp.peer_as, bgp.reflector_client, bgp.hold_time)
-            for each in parse_protocols(output)
-            if (bgp := each.bgp)
+            protocol.name: (bgp.state, bgp.peer_address, bgp.peer_as, bgp.reflector_client, bgp.hold_time)
+            for protocol in parse_protocols(output)
+            if (bgp := protocol.bgp)
         }
 
     output = birdcl(lab, REFLECTOR, "show", "protocols", "all")

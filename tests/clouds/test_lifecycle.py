@@ -140,7 +140,7 @@ def test_down_keeps_foreign_resources_that_inherit_tags_or_are_attached(site):
         )
     ]
     error = site.provision("down", status=4)
-    assert all(each in error and each.lower() in site.double.store for each in foreign)
+    assert all(resource_id in error and resource_id.lower() in site.double.store for resource_id in foreign)
     assert [site.double.inventory()[kind] for kind in (VM, DISK, PUBLIC_IP)] == [0, 1, 1]
 
 

@@ -126,7 +126,9 @@ def test_rejects_outages_with_side_effects(site, fleet):
 @pytest.mark.parametrize("mode", [POWER, ISOLATION])
 def test_refuses_an_outage_whose_rollback_is_denied(site, fleet, mode):
     site.double.faults = [ApiFault("StartInstances|DeleteNetworkAclEntry", "UnauthorizedOperation", 403)]
-    site.double.granted = {each for each in site.double.granted if not each.endswith(("start/action", "peer/action"))}
+    site.double.granted = {
+        action for action in site.double.granted if not action.endswith(("start/action", "peer/action"))
+    }
     with pytest.raises(OutageError, match="denied"):
         outages_of(fleet).begin(OutageRequest(mode, names(fleet)[:1]))
     assert site.double.changes == []

@@ -80,8 +80,10 @@ def install(lab, admins, tmp_path_factory):
         document |= {"tier": tier, "kubeconfig": "verifier", "probes": {"namespace": NAMESPACE, **(probes or {})}}
         document["policy"]["roles"]["client"] |= client or {}
         (file := folder / "env.yaml").write_text(yaml.safe_dump(document))
-        account = [each for each in options if each == "--disruption"]
-        assert main(["rbac", str(file), "--apply", admin, *(each for each in options if each not in account)]) == 0
+        account = [option for option in options if option == "--disruption"]
+        assert (
+            main(["rbac", str(file), "--apply", admin, *(option for option in options if option not in account)]) == 0
+        )
         assert not account or main(["rbac", str(file), "--apply", admin, *account]) == 0
         (output := folder / "verifier").unlink(missing_ok=True)
         assert main(["kubeconfig", str(file), admin, *account, f"--output={output}", "--duration=20m"]) == 0

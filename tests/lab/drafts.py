@@ -13,7 +13,7 @@ def init(lab, path, *options):
 
 def assert_recovers_design(lab, path, *unknown):
     assert init(lab, path) == 0
-    drafted, design = (load_environment(each).plan() for each in (path, lab.folder.environment))
+    drafted, design = (load_environment(file).plan() for file in (path, lab.folder.environment))
     for key in ("cni", "encapsulation", "bgp", "services_routed", "has_typha", "has_embedded_etcd"):
         assert getattr(drafted, key) == getattr(design, key), key
     assert bool(drafted.cni_settings.federation) == bool(design.cni_settings.federation)

@@ -68,7 +68,7 @@ def host_network():
 
 @retry(stop=stop_after_delay(10), wait=wait_fixed(0.02), retry=retry_if_exception_type(AssertionError), reraise=True)
 def assert_gone(processes):
-    assert [each for each in processes if each.alive] == []
+    assert [process for process in processes if process.alive] == []
 
 
 def all_processes(lab):
@@ -155,7 +155,7 @@ def test_up_detaches_and_down_cleans_up(home, meshproof):
     assert_gone(processes)
     assert before == during == host_network()
     assert not lab.folder.path.exists()
-    assert state.all_labs() == () or "kept" not in {each.state.name for each in state.all_labs()}
+    assert state.all_labs() == () or "kept" not in {lab.state.name for lab in state.all_labs()}
 
 
 def test_ephemeral_lab_leaves_only_logs(tmp_path, monkeypatch):

@@ -21,7 +21,7 @@ from meshproof.lab.runtime import kernel, netns
 from meshproof.lab.runtime.supervisor import mount_private_trees
 mount_private_trees()
 def ip(name, *commands):
-    return "".join(subprocess.check_output(["ip", "-n", name, *each.split()], text=True) for each in commands)
+    return "".join(subprocess.check_output(["ip", "-n", name, *command.split()], text=True) for command in commands)
 """
 
 

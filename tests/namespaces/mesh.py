@@ -97,7 +97,9 @@ class Mesh:
         fleet = Fleet(plan=plan, provider="lab", clusters=(), capabilities=frozenset(capabilities))
         clusters = Clusters(fleet, "run")
         clusters.cluster = self._in_region
-        clusters.each_region = lambda task: [(each.name, task(self._in_region(each.name))) for each in plan.regions]
+        clusters.each_region = lambda task: [
+            (region.name, task(self._in_region(region.name))) for region in plan.regions
+        ]
         pods = tuple(group[region.name] for group in (self.pods, self._hosts) for region in plan.regions)
         return observer(clusters, ProbeSet(run="run", namespace="", expires="", pods=pods))
 

@@ -73,8 +73,8 @@ def test_fault_that_a_long_write_does_not_show(contained, fault, outcome, text):
         pair=NodePair(("us-east-1", "n1"), ("us-east-1", "n1")),
         pod="db-0",
         port=8080,
-        attempts=tuple(PayloadAttempt(**each) for each in attempts),
-        dials=tuple(DialAttempt(**each) for each in dials),
+        attempts=tuple(PayloadAttempt(**attempt) for attempt in attempts),
+        dials=tuple(DialAttempt(**dial) for dial in dials),
     )
     verdict = checks.test_database_ports_carry_full_size_segments(aws_calico("lab").plan, DatabasePorts((exchange,)))
     assert verdict.outcome is outcome, exchange

@@ -187,7 +187,8 @@ def test_nft_accepts_all_match_fields(run_on_node):
     by_number = PacketMatch(protocol="132", ports=((80, 80),))
     no_peers = PacketMatch(peers=frozenset())
     rules = tuple(
-        FilterRule(FilterAction.ACCEPT, each, 'a "quoted" name ' * 20) for each in (match, ping, by_number, no_peers)
+        FilterRule(FilterAction.ACCEPT, selector, 'a "quoted" name ' * 20)
+        for selector in (match, ping, by_number, no_peers)
     )
     run_on_node(
         """

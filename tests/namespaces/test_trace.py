@@ -94,7 +94,7 @@ def test_routing_rule_is_named(trace, route, kind):
     others = ("from 192.0.2.0/24", "fwmark 1", "dport 1-80", "iif absent")
     facts = trace(
         ip_add(A.netns, "route", f"{route} table 77"),
-        *(ip_add(A.netns, "rule", f"pref 90 {each} lookup 77") for each in others),
+        *(ip_add(A.netns, "rule", f"pref 90 {selector} lookup 77") for selector in others),
         ip_add(A.netns, "rule", f"pref 100 {selectors}"),
     )
     assert next(format_trace(facts)).startswith(f"request {kind} on node {A.name}; ip rule 100: {selectors}")
@@ -109,7 +109,7 @@ def test_flow_is_followed_through_snat_without_payload(trace, protocol):
     result = analyse_trace(facts)
     assert result.loss is None
     assert [len(point.packets) for point in result.points] == [len(facts.attempts)] * 8
-    changes = {(each.field, *each.hops) for each in result.changes if not each.reply}
+    changes = {(change.field, *change.hops) for change in result.changes if not change.reply}
     assert changes == {("source address", Hop.SOURCE_NODE), ("source port", Hop.SOURCE_NODE)}
     packets = rdpcap(BytesIO(b64decode(facts.pcap)))
     assert {packet.lastlayer().name for packet in packets} == {protocol.name}
@@ -146,7 +146,7 @@ def test_pod_on_a_second_interface_has_a_route(trace, mesh):
         facts = trace(*steps)
     finally:
         mesh.run(B.netns, ["sysctl", f"{strict}=0"])
-    assert [each.route for each in facts.routes if (each.node, each.reply) == (B.name, False)] == ["dev cali0"]
+    assert [route.route for route in facts.routes if (route.node, route.reply) == (B.name, False)] == ["dev cali0"]
     assert analyse_trace(facts).loss == Loss(DROPPED, (Hop.TARGET_NODE,), reply=False, layer=Layer.POLICY)
 
 
@@ -159,7 +159,7 @@ def test_pod_on_a_second_interface_has_a_route(trace, mesh):
     ],
 )
 def test_changed_field(trace, location, text, change):
-    (line,) = (each for each in format_trace(trace(rule(location, text, "postrouting"))) if "  changed" in each)
+    (line,) = (line for line in format_trace(trace(rule(location, text, "postrouting"))) if "  changed" in line)
     assert f"{change} {location.removeprefix('pod-')}" in line
 
 

@@ -166,7 +166,9 @@ def test_probes_are_captured_and_crafted_packets_arrive(mesh, plan, header):
     world = healthy_world(regions=2, nodes=2)
     verdict = check_encapsulated(plan, world.inventory, world.addressing, facts)
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ()), verdict
-    assert {(each.protocol, each.port, each.vni) for capture in facts.captures for each in capture.packets} == {header}
+    assert {(packet.protocol, packet.port, packet.vni) for capture in facts.captures for packet in capture.packets} == {
+        header
+    }
     assert [(packet.reached, packet.arrived) for packet in facts.crafted] == [(True, True)] * 2
 
 

@@ -30,7 +30,7 @@ def test_runner_gets_only_the_roles_of_the_verifier(capsys):
     command = ["rbac", str(ROOT / "examples/environments/minimal.yaml"), "--serviceaccount"]
     assert main([*command, "meshproof-nightly:runner"]) == 0
     objects = yaml.safe_load_all(capsys.readouterr().out)
-    bound = {tuple(subject["name"] for subject in each.get("subjects", ())) for each in objects}
+    bound = {tuple(subject["name"] for subject in item.get("subjects", ())) for item in objects}
     assert {names for names in bound if {"verifier", "runner"} & set(names)} == {("verifier", "runner")}
     assert main([*command, "runner"]) == 4
     assert main([*command, "meshproof-nightly:runner", "--disruption"]) == 4

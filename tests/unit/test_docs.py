@@ -97,7 +97,9 @@ def test_messages_name_pages_of_the_manual_and_no_files_that_the_wheel_lacks():
                 continue
             nodes = list(ast.walk(ast.parse(source)))
             docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
-            for text in (str(x.value) for x in nodes if isinstance(x, ast.Constant) and x not in docstrings):
+            for text in (
+                str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
+            ):
                 wrong += re.findall(r"(?<![\w/])(?:docs|examples)/(?!\S*schema\.json)\S*", text)
                 wrong += set(re.findall(r'"([^"]+)" in the manual', text)) - titles
     assert wrong == []

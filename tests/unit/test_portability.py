@@ -66,7 +66,7 @@ def test_the_runner_probes_ports_without_starting_the_agent(monkeypatch):
     node = Instance("east", "node-1", loopback, loopback)
     with socket.create_server((str(loopback), 0)) as listening, socket.socket() as closed:
         closed.bind((str(loopback), 0))
-        targets = [(node, PortRole.SSH, each.getsockname()[1]) for each in (listening, closed)]
+        targets = [(node, PortRole.SSH, listener.getsockname()[1]) for listener in (listening, closed)]
         probes = _probe_from_vantage(VantagePoint(VantageKind.ADMIN, "this machine", ()), targets)
     assert [probe.outcome for probe in probes] == [ProbeOutcome.OPEN, ProbeOutcome.REFUSED]
 

@@ -231,7 +231,7 @@ def test_no_firewall_rule_is_advised_for_an_address_that_no_node_has(run):
 
 def test_no_ca_is_replaced_without_a_majority(run):
     def without_eastus(federation):
-        certificates = tuple(item for item in federation.certificates if item.region != "eastus")
+        certificates = tuple(certificate for certificate in federation.certificates if certificate.region != "eastus")
         balance = tuple(replace(trial, served_by=((trial.region, 9),)) for trial in federation.balance)
         return replace(federation, certificates=certificates, balance=balance)
 
@@ -253,7 +253,8 @@ def test_the_mesh_api_server_gets_both_values_and_keeps_the_others(run):
 def test_no_node_port_is_advised_beside_a_load_balancer(run, recording, region):
     def use_load_balancers(inventory):
         services = (
-            replace(item, kind="LoadBalancer") if item.region == region else item for item in inventory.services
+            replace(service, kind="LoadBalancer") if service.region == region else service
+            for service in inventory.services
         )
         return replace(inventory, services=tuple(services))
 
@@ -299,7 +300,10 @@ def test_the_address_of_only_one_node_is_an_advisory(run, addresses, verdict):
 def test_a_cluster_that_peers_with_a_router_keeps_its_as_number(run):
     def add_routers(configuration):
         router = IPv4Address("10.9.9.1")
-        peers = (BgpPeering(item.region, "rack", peer_ip=router, as_number=65000) for item in configuration.identities)
+        peers = (
+            BgpPeering(identity.region, "rack", peer_ip=router, as_number=65000)
+            for identity in configuration.identities
+        )
         return replace(configuration, peerings=tuple(peers))
 
     report = run("../setup/from-nothing-1", configuration=add_routers)
@@ -329,7 +333,8 @@ def test_a_corefile_is_changed_only_for_an_address_that_the_run_knows(run, tmp_p
 def test_no_zone_is_forwarded_to_an_address_that_only_the_file_has(run):
     def move_dns(dns):
         moved = (
-            replace(item, address=item.address + 1) if item.region == "us-west-1" else item for item in dns.frontends
+            replace(frontend, address=frontend.address + 1) if frontend.region == "us-west-1" else frontend
+            for frontend in dns.frontends
         )
         return replace(dns, frontends=tuple(moved))
 

@@ -26,7 +26,7 @@ def select(items, selectors):
         elif "=" in selector:
             path, wanted = selector.split("=")
             values = {index: look_up(items[index], path) for index in indexes}
-            indexes = [index for index, each in values.items() if str(getattr(each, "value", each)) == wanted]
+            indexes = [index for index, actual in values.items() if str(getattr(actual, "value", actual)) == wanted]
         elif ":" in selector:
             indexes = indexes[slice(*(int(end) if end else None for end in selector.split(":")))]
         else:
@@ -59,7 +59,7 @@ class Edit:
         elif isinstance(part, tuple):
             indexes = select(part, re.findall(r"\[(.*?)\]", selectors))
             changed = {index: None if verb == "removed" else self._descend(part[index], rest) for index in indexes}
-            in_place = (each for each in (dict(enumerate(part)) | changed).values() if each is not None)
+            in_place = (element for element in (dict(enumerate(part)) | changed).values() if element is not None)
             part = (*part, *changed.values()) if verb == "copied" else tuple(in_place)
         else:
             part = self._descend(part, rest)

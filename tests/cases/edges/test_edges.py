@@ -33,7 +33,7 @@ BEST_TO_WORST = ["not-applicable", "met", "remark", "not-tested", "inconclusive"
 
 def calico():
     world = healthy_world(nodes=3)
-    return vars(world.edit("configuration", "peerings", lambda each: replace(each, authenticated=True)))
+    return vars(world.edit("configuration", "peerings", lambda peering: replace(peering, authenticated=True)))
 
 
 def database(engine):
@@ -152,5 +152,5 @@ def test_edge(name, requirement, edits, expected):
         for check in checks_on(*vars(world))
         if check.requirement == requirement and lacking.isdisjoint(check.marks.get("needs", ()))
     ]
-    details = [(each.observed, *each.warnings) for each in verdicts]
+    details = [(verdict.observed, *verdict.warnings) for verdict in verdicts]
     assert max(map(result, verdicts), key=BEST_TO_WORST.index) == expected, details

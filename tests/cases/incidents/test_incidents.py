@@ -14,7 +14,7 @@ from meshproof.lab.topology import TOPOLOGIES
 from meshproof.reporting.database_state import TOLERATED
 from tests.cases.real_faults.test_real_faults import replay
 
-RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/fleet.json"))
+RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
 EXIT_CODES = {"down-api-server-": 11, "down-cilium-operator-": 0}
 """By the start of a fault's name, if it is not 1. Without Cilium's operator, all that a run measures still works."""
@@ -31,7 +31,7 @@ TOPOLOGY = {
 @cache
 def faults_of(profile):
     lab = TOPOLOGIES[profile]("demo", database=True)
-    return {each.name: each for each in (*catalogue(lab), *incidents(lab), *unready_by_network(lab))}
+    return {fault.name: fault for fault in (*catalogue(lab), *incidents(lab), *unready_by_network(lab))}
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")

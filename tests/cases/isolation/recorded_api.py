@@ -14,38 +14,47 @@ class RecordedApi:
         self.region, objects = region, {}
 
         def here(items):
-            return (each for each in items if each.region == region)
+            return (item for item in items if item.region == region)
 
-        for each in here(recorded.objects):
-            if case.get("recorded policies", True) or not each.kind.endswith("Policy"):
-                objects[each.kind, each.namespace, each.name] = json.loads(each.document)
-        for each in here(recorded.namespaces):
-            objects["Namespace", "", each.name] = {"metadata": {"labels": dict(each.labels)}}
-        for each in here(recorded.accounts):
-            objects["ServiceAccount", each.namespace, each.name] = {"metadata": {"labels": dict(each.labels)}}
-        for each in here(recorded.services):
-            ports = [{"protocol": kind, "port": port, "targetPort": target} for kind, port, target in each.ports]
-            spec = {"selector": dict(each.selector or ()), "clusterIP": str(each.address), "ports": ports}
-            objects["Service", each.namespace, each.name] = {"metadata": {"labels": dict(each.labels)}, "spec": spec}
+        for policy in here(recorded.objects):
+            if case.get("recorded policies", True) or not policy.kind.endswith("Policy"):
+                objects[policy.kind, policy.namespace, policy.name] = json.loads(policy.document)
+        for namespace in here(recorded.namespaces):
+            objects["Namespace", "", namespace.name] = {"metadata": {"labels": dict(namespace.labels)}}
+        for account in here(recorded.accounts):
+            objects["ServiceAccount", account.namespace, account.name] = {"metadata": {"labels": dict(account.labels)}}
+        for service in here(recorded.services):
+            ports = [{"protocol": kind, "port": port, "targetPort": target} for kind, port, target in service.ports]
+            spec = {"selector": dict(service.selector or ()), "clusterIP": str(service.address), "ports": ports}
+            objects["Service", service.namespace, service.name] = {
+                "metadata": {"labels": dict(service.labels)},
+                "spec": spec,
+            }
         settings = {key: value for where, key, value in recorded.settings if where == region}
         version = case.get("cilium", settings.pop("version", ""))
-        for each in here(recorded.endpoints):
-            ports = [{"name": name, "protocol": kind, "containerPort": port} for name, kind, port in each.ports]
-            owners = [{"kind": "StatefulSet", "name": "cockroachdb", "controller": True}] * bool(each.template_labels)
-            objects["Pod", each.namespace, each.name] = {
-                "metadata": {"labels": dict(each.labels), "ownerReferences": owners},
+        for endpoint in here(recorded.endpoints):
+            ports = [{"name": name, "protocol": kind, "containerPort": port} for name, kind, port in endpoint.ports]
+            owners = [{"kind": "StatefulSet", "name": "cockroachdb", "controller": True}] * bool(
+                endpoint.template_labels
+            )
+            objects["Pod", endpoint.namespace, endpoint.name] = {
+                "metadata": {"labels": dict(endpoint.labels), "ownerReferences": owners},
                 "spec": {
-                    "nodeName": each.node,
-                    "hostNetwork": each.host_network,
-                    "serviceAccountName": each.service_account,
+                    "nodeName": endpoint.node,
+                    "hostNetwork": endpoint.host_network,
+                    "serviceAccountName": endpoint.service_account,
                     "containers": [{"name": "main", "image": f"image:v{version}", "ports": ports}],
                 },
-                "status": {"phase": "Running", "podIP": str(each.address), "podIPs": [{"ip": str(each.address)}]},
+                "status": {
+                    "phase": "Running",
+                    "podIP": str(endpoint.address),
+                    "podIPs": [{"ip": str(endpoint.address)}],
+                },
             }
         if version:
             objects["ConfigMap", "kube-system", "cilium-config"] = {"data": settings}
         patches = case.get("objects", {}), case.get("only_in", {}).get(region, {}).get("objects", {})
-        for title, patch in (item for each in patches for item in json.loads(self.fill(json.dumps(each))).items()):
+        for title, patch in (item for part in patches for item in json.loads(self.fill(json.dumps(part))).items()):
             kind, path = title.split()
             key = kind, *path.rpartition("/")[::2]
             objects[key] = None if patch is None else merged(objects.get(key), patch)
@@ -61,22 +70,22 @@ class RecordedApi:
     def items(self, path, **query):
         group = path.split("/")[2] if path.startswith("/apis/") else ""
         namespace, plural = re.search(r"(?:/namespaces/([^/]+))?/(\w+)$", path).groups()
-        labels = {tuple(each.split("=")) for each in query.get("labelSelector", "").split(",") if "=" in each}
+        labels = {tuple(term.split("=")) for term in query.get("labelSelector", "").split(",") if "=" in term}
         return [
-            each
-            for each in self.objects
-            if plural == re.sub("y$", "ie", each["kind"].lower()) + "s"
-            and group == each.get("apiVersion", "").rpartition("/")[0]
-            and namespace in (None, each["metadata"].get("namespace"))
-            and labels <= each["metadata"].get("labels", {}).items()
+            manifest
+            for manifest in self.objects
+            if plural == re.sub("y$", "ie", manifest["kind"].lower()) + "s"
+            and group == manifest.get("apiVersion", "").rpartition("/")[0]
+            and namespace in (None, manifest["metadata"].get("namespace"))
+            and labels <= manifest["metadata"].get("labels", {}).items()
         ]
 
     def get(self, path, **_):
         if path == "/apis":
-            groups = {each.get("apiVersion", "").rpartition("/")[0] for each in self.objects}
+            groups = {manifest.get("apiVersion", "").rpartition("/")[0] for manifest in self.objects}
             return {"groups": [{"name": name} for name in sorted(groups - {""})]}
         collection, _, name = path.rpartition("/")
-        for each in self.items(collection):
-            if each["metadata"]["name"] == name:
-                return each
+        for manifest in self.items(collection):
+            if manifest["metadata"]["name"] == name:
+                return manifest
         raise ApiError(self.region, f"GET {path}", 404, "not found")

@@ -65,11 +65,11 @@ class Mesh:
 
     def edit(self, edit, name=POLICY):
         objects = []
-        for each in self.policies.objects:
-            document = json.loads(each.document)
-            if (each.region, each.name) == (self.region, name):
+        for policy in self.policies.objects:
+            document = json.loads(policy.document)
+            if (policy.region, policy.name) == (self.region, name):
                 edit(document["spec"])
-            objects.append(replace(each, document=json.dumps(document)))
+            objects.append(replace(policy, document=json.dumps(document)))
         return self.change(objects=tuple(objects))
 
     def without_rule(self, direction, index, name=POLICY):
@@ -104,8 +104,12 @@ class Mesh:
         return self.evaluator.decide(requirement, verdict)[0]
 
     def failed(self):
-        verdicts = {each: self.verdict(each) for each in (PEERS, DNS, CLIENTS, FLOWS)}
-        return {each for each, verdict in verdicts.items() if Status.FAILS in (x.status for x in verdict.violations)}
+        verdicts = {requirement: self.verdict(requirement) for requirement in (PEERS, DNS, CLIENTS, FLOWS)}
+        return {
+            requirement
+            for requirement, verdict in verdicts.items()
+            if Status.FAILS in (violation.status for violation in verdict.violations)
+        }
 
     def refusal(self):
         return policy_refusal(self.evaluator, Prerequisites.of_outage(load_catalogue()))
@@ -114,11 +118,11 @@ class Mesh:
 def allow_rules():
     for recording in LOST:
         mesh = Mesh(recording)
-        for each in (each for each in mesh.policies.objects if each.region == mesh.region):
+        for policy in (stored for stored in mesh.policies.objects if stored.region == mesh.region):
             for direction in ("ingress", "egress"):
-                for index, rule in enumerate(json.loads(each.document)["spec"].get(direction, ())):
+                for index, rule in enumerate(json.loads(policy.document)["spec"].get(direction, ())):
                     if rule.get("action", "Allow") == "Allow":
-                        yield recording, each.name, direction, index
+                        yield recording, policy.name, direction, index
 
 
 @pytest.mark.parametrize(("recording", "name", "direction", "index"), list(allow_rules()))
@@ -234,7 +238,7 @@ def test_a_rule_for_the_node_local_cache_suffices():
     mesh = Mesh(CILIUM).edit(lambda spec: spec["egress"][0].update(toEndpoints=None, toCIDR=["169.254.20.10/32"]))
     assert mesh.failed() == {DNS}
     cache_address = IPv4Address("169.254.20.10")
-    mesh.declare(regions=tuple(replace(each, node_local_dns=cache_address) for each in mesh.fleet.plan.regions))
+    mesh.declare(regions=tuple(replace(region, node_local_dns=cache_address) for region in mesh.fleet.plan.regions))
     assert mesh.failed() == set()
 
 
@@ -316,7 +320,7 @@ def test_an_open_flow_is_refuted_without_its_probes(target, port, failed):
 )
 def test_dns_rules_must_allow_the_names_of_the_peers(rule, failed):
     mesh = Mesh(CILIUM).edit(lambda spec: spec["egress"][0]["toPorts"][0].update(rules={"dns": [rule]}))
-    mesh.change(settings=tuple(each for each in mesh.policies.settings if each[1] != "enable-l7-proxy"))
+    mesh.change(settings=tuple(setting for setting in mesh.policies.settings if setting[1] != "enable-l7-proxy"))
     assert mesh.failed() == failed
 
 

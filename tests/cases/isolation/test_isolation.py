@@ -30,7 +30,7 @@ DIRECTIONS = {"ingress": Direction.INGRESS, "egress": Direction.EGRESS, "interna
 def patched(case, patch):
     """Merge, but keep the nulls of `objects`: they remove recorded objects."""
     result = merged(case, patch)
-    gone = {title: None for each in (case, patch) for title, body in each.get("objects", {}).items() if not body}
+    gone = {title: None for source in (case, patch) for title, body in source.get("objects", {}).items() if not body}
     return result | {"objects": gone | result.get("objects", {})}
 
 
@@ -47,12 +47,12 @@ def observe(case):
     recording = Recording(case["recording"])
     plan, recorded = recording.plan, recording.policies
     roles = (
-        PolicyRole(each.name, each.label, **case.get("roles", {}).get(each.name, {})) for each in plan.policy.roles
+        PolicyRole(role.name, role.label, **case.get("roles", {}).get(role.name, {})) for role in plan.policy.roles
     )
-    roles = tuple(replace(each, namespaces=tuple(each.namespaces)) for each in roles)
+    roles = tuple(replace(role, namespaces=tuple(role.namespaces)) for role in roles)
     plan = vary(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, all_roles=roles))
     plan = vary(plan, encapsulation=Encapsulation(case.get("encapsulation", plan.encapsulation)))
-    clusters = {each.name: RecordedApi(recorded, each.name, case) for each in plan.regions}
+    clusters = {region.name: RecordedApi(recorded, region.name, case) for region in plan.regions}
     mesh = Clusters(Fleet(plan, "cases", tuple(clusters.values()), frozenset()), "cases")
     mesh.cluster = clusters.__getitem__
     read = read_policies(mesh)

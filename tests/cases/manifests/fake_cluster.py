@@ -25,7 +25,7 @@ def merged(old, patch):
 
 def for_region(case, plan, index):
     """The case with `only_in` applied and its placeholders filled in."""
-    regions = [each.name for each in plan.regions]
+    regions = [region.name for region in plan.regions]
     text = json.dumps(merged(case, case.get("only_in", {}).get(regions[index], {})))
     text = text.replace("<ns>", plan.database.namespace(regions[index]))
     for step, word in enumerate(("region", "next", "last")):
@@ -60,20 +60,20 @@ class FakeCluster:
 
     def items(self, path, **query):
         namespace, plural = re.search(r"(?:/namespaces/([^/]+))?/(\w+)$", path).groups()
-        labels = {tuple(each.split("=")) for each in query.get("labelSelector", "").split(",") if "=" in each}
+        labels = {tuple(term.split("=")) for term in query.get("labelSelector", "").split(",") if "=" in term}
         return [
-            each
-            for each in self.objects
-            if plural in (each["kind"].lower() + "s", each["kind"].lower() + "es")
-            and namespace in (None, each["metadata"].get("namespace"))
-            and labels <= each["metadata"].get("labels", {}).items()
+            manifest
+            for manifest in self.objects
+            if plural in (manifest["kind"].lower() + "s", manifest["kind"].lower() + "es")
+            and namespace in (None, manifest["metadata"].get("namespace"))
+            and labels <= manifest["metadata"].get("labels", {}).items()
         ]
 
     def get(self, path, **_):
         collection, _, name = path.rpartition("/")
-        for each in self.items(collection):
-            if each["metadata"]["name"] == name:
-                return each
+        for manifest in self.items(collection):
+            if manifest["metadata"]["name"] == name:
+                return manifest
         raise ApiError(self.region, f"GET {path}", 404, "not found")
 
     def has_namespace(self, name):
@@ -111,7 +111,7 @@ class FakeCluster:
             self._run(owner, namespace, name, len(self.database_pods), spec["podTemplate"], claims)
 
     def _run(self, owner, namespace, name, node, template, claims):
-        volumes = {each["name"]: each for each in template["spec"].get("volumes", ())}
+        volumes = {volume["name"]: volume for volume in template["spec"].get("volumes", ())}
         for claim in claims:
             volume = claim["metadata"]["name"]
             volumes[volume] = {"name": volume, "persistentVolumeClaim": {"claimName": f"{volume}-{name}"}}
@@ -138,7 +138,7 @@ class DraftCluster(FakeCluster):
         for n, node in enumerate(self.items("/nodes")):
             node["spec"] = {"podCIDRs": [str(blocks[f"node-{n}"])]}
             node |= merged(node, json.loads(json.dumps(self.case.get("nodes", {})).replace("<n>", str(n))))
-        for n, pod in enumerate(each for each in self.items("/pods") if "nodeName" in each["spec"]):
+        for n, pod in enumerate(pod for pod in self.items("/pods") if "nodeName" in pod["spec"]):
             address = str(blocks[pod["spec"]["nodeName"]][n + 2])
             pod["status"] |= {"podIP": address, "podIPs": [{"ip": address}]}
         self._add("Namespace", "", "kube-system", {})

@@ -104,5 +104,5 @@ def test_init_accepts_names_that_external_dns_points_at_pods(others, code):
 
 def test_replicas_are_those_of_the_stateful_set_while_its_first_pod_starts():
     _, _, (east, *_) = fake_mesh(BASE)
-    east.objects = [each for each in east.objects if each["metadata"]["name"] not in east.database_pods[1:]]
+    east.objects = [manifest for manifest in east.objects if manifest["metadata"]["name"] not in east.database_pods[1:]]
     assert [plan.replicas for plan in discover_databases(east)] == [3]

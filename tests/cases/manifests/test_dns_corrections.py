@@ -27,8 +27,8 @@ IMPORTING = f"{ROOT}import /etc/coredns/custom/*.server\n"
 
 def violations(case):
     plan, _, clusters = fake_mesh(case)
-    facts = merge_objects({each.region: list_dns(each, plan) for each in clusters})
-    facts = replace(facts, namespaces=tuple((each.region, (each.namespace,)) for each in clusters))
+    facts = merge_objects({cluster.region: list_dns(cluster, plan) for cluster in clusters})
+    facts = replace(facts, namespaces=tuple((cluster.region, (cluster.namespace,)) for cluster in clusters))
     verdicts = (check(plan, facts) for check in (checks.test_remote_zones_are_forwarded, checks.test_upstreams_respond))
     return [finding for verdict in verdicts for finding in verdict.violations]
 
@@ -107,7 +107,7 @@ def test_init_notes_that_nothing_is_forwarded():
 
 
 def test_init_takes_domains_that_nobody_forwards_from_the_join_list():
-    join = ",".join(f"cockroachdb-0.cockroachdb.{each}.svc.{each}.mesh" for each in ("east", "west", "north"))
+    join = ",".join(f"cockroachdb-0.cockroachdb.{region}.svc.{region}.mesh" for region in ("east", "west", "north"))
     case = with_data(design(f"--join={join}"), "coredns", Corefile=ROOT.replace("local", "local <region>.mesh"))
     outcome, observed = draft(case | {"kind": "draft"}, "NET-DNS-001")
     assert (outcome, "zone west.svc.west.mesh" in observed) == ("violated", True)

@@ -30,9 +30,10 @@ CONFIGURATION = (1, 2, 4, 5, 11, 14, 16)
 def with_regions(**keys):
     """One namespace name everywhere, and these keys in every region; {} is its name."""
     regions = [
-        each | {key: text.format(each["name"]) for key, text in keys.items()} for each in BASE["environment"]["regions"]
+        region | {key: text.format(region["name"]) for key, text in keys.items()}
+        for region in BASE["environment"]["regions"]
     ]
-    database = {"namespaces": {each["name"]: "sql" for each in regions}}
+    database = {"namespaces": {region["name"]: "sql" for region in regions}}
     return merged(BASE, {"environment": {"regions": regions, "database": database}})
 
 
@@ -49,7 +50,7 @@ def with_server(case, name, args, mounts, **fields):
     }
     pod = {
         "containers": [{"name": "sidecar"}, container],
-        "volumes": [{"name": path, "configMap": each} for path, each in mounts.items()],
+        "volumes": [{"name": path, "configMap": config_map} for path, config_map in mounts.items()],
     }
     return merged(
         case, {"objects": {f"Deployment kube-system/{name}": {"spec": {"replicas": 2, "template": {"spec": pod}}}}}
@@ -79,7 +80,9 @@ def with_port(target, zones, flags=""):
     """CoreDNS on port 1053. `zones` is the suffix of every zone in the Corefile."""
     ports = [{"name": "unprivileged", "containerPort": 1053}]
     case = with_server(BASE, "coredns", f"-conf /dns/Corefile {flags}", {"/dns": {"name": "coredns"}}, ports=ports)
-    service = {"spec": {"ports": [{"port": 53, "targetPort": target, "protocol": each} for each in ("UDP", "TCP")]}}
+    service = {
+        "spec": {"ports": [{"port": 53, "targetPort": target, "protocol": protocol} for protocol in ("UDP", "TCP")]}
+    }
     case = merged(case, {"objects": {"Service kube-system/kube-dns": service}})
     return with_data(case, "coredns", Corefile=COREFILE.replace(":53", zones))
 
@@ -209,16 +212,17 @@ def test_records_of_pods_with_random_names(case, pod_name, service_name, missing
     for index, cluster in enumerate(clusters):
         objects = list_dns(cluster, plan)
         pods = (
-            replace(each, pod=f"db-x{n}q", address=each.address + 256 * index) for n, each in enumerate(objects.members)
+            replace(member, pod=f"db-x{n}q", address=member.address + 256 * index)
+            for n, member in enumerate(objects.members)
         )
         listed[cluster.region] = replace(objects, members=tuple(pods))
     facts = merge_objects(listed)
-    assert join_list(plan, facts.members) == [pod_name.format(each) for each in facts.members]
+    assert join_list(plan, facts.members) == [pod_name.format(member) for member in facts.members]
     records = [
-        [name.format(each), "A", 5, str(each.address)]
-        for each in facts.members
+        [name.format(member), "A", 5, str(member.address)]
+        for member in facts.members
         for name in (pod_name, service_name)
-        if each.region != missing
+        if member.region != missing
     ]
     responses = tuple(
         read_dns_response(
@@ -229,7 +233,7 @@ def test_records_of_pods_with_random_names(case, pod_name, service_name, missing
                 "code": "NOERROR",
                 "seconds": 0,
                 "detail": "",
-                "answers": [each for each in records if each[0] == query.name],
+                "answers": [record for record in records if record[0] == query.name],
             },
         )
         for region in listed
@@ -270,9 +274,9 @@ def test_mirrored_services_pass_the_gate_only_if_names_resolve(resolves):
     plan, mesh, clusters = fake_mesh(merged(BASE, read_case(Path(__file__).with_name("dns-mirrored-services.yaml"))))
     by_region = dict(mesh.each_region(lambda cluster: list_dns(cluster, plan)))
     addresses = (IPv4Address("192.0.2.1"),) if resolves else ()
-    responses = tuple(replace(each, addresses=addresses) for each in dns_answers(plan, clusters, by_region))
+    responses = tuple(replace(answer, addresses=addresses) for answer in dns_answers(plan, clusters, by_region))
     facts = replace(merge_objects(by_region), responses=responses)
     ids = {f"NET-DNS-{number:03}" for number in CONFIGURATION}
     verdicts = (check.function(plan, facts) for check in checks_on("dns") if check.requirement in ids)
-    unmet = (each for each in verdicts if each.outcome.value != "met")
-    assert {bool(each.findings) and all(gap.controls for gap in each.findings) for each in unmet} == {resolves}
+    unmet = (verdict for verdict in verdicts if verdict.outcome.value != "met")
+    assert {bool(verdict.findings) and all(gap.controls for gap in verdict.findings) for verdict in unmet} == {resolves}

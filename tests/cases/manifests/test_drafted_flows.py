@@ -21,11 +21,11 @@ REGIONS = [
     for n, name in enumerate(("east", "west", "north"), 1)
 ]
 PEERS, CLIENTS = ({"podSelector": {"matchLabels": {"app": app}}} for app in ("cockroachdb", "cockroachdb-client"))
-REMOTE = [{"ipBlock": {"cidr": f"10.10<{each}#>.0.0/16"}} for each in ("next", "last")]
-REMOTE_NODES = [{"ipBlock": {"cidr": f"10.<{each}#>.0.0/16"}} for each in ("next", "last")]
+REMOTE = [{"ipBlock": {"cidr": f"10.10<{region}#>.0.0/16"}} for region in ("next", "last")]
+REMOTE_NODES = [{"ipBlock": {"cidr": f"10.<{region}#>.0.0/16"}} for region in ("next", "last")]
 DNS = {
     "to": [{"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}}],
-    "ports": [{"port": 53, "protocol": each} for each in ("UDP", "TCP")],
+    "ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")],
 }
 
 
@@ -34,7 +34,7 @@ def rule(peers, *ports, side="from"):
 
 
 def policy(**rules):
-    spec = PEERS | {"policyTypes": [each.title() for each in rules], **rules}
+    spec = PEERS | {"policyTypes": [rule.title() for rule in rules], **rules}
     return {"objects": {"NetworkPolicy <ns>/database": {"apiVersion": "networking.k8s.io/v1", "spec": spec}}}
 
 
@@ -43,7 +43,7 @@ def first_run(tmp_path):
     """Return a function that gives the draft of a case, and the requirements that the policy objects violate."""
 
     def first_run(patch):
-        regions = [each | {"node_count": 3} for each in REGIONS]
+        regions = [region | {"node_count": 3} for region in REGIONS]
         case = BASE | {"kind": "draft", "environment": BASE["environment"] | {"cni": {"kind": "native"}}}
         _, _, apis = fake_mesh(merged(merged(case, {"environment": {"regions": regions}}), patch))
         for api in apis:
@@ -106,7 +106,7 @@ def test_init_says_what_it_changed(first_run):
 
 def test_remote_clients_stay_if_a_controller_lists_single_pods(first_run):
     pods = [f"10.10<{region}#>.{n}.{n + 2}/32" for region in ("next", "last") for n in range(3)]
-    draft, violated = first_run(policy(ingress=[rule([PEERS, CLIENTS, *({"ipBlock": {"cidr": x}} for x in pods)])]))
+    draft, violated = first_run(policy(ingress=[rule([PEERS, CLIENTS, *({"ipBlock": {"cidr": pod}} for pod in pods)])]))
     baseline = [{"from": role, "to": "database", "ports": [26257, 8080]} for role in ("database", "client")]
     assert (yaml.safe_load(draft.text)["policy"]["allow"], violated) == (baseline, set())
 

@@ -72,10 +72,10 @@ def decide(case, flow):
         model.Endpoint(
             app, model.EndpointKind.POD, IPv4Address(f"10.9.{n}.9"), *where, f"n{n}", "default", {"app": app}
         )
-        for n, (*where, app) in enumerate(each.split("/") for each in (source, target))
+        for n, (*where, app) in enumerate(end.split("/") for end in (source, target))
     )
     namespaces = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in pods}
-    objects = [ApiObject("east", each) for each in yaml.safe_load_all(case["manifest"])]
+    objects = [ApiObject("east", document) for document in yaml.safe_load_all(case["manifest"])]
     world = snapshot_from(model.Engine(case["engine"]), objects, endpoints=pods, namespaces=namespaces)
     decision = Evaluator(world).decide(model.Flow(*pods, model.Protocol.TCP, int(port)))
     return "unresolved" if decision.unresolved else "allow" if decision.allowed else "deny"
@@ -96,7 +96,7 @@ def fake_mesh(case):
 
 def mesh_of(plan, clusters):
     mesh = Clusters(SimpleNamespace(plan=plan, clusters=clusters, unreachable=()), "cases")
-    mesh.cluster = {each.region: each for each in clusters}.__getitem__
+    mesh.cluster = {cluster.region: cluster for cluster in clusters}.__getitem__
     return plan, mesh, clusters
 
 
@@ -106,8 +106,10 @@ def database(case, requirement):
 
 def judge_database(requirement, plan, mesh, clusters):
     secrets, gaps = observe_secrets(mesh, plan.database, [CA.certificate])
-    files, file_gaps = observe_files(mesh, [pod for each in clusters for pod in list_members(each, plan.database)])
-    presented = tuple(handshake(plan, each) for each in clusters if each.database_pods)
+    files, file_gaps = observe_files(
+        mesh, [pod for cluster in clusters for pod in list_members(cluster, plan.database)]
+    )
+    presented = tuple(handshake(plan, cluster) for cluster in clusters if cluster.database_pods)
     tls = Tls(
         datetime.now(UTC),
         tuple(describe_certificates([CA.certificate])),
@@ -124,7 +126,7 @@ def remarks(case, text):
     """Whether a remark of DB-FORM-004 contains the text."""
     plan, mesh, clusters = fake_mesh(case)
     verdict = check_pods(plan, observe_database_workloads(mesh, None), self_report(clusters))
-    return "present" if any(text in each for each in verdict.warnings) else "absent", "; ".join(verdict.warnings)
+    return "present" if any(text in warning for warning in verdict.warnings) else "absent", "; ".join(verdict.warnings)
 
 
 def self_report(clusters):
@@ -138,9 +140,11 @@ def self_report(clusters):
             live=True,
             version="v25.2.0",
         )
-        for n, (case, pod) in enumerate(((each.case, pod) for each in clusters for pod in each.database_pods), 1)
+        for n, (case, pod) in enumerate(
+            ((cluster.case, pod) for cluster in clusters for pod in cluster.database_pods), 1
+        )
     )
-    pods = tuple((each.region, pod) for each in clusters for pod in each.database_pods)
+    pods = tuple((cluster.region, pod) for cluster in clusters for pod in cluster.database_pods)
     health = tuple(HealthResponse(region, pod, "/health", 200) for region, pod in pods)
     regions = tuple(sorted({node.region for node in nodes}))
     return Database("cockroachdb", regions=regions, nodes=nodes, pods=pods, health=health)
@@ -167,7 +171,7 @@ def judge_dns(requirement, plan, mesh, clusters):
     facts = replace(
         merge_objects(by_region),
         responses=tuple(dns_answers(plan, clusters, by_region)),
-        namespaces=tuple((each.region, (each.namespace,)) for each in clusters),
+        namespaces=tuple((cluster.region, (cluster.namespace,)) for cluster in clusters),
         gaps=(
             *(Gap(region, "DNS configuration", str(results[region])) for region in results if region not in by_region),
             *(gap for parsed in by_region.values() for gap in parsed.gaps),
@@ -196,7 +200,7 @@ def dns_answers(plan, clusters, by_region):
 def draft(case, subject):
     """Run `meshproof init`, and judge with the file that it wrote. The subject `init` is its exit code."""
     _, _, clusters = fake_mesh(case)
-    contexts = {each.region: each for each in clusters}
+    contexts = {cluster.region: cluster for cluster in clusters}
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         printed = stack.enter_context(contextlib.redirect_stderr(io.StringIO()))

@@ -59,13 +59,13 @@ def test_all_observers_agree(path, patch, dismissed):
     case = merged(BASE, {"environment": environment, "objects": {f"Pod {path}": merged(IDLE, patch)}})
     plan, mesh, (cluster, *_) = fake_mesh(case)
     *others, pod = pods = cluster.items("/pods")
-    role = next(each for each in plan.policy.roles if each.name == DATABASE)
+    role = next(role for role in plan.policy.roles if role.name == DATABASE)
     facts = SimpleNamespace(workloads=observe_database_workloads(mesh, None))
     assert judge("DB-FORM-024", plan, facts)[0] == ("violated" if dismissed else "met")
     assert without_non_members(pods, plan, cluster.region) == (others if dismissed else pods)
     assert without_non_members([pod], plan, cluster.region) == [pod]
     assert list(_read_endpoints(cluster, plan, pods))[-1].has_role(role) is not dismissed
-    assert any(each.non_member for each in list_dns(cluster, plan).owners) is (dismissed and "<ns>" in path)
+    assert any(owner.non_member for owner in list_dns(cluster, plan).owners) is (dismissed and "<ns>" in path)
     if dismissed:
         assert pod not in list_database_pods(cluster, plan.database)
         assert judge("DB-FORM-020", plan, facts)[0] == "met"
@@ -76,7 +76,9 @@ def test_names_and_policies_are_judged_without_it(non_member, outcome):
     address = IPv4Address("192.168.0.250")
     recording = ROOT / "tests/recordings/aws-calico"
     plan = read_facts(recording / "fleet.json", Fleet).plan
-    dns, policies = (read_facts(facts_file(recording / "facts", x), families()[x].kind) for x in ("dns", "policies"))
+    dns, policies = (
+        read_facts(facts_file(recording / "facts", family), families()[family].kind) for family in ("dns", "policies")
+    )
     member = database_pods(plan, policies)[0]
 
     def extended(response):

@@ -37,11 +37,15 @@ SYNTHETIC = healthy_world(nodes=2)
 PLAN = vary(SYNTHETIC.plan, encapsulation=Encapsulation.IPIP)
 EAST, OHIO, WEST = REGIONS = [region.name for region in PLAN.regions]
 NODES = {
-    f"r{x}n{y}": Node(
-        region, f"r{x}n{y}", IPv4Address(f"10.{x}.1.1{y}"), True, (("route-reflector", "false" if y else "true"),)
+    f"r{number}n{index}": Node(
+        region,
+        f"r{number}n{index}",
+        IPv4Address(f"10.{number}.1.1{index}"),
+        True,
+        (("route-reflector", "false" if index else "true"),),
     )
-    for x, region in enumerate(REGIONS)
-    for y in (0, 1)
+    for number, region in enumerate(REGIONS)
+    for index in (0, 1)
 }
 REMOTE_BLOCKS = {
     "r1n0": "192.168.87.0/26",
@@ -101,7 +105,10 @@ def _configuration():
     (bgp,), (felix,) = objects("BGPConfiguration"), objects("FelixConfiguration")
     return MeshConfiguration(
         (read_identity(EAST, bgp["spec"], felix["spec"], {}), *SYNTHETIC.configuration.identities[1:]),
-        tuple(NodeOverride(region.name, f"r{x}n0", None, region.cluster_id) for x, region in enumerate(PLAN.regions)),
+        tuple(
+            NodeOverride(region.name, f"r{number}n0", None, region.cluster_id)
+            for number, region in enumerate(PLAN.regions)
+        ),
         (
             *(read_peering(EAST, item) for item in objects("BGPPeer")),
             *(peering for peering in SYNTHETIC.configuration.peerings if peering.region != EAST),
@@ -135,7 +142,7 @@ def _filter_sets():
 
 def _destinations(addressing):
     """Map each block and service CIDR to its next hop node."""
-    services = {region.service_cidr: NODES[f"r{x}n1"] for x, region in enumerate(PLAN.regions)}
+    services = {region.service_cidr: NODES[f"r{number}n1"] for number, region in enumerate(PLAN.regions)}
     return services | {block.cidr: NODES[block.node] for block in addressing.blocks}
 
 

@@ -47,7 +47,7 @@ def test_doctor_names_the_key(changes, remedy, stops_run):
     (diagnostic,) = _check_traffic(traffic, EAST, "")
     assert diagnostic.level == "error"
     assert remedy in diagnostic.text
-    assert [each.fatal for each in traffic.obstacles(EAST)] == [stops_run]
+    assert [obstacle.fatal for obstacle in traffic.obstacles(EAST)] == [stops_run]
 
 
 def test_the_right_file_has_no_obstacle():
@@ -55,7 +55,9 @@ def test_the_right_file_has_no_obstacle():
 
 
 def test_a_denial_in_only_some_regions_is_left_to_the_checks():
-    policies = replace(MESH.policies, objects=tuple(each for each in MESH.policies.objects if each.region == EAST))
+    policies = replace(
+        MESH.policies, objects=tuple(policy for policy in MESH.policies.objects if policy.region == EAST)
+    )
     assert ProbeTraffic(with_client(namespaces=()), policies).obstacles(EAST) == []
 
 
@@ -80,7 +82,7 @@ def test_a_replay_does_not_name_the_key_for_a_missing_section(tmp_path, fast_pyt
 def test_without_workload_access_doctor_and_the_checks_agree():
     fleet = replace(FLEET, capabilities=FLEET.capabilities - {Capability.WORKLOAD_PROBES})
     mesh, facts = Recording("real-calico-3.33"), MESH.enforcement
-    trials = tuple(each for each in facts.trials if facts.participants[each.source].kind is not PeerKind.MEMBER)
+    trials = tuple(trial for trial in facts.trials if facts.participants[trial.source].kind is not PeerKind.MEMBER)
     mesh.enforcement = replace(facts, trials=trials, sweeps=())
     predicted = predict_coverage(fleet, policies=mesh.policies)
 
@@ -109,7 +111,7 @@ def test_doctor_promises_no_flow_from_an_unlike_sender(source, state, missing, e
     capabilities = FLEET.capabilities - missing | {Capability.FLOWS}
     fleet = replace(FLEET, plan=vary(FLEET.plan, flows=flows), capabilities=capabilities)
     predicted = predict_coverage(fleet, policies=MESH.policies)
-    assert [_prediction(predicted.row(each))[0] for each in ("NET-FLOW-001", "NET-FLOW-002")] == expected
+    assert [_prediction(predicted.row(requirement))[0] for requirement in ("NET-FLOW-001", "NET-FLOW-002")] == expected
 
 
 @pytest.mark.parametrize("name", ["aws-calico", "azure-cilium"])

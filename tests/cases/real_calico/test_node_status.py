@@ -34,8 +34,8 @@ class DefaultTier(Recording):
         self.plan = self.fleet.plan
         assert Capability.CNI_AGENTS not in self.fleet.effective_capabilities
         full = self.routing
-        sessions = tuple(replace(each, peer_as=None, local_as=None, error="") for each in full.sessions)
-        routes = tuple(replace(each, as_path=(), next_hop=None) for each in full.routes)
+        sessions = tuple(replace(session, peer_as=None, local_as=None, error="") for session in full.sessions)
+        routes = tuple(replace(route, as_path=(), next_hop=None) for route in full.routes)
         self.routing = Routing(sessions, routes, from_node_status=True)
 
     def verdict(self, requirement):
@@ -43,8 +43,8 @@ class DefaultTier(Recording):
         entry = load_catalogue().get(requirement)
         checks = [check for check in checks_of(requirement) if not entry.skip_verdict(self.fleet, check.needs)]
         verdicts = [call_check(check.function, lambda name: getattr(self, name)) for check in checks]
-        worst = worst_outcome(each.outcome for each in verdicts)
-        return next(each for each in verdicts if each.outcome is worst)
+        worst = worst_outcome(verdict.outcome for verdict in verdicts)
+        return next(verdict for verdict in verdicts if verdict.outcome is worst)
 
     def add_routes(self, *routes):
         self.routing = replace(self.routing, routes=(*self.routing.routes, *routes))
@@ -56,7 +56,7 @@ def faulty(name):
 
 def test_sessions_of_the_recording():
     sessions = read_sessions("r", "n", STATUS)
-    assert [each.established for each in sessions] == [True] * 5
+    assert [session.established for session in sessions] == [True] * 5
     assert (sessions[0].name, sessions[0].age, sessions[0].daemon_age) == ("Node_10_0_1_10", 48, 165)
 
 
@@ -73,8 +73,8 @@ def test_the_stand_in_writes_what_calico_does():
 
     def forms(status):
         return {
-            (tuple(each), tuple(each["learnedFrom"]), each["learnedFrom"]["sourceType"], each["gateway"] == "N/A")
-            for each in status["routes"]["routesV4"]
+            (tuple(route), tuple(route["learnedFrom"]), route["learnedFrom"]["sourceType"], route["gateway"] == "N/A")
+            for route in status["routes"]["routesV4"]
         }
 
     outputs = ((HERE / name).read_text() for name in ("bird-protocols-all.txt", "bird-route.txt"))
@@ -105,7 +105,9 @@ def test_a_filter_is_named():
 
 def test_routes_that_are_left_to_felix_are_named():
     mesh = faulty("defaults")
-    assert {each.setting.path for each in mesh.verdict("NET-ROUTE-008").violations} == {"spec.programClusterRoutes"}
+    assert {violation.setting.path for violation in mesh.verdict("NET-ROUTE-008").violations} == {
+        "spec.programClusterRoutes"
+    }
 
 
 @pytest.mark.parametrize("name", ["calico-tunnel-at-sender", "calico-external-nodes"])
@@ -116,7 +118,7 @@ def test_failed_probes_on_a_learned_route_decide_nothing(name):
 
 def test_a_stale_route_that_works_is_no_violation():
     mesh = DefaultTier("recordings/real-calico-3.33")
-    probed = {each.address for each in mesh.reachability.endpoints}
+    probed = {endpoint.address for endpoint in mesh.reachability.endpoints}
     kept = (route for route in mesh.routing.routes if not any(address in route.prefix for address in probed))
     mesh.routing = replace(mesh.routing, routes=tuple(kept))
     assert mesh.verdict("NET-ROUTE-008").outcome is Outcome.MET
@@ -125,13 +127,15 @@ def test_a_stale_route_that_works_is_no_violation():
 def test_the_node_with_a_discarding_kernel_route_is_named():
     mesh = DefaultTier("recordings/real-calico-3.33")
     origin, other = [node for node in mesh.inventory.nodes if node.region == "us-east-1"]
-    block = next(each.cidr for each in mesh.addressing.blocks if each.region == "us-west-1")
+    block = next(block.cidr for block in mesh.addressing.blocks if block.region == "us-west-1")
     prefix = IPv4Network((block[-2], 31))
     mesh.add_routes(
         RibRoute(origin.region, origin.name, prefix, "kernel", "unreachable", True),
         RibRoute(other.region, other.name, prefix, "bgppeer", "unicast", True, True, learned_from=origin.internal_ip),
     )
-    (discarded,), (leaked,) = (mesh.verdict(each).violations for each in ("NET-ROUTE-008", "NET-ROUTE-016"))
+    (discarded,), (leaked,) = (
+        mesh.verdict(requirement).violations for requirement in ("NET-ROUTE-008", "NET-ROUTE-016")
+    )
     assert discarded.subject.startswith(f"{origin.name} -> {block}")
     assert leaked.subject == f"{prefix} on {origin.name}"
     assert "us-west-1" in {place.region for place in leaked.subject.location.places}, "whose traffic it takes"
@@ -154,8 +158,8 @@ def test_only_a_node_outside_the_sample_is_no_gap(requirement, unsampled, outcom
     mesh, node = DefaultTier("recordings/real-calico"), ("us-east-1", "us-east-1-node-2")
     mesh.routing = replace(
         mesh.routing,
-        sessions=tuple(each for each in mesh.routing.sessions if each.node != node[1]),
-        routes=tuple(each for each in mesh.routing.routes if each.node != node[1]),
+        sessions=tuple(session for session in mesh.routing.sessions if session.node != node[1]),
+        routes=tuple(route for route in mesh.routing.routes if route.node != node[1]),
         unsampled=(node,) if unsampled else (),
         gaps=() if unsampled else (Gap.of_node(*node, "BGP sessions and routes", "timed out"),),
     )

@@ -46,7 +46,10 @@ def first(cause):
 
 def filtered(region, **spec):
     mesh = Faulty("filter-and-staged")
-    peerings = [replace(x, filters=("edge",)) if x.region == region else x for x in mesh.configuration.peerings]
+    peerings = [
+        replace(peering, filters=("edge",)) if peering.region == region else peering
+        for peering in mesh.configuration.peerings
+    ]
     found = read_filter(region, {"metadata": {"name": "edge"}, "spec": spec})
     mesh.configuration = replace(mesh.configuration, peerings=tuple(peerings), filters=(found,))
     return mesh
@@ -112,7 +115,10 @@ def test_every_report_names_both_pools(tmp_path, fast_python):
     mesh, recording = Faulty("export-and-nat"), tmp_path / "recording"
     shutil.copytree(mesh.folder, recording)
     shutil.copy(FAULTS / "fleet.json", recording)
-    pools = [replace(x, export_disabled=x.region == "us-east-2" and not x.disabled) for x in mesh.addressing.pools]
+    pools = [
+        replace(pool, export_disabled=pool.region == "us-east-2" and not pool.disabled)
+        for pool in mesh.addressing.pools
+    ]
     write_facts(recording / "facts/addressing.json.gz", replace(mesh.addressing, pools=tuple(pools)))
     command = [sys.executable, "-m", "pytest", "suites", "-q", "--tb=no", "-p", "no:cacheprovider", "--alluredir="]
     command += [f"--replay={recording}", f"--reports={tmp_path}", *(f"--requirement={name}" for name in CHECKED)]
@@ -132,7 +138,7 @@ def test_dead_rule_for_other_pods_does_not_explain_the_database(monkeypatch):
     monkeypatch.setattr(test_rules, "_is_of_operator", lambda _document: False)
     mesh = Recording("real-calico-3.33")
     verdict = test_rules.test_every_selector_matches_something(mesh.plan, mesh.policies)
-    assert {each.effects for each in verdict.violations} == {("NET-FLOW-001", "NET-FLOW-002")}
+    assert {violation.effects for violation in verdict.violations} == {("NET-FLOW-001", "NET-FLOW-002")}
 
 
 def test_switch_to_nftables_is_drift(monkeypatch):
@@ -142,7 +148,7 @@ def test_switch_to_nftables_is_drift(monkeypatch):
     def snapshot(mode):
         felix = {"metadata": {"name": "default"}, "spec": {"nftablesMode": mode}}
         monkeypatch.setattr(objects, "calico_objects", lambda *_: [felix])
-        settings = tuple(("us-east-1", *each) for each in objects._felix_settings(None, []))
+        settings = tuple(("us-east-1", *setting) for setting in objects._felix_settings(None, []))
         return Snapshot(mode, {}, mesh.plan, {"policies": replace(mesh.policies, settings=settings)}, {})
 
     (change,) = compare(snapshot("Disabled"), snapshot("Enabled")).changes

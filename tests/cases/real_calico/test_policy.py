@@ -52,7 +52,9 @@ def policy(file="objects.json"):
 
 SETS = captured("objects.json", "GlobalNetworkSet")
 MEMBERS = {EAST: ["192.168.0.50/32", "192.168.0.51/32"]} | {
-    each["metadata"]["labels"]["geography"]: each["spec"]["nets"] for each in SETS if each["spec"]["nets"]
+    network_set["metadata"]["labels"]["geography"]: network_set["spec"]["nets"]
+    for network_set in SETS
+    if network_set["spec"]["nets"]
 }
 
 
@@ -132,7 +134,7 @@ def test_undeclared_flows_name_rule_and_witness():
     policies = facts(policy("policy-with-holes.json"))
     port, namespace, address = verdicts = [judge(PLAN, policies, probed()) for judge in DENY_JUDGES]
     no_scan = ("no port scan was made: ports that were not probed are judged by the policy objects",)
-    assert [(item.outcome, len(item.findings), item.warnings) for item in verdicts] == [
+    assert [(verdict.outcome, len(verdict.findings), verdict.warnings) for verdict in verdicts] == [
         (Outcome.VIOLATED, findings, remarks) for findings, remarks in ((6, ()), (3, no_scan), (3, ()))
     ]
     assert "isolation/ingress/0 allows undeclared TCP 41234: witness: pod us-east-1/cockroachdb-1" in port.observed
@@ -149,7 +151,7 @@ def test_undeclared_ingress_port_is_violated_despite_egress_deny():
     ports, *others = (judge(PLAN, facts(document), probed()) for judge in DENY_JUDGES)
     assert ports.outcome is Outcome.VIOLATED
     assert "ingress/0 allows undeclared TCP 26258:" in ports.observed
-    assert {item.outcome for item in others} == {Outcome.MET}
+    assert {verdict.outcome for verdict in others} == {Outcome.MET}
 
 
 @pytest.mark.parametrize("judge", ALLOW_JUDGES)
@@ -160,7 +162,7 @@ def test_static_network_sets_are_inconclusive(judge):
 
 
 def test_missing_database_network_set_is_violated():
-    policies = world.without(facts(), "objects", lambda item: item.name == f"cockroachdb-of-{WEST}")
+    policies = world.without(facts(), "objects", lambda stored: stored.name == f"cockroachdb-of-{WEST}")
     assert test_database_pods_reach_peers_and_dependencies(PLAN, policies, unlisted()).outcome is Outcome.VIOLATED
 
 
@@ -229,7 +231,7 @@ def test_waiver_excludes_other_rules_and_ports():
         for rules in ([backups], [backups, {"nets": ["203.0.113.0/24"]}], [backups | {"ports": [22, 443]}])
     )
     assert after_waiving(accepted, accepted) is Outcome.WAIVED
-    assert [after_waiving(accepted, item) for item in later] == [Outcome.VIOLATED] * 2
+    assert [after_waiving(accepted, verdict) for verdict in later] == [Outcome.VIOLATED] * 2
 
 
 def test_flow_waiver_excludes_enforcement_failure():

@@ -25,7 +25,7 @@ from tests.topologies import vary
 )
 def test_remarks(recording, version, encapsulation, remarks):
     mesh = Recording(recording)
-    components = tuple(replace(each, version=version) for each in mesh.components.components)
+    components = tuple(replace(component, version=version) for component in mesh.components.components)
     verdict = check(
         vary(mesh.plan, encapsulation=encapsulation), replace(mesh.components, components=components), mesh.inventory
     )

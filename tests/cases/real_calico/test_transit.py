@@ -23,13 +23,15 @@ def in_west(mesh, address):
 
 
 def refuted(mesh, requirement="NET-ROUTE-006"):
-    return {each.refutes for each in mesh.verdict(requirement).violations}
+    return {violation.refutes for violation in mesh.verdict(requirement).violations}
 
 
 @pytest.mark.parametrize(("nodes", "expected"), [(f"{EAST}-node-1", ()), (EAST, BOTH)])
 def test_sessions_that_are_down(mesh, nodes, expected):
     sessions = mesh.routing.sessions
-    kept = (each for each in sessions if not (each.node.startswith(nodes) and in_west(mesh, each.peer_address)))
+    kept = (
+        session for session in sessions if not (session.node.startswith(nodes) and in_west(mesh, session.peer_address))
+    )
     mesh.routing = replace(mesh.routing, sessions=tuple(kept))
     assert refuted(mesh) == {expected}
 
@@ -37,13 +39,17 @@ def test_sessions_that_are_down(mesh, nodes, expected):
 @pytest.mark.parametrize(("nodes", "expected"), [(f"{EAST}-node-1", set()), (EAST, {BOTH})])
 def test_sessions_that_carry_no_routes(mesh, nodes, expected):
     routes = mesh.routing.routes
-    kept = (each for each in routes if not (each.node.startswith(nodes) and in_west(mesh, each.learned_from)))
+    kept = (route for route in routes if not (route.node.startswith(nodes) and in_west(mesh, route.learned_from)))
     mesh.routing = replace(mesh.routing, routes=tuple(kept))
     assert refuted(mesh) == expected
 
 
 def test_a_missing_peering_needs_no_session_state(mesh):
-    kept = (each for each in mesh.configuration.peerings if not (each.region == EAST and in_west(mesh, each.peer_ip)))
+    kept = (
+        peering
+        for peering in mesh.configuration.peerings
+        if not (peering.region == EAST and in_west(mesh, peering.peer_ip))
+    )
     mesh.configuration = replace(mesh.configuration, peerings=tuple(kept))
     assert refuted(mesh, "NET-ROUTE-007") == {BOTH}
 

@@ -44,18 +44,18 @@ def mesh():
 def test_agent_output(mesh):
     status = cilium.parse_status(captured("status.json"))
     assert (status.version, status.cluster, status.cluster_id, status.encapsulation) == ("1.19.4", EAST, 1, "vxlan")
-    assert [(each.name, each.synced, each.cached) for each in status.remotes] == [
+    assert [(remote.name, remote.synced, remote.cached) for remote in status.remotes] == [
         (NORTH, True, True),
         (WEST, True, True),
     ]
     assert len(cilium.parse_nodes(captured("node-list.json"))) == 6
-    assert {each.cluster for each in cilium.parse_identities(captured("identity-list.json"))} == {
+    assert {identity.cluster for identity in cilium.parse_identities(captured("identity-list.json"))} == {
         None,
         EAST,
         WEST,
         NORTH,
     }
-    assert "kube-dns" in {each.name for each in cilium.parse_services(captured("service-list.json"))}
+    assert "kube-dns" in {service.name for service in cilium.parse_services(captured("service-list.json"))}
     outputs = {
         "ipcache": succeeded(captured("ipcache.txt")),
         "tunnels": CliOutput(1, "", captured("bpf-tunnel-list.txt")),
@@ -247,7 +247,10 @@ def test_replicas_on_one_node(mesh):
     ],
 )
 def test_connection_counts_only_if_a_new_one_succeeds(mesh, requirement, status, report, outcome, reason):
-    errors = {each.remote: each.error for each in parse_troubleshoot(captured(f"{report}kvstoremesh-troubleshoot.txt"))}
+    errors = {
+        diagnostic.remote: diagnostic.error
+        for diagnostic in parse_troubleshoot(captured(f"{report}kvstoremesh-troubleshoot.txt"))
+    }
     links = cilium.parse_remotes(captured(f"{status}kvstoremesh-status.json"))
     replica = (remote_cluster("eastus", None, link, errors.get(link.name, "")) for link in links)
     mesh.federation = replace(mesh.federation, remotes=(*mesh.federation.remotes, *replica))
@@ -274,7 +277,7 @@ def test_a_timeout_after_the_handshakes_is_no_measurement(mesh, requirement, sta
 
 def test_agent_reconnects_to_its_own_kvstore():
     reports = parse_troubleshoot(captured("troubleshoot-agent.txt"))
-    assert [(each.remote, each.error) for each in reports] == [(NORTH, ""), (WEST, "")]
+    assert [(report.remote, report.error) for report in reports] == [(NORTH, ""), (WEST, "")]
 
 
 @pytest.mark.parametrize(

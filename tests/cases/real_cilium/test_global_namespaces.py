@@ -46,18 +46,20 @@ def judge(objects, not_exported, api=RecordedApi):
 
     def output(agent, command):
         own = f"k8s:io.cilium.k8s.policy.cluster=crdb-cilium-{agent.region}"
-        listed = [each for each in IDENTITIES if own in each["labels"] or withheld.isdisjoint(each["labels"])]
+        listed = [
+            identity for identity in IDENTITIES if own in identity["labels"] or withheld.isdisjoint(identity["labels"])
+        ]
         return federation.CliOutput(*((0, json.dumps(listed), "") if command == "identities" else (1, "", "not run")))
 
     def query_agents(_, agents, commands, parse):
         return [(agent, parse({command: output(agent, command) for command in commands})) for agent in agents]
 
     plan = replace(facts.plan, budgets=replace(facts.plan.budgets, convergence=timedelta(0)))
-    clusters = {each.name: api(facts.policies, each.name, {"objects": objects}) for each in plan.regions}
+    clusters = {region.name: api(facts.policies, region.name, {"objects": objects}) for region in plan.regions}
     fleet = SimpleNamespace(plan=plan, clusters=list(clusters.values()), effective_capabilities={Capability.CNI_AGENTS})
     mesh = Clusters(fleet, "cases")
     mesh.cluster = clusters.__getitem__
-    agents = [AgentPod(each.region, each.name, {"spec": {}}) for each in facts.inventory.nodes]
+    agents = [AgentPod(node.region, node.name, {"spec": {}}) for node in facts.inventory.nodes]
     with patch.multiple(
         federation,
         all_agents=lambda *_: (agents, []),

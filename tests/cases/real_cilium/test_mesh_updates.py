@@ -79,7 +79,7 @@ def test_one_agent_without_updates_is_named():
 def test_connections_to_the_kvstore_give_the_cause(outcomes, cause, layer):
     mesh = cilium(lacks=eastus_lacks_westus)
     remote, address = mesh_name(mesh.plan.region("westus")), node_address(mesh, "westus")
-    connects = (DatastoreProbe("eastus", "n", remote, address, 32379, ProbeOutcome(each)) for each in outcomes)
+    connects = (DatastoreProbe("eastus", "n", remote, address, 32379, ProbeOutcome(outcome)) for outcome in outcomes)
     mesh.federation = replace(mesh.federation, connects=tuple(connects))
     (finding,) = mesh.verdict("NET-ROUTE-006").violations
     assert cause in finding.cause
@@ -90,7 +90,7 @@ def test_a_kvstore_without_a_ready_replica_is_the_cause():
     mesh = cilium(lacks=lambda node, region: is_remote(node, region) and "westus" in (node.region, region))
     pods = (replace(pod, ready=pod.region != "westus") for pod in mesh.inventory.pods)
     mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
-    causes = {(each.cause, each.layer) for each in mesh.verdict("NET-ROUTE-006").violations}
+    causes = {(violation.cause, violation.layer) for violation in mesh.verdict("NET-ROUTE-006").violations}
     assert causes == {("no replica of clustermesh-apiserver is Ready in westus", Layer.CONTROL)}
 
 
@@ -106,7 +106,7 @@ def test_failed_connections_are_a_fault_of_the_service_and_not_of_the_updates():
 
 def test_a_cluster_without_the_service_violates_nothing():
     mesh = cilium(lacks=lambda _node, region: region == "westus")
-    trials = tuple(each for each in mesh.federation.balance if each.region != "westus")
+    trials = tuple(balance for balance in mesh.federation.balance if balance.region != "westus")
     gap = Gap("westus", "the global test Service", "exceeded quota", ("balance",))
     mesh.federation = replace(mesh.federation, balance=trials, gaps=(gap,))
     assert mesh.verdict("NET-ROUTE-006").outcome is Outcome.INCONCLUSIVE
@@ -138,14 +138,16 @@ def test_a_filtered_tunnel_is_not_taken_for_a_missing_route(requirement):
 def test_the_pairs_that_work_show_the_side_at_fault(lacks, cause):
     mesh = cilium(lacks=lambda node, region: is_remote(node, region) and lacks(node, region))
     found = mesh.verdict("NET-ROUTE-006").violations
-    assert {(cause in each.cause, each.refutes) for each in found} == {(True, ("routes",))}
+    assert {(cause in finding.cause, finding.refutes) for finding in found} == {(True, ("routes",))}
 
 
 @pytest.mark.parametrize(("cluster_id", "expected"), [(1, "no"), (9, "yes")], ids=["duplicate", "only unplanned"])
 def test_a_duplicate_cluster_id_refutes_route_exchange(cluster_id, expected):
     mesh = cilium()
     identities = mesh.configuration.identities
-    edited = (replace(each, cluster_id=cluster_id) if each.cluster_id == 2 else each for each in identities)
+    edited = (
+        replace(identity, cluster_id=cluster_id) if identity.cluster_id == 2 else identity for identity in identities
+    )
     mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
     result = concluded("NET-ROUTE-001", mesh.verdict("NET-ROUTE-001").violations)
     assert answer("routes", result).answer.value == expected
@@ -175,7 +177,7 @@ def dropped(mesh, *pairs, address=None):
 def test_a_closed_port_gives_one_rule_with_all_sources():
     mesh = cilium(lacks=lambda node, region: is_remote(node, region) and region == "eastus")
     ((step, advice),) = steps_of(dropped(mesh, ("westus", "eastus"), ("northeurope", "eastus")))
-    target, *sources = (each.node_cidrs[0] for each in mesh.plan.regions)
+    target, *sources = (region.node_cidrs[0] for region in mesh.plan.regions)
     assert step is SetupStep.MESH_FIREWALL
     assert advice.text == f"Check that the firewalls allow TCP 32379 from {sources[0]} and {sources[1]} to {target}."
 
@@ -214,7 +216,7 @@ def test_the_cluster_with_a_ca_of_its_own_is_named(lacks, is_named):
 @pytest.mark.parametrize(("lacks", "commands"), [(eastus_lacks_westus, 1), (is_remote, 6)])
 def test_each_direction_without_addresses_gets_one_command(lacks, commands):
     mesh = cilium(lacks=lacks)
-    mesh.federation = replace(mesh.federation, aliases=tuple((each.name, ()) for each in mesh.plan.regions))
+    mesh.federation = replace(mesh.federation, aliases=tuple((region.name, ()) for region in mesh.plan.regions))
     found = steps_of(mesh)
     assert {(step, fix.kind) for step, fix in found} == {(SetupStep.MESH_CONNECTIONS, FixKind.MESH_CONNECTION)}
     connects = [command for _, fix in found for command in fix.commands if isinstance(command, MeshConnect)]
@@ -227,7 +229,7 @@ def test_each_direction_without_addresses_gets_one_command(lacks, commands):
 def test_a_mesh_that_shares_no_service_and_carries_no_packet_was_never_connected():
     """https://github.com/cilium/cilium/issues/45777"""
     mesh = cilium(lacks=is_remote)
-    trials = tuple(replace(each, direct=(each.region,)) for each in mesh.federation.balance)
+    trials = tuple(replace(balance, direct=(balance.region,)) for balance in mesh.federation.balance)
     mesh.federation = replace(mesh.federation, balance=trials)
     assert {step for step, _ in steps_of(mesh)} == {SetupStep.MESH_CONNECTIONS}
 
@@ -246,7 +248,10 @@ def test_a_mesh_that_shares_no_service_and_carries_no_packet_was_never_connected
 )
 def test_an_unusable_identity_gives_the_helm_values(values, planned):
     mesh = cilium()
-    edited = (replace(each, **values) if each.region == "westus" else each for each in mesh.configuration.identities)
+    edited = (
+        replace(identity, **values) if identity.region == "westus" else identity
+        for identity in mesh.configuration.identities
+    )
     mesh.configuration = replace(mesh.configuration, identities=tuple(edited))
     found = [advice.text for step, advice in steps_of(mesh, "NET-ROUTE-001") if step is SetupStep.CLUSTER_IDS]
     assert [text.partition(". ")[0] for text in found] == [

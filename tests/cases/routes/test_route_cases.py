@@ -35,24 +35,24 @@ def kernel_tables(text):
 def patched_mesh(case):
     mesh = Recording("real-calico")
     pools, blocks, fib = list(mesh.addressing.pools), list(mesh.addressing.blocks), list(mesh.forwarding.routes)
-    for region in (each.name for each in mesh.plan.regions):
+    for region in (region.name for region in mesh.plan.regions):
         items = {"IPPool": [], "IPAMBlock": [], "BlockAffinity": []}
-        for each in case.get("calico", ()):
-            items[each["kind"]] += [each] if region in each.get("only_in", [region]) else []
-        pools += (read_pool(region, each) for each in items["IPPool"])
+        for manifest in case.get("calico", ()):
+            items[manifest["kind"]] += [manifest] if region in manifest.get("only_in", [region]) else []
+        pools += (read_pool(region, pool) for pool in items["IPPool"])
         blocks += read_blocks(region, items["IPAMBlock"], items["BlockAffinity"])
     for node in mesh.inventory.nodes:
         for pattern, text in case.get("ip route", {}).items():
             if fnmatch(node.name, pattern):
                 new = list(read_routes(node.region, node.name, kernel_tables(text)))
-                replaced = {(node.name, each.prefix) for each in new}
-                fib = [each for each in fib if (each.node, each.prefix) not in replaced] + new
+                replaced = {(node.name, route.prefix) for route in new}
+                fib = [route for route in fib if (route.node, route.prefix) not in replaced] + new
     addresses = case.get("pod addresses", {})
     pods = [
-        replace(each, ip=IPv4Address(addresses[key])) if (key := f"{each.region}/{each.name}") in addresses else each
-        for each in mesh.inventory.pods
+        replace(pod, ip=IPv4Address(addresses[key])) if (key := f"{pod.region}/{pod.name}") in addresses else pod
+        for pod in mesh.inventory.pods
     ]
-    by_name = {(each.region, each.name): each for each in pools}  # a case's pool replaces the recorded one
+    by_name = {(pool.region, pool.name): pool for pool in pools}  # a case's pool replaces the recorded one
     mesh.addressing = replace(mesh.addressing, pools=tuple(by_name.values()), blocks=tuple(blocks))
     mesh.forwarding = replace(mesh.forwarding, routes=tuple(fib))
     mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
@@ -69,7 +69,7 @@ def advertise(mesh, prefix, settings):
     felix = {"externalNodesList": list(map(str, first.accepted_tunnel_sources))}
     first = read_identity(first.region, bgp | settings, felix, {})
     mesh.configuration = replace(mesh.configuration, identities=(first, *others))
-    paths = [replace(each, prefix=prefix) for each in mesh.routing.routes if each.prefix == services]
+    paths = [replace(route, prefix=prefix) for route in mesh.routing.routes if route.prefix == services]
     mesh.routing = replace(mesh.routing, routes=(*mesh.routing.routes, *paths))
 
 

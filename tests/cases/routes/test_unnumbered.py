@@ -36,6 +36,6 @@ def test_default_route_reaches_a_gateway(tmp_path):
 
 def test_dummy_address_is_no_public_hop():
     mesh = Recording("real-calico")
-    traces = tuple(replace(each, hops=(IPv4Address("192.0.0.8"), *each.hops)) for each in mesh.underlay.traces)
+    traces = tuple(replace(trace, hops=(IPv4Address("192.0.0.8"), *trace.hops)) for trace in mesh.underlay.traces)
     mesh.underlay = replace(mesh.underlay, traces=traces)
     assert judge("NET-UNDR-007", mesh.plan, mesh)[0] == "met"

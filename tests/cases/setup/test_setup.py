@@ -11,7 +11,7 @@ from meshproof.lab.tools.cause_review import review_setup
 from meshproof.lab.topology import TOPOLOGIES
 from tests.cases.real_faults.test_real_faults import replay
 
-RECORDINGS = sorted(each.parent for each in Path(__file__).parent.glob("*/*/fleet.json"))
+RECORDINGS = sorted(path.parent for path in Path(__file__).parent.glob("*/*/fleet.json"))
 
 OTHER_CNI = {
     "aws-calico": re.compile("(?i)cilium|clustermesh|kvstore"),
@@ -22,7 +22,7 @@ OTHER_CNI = {
 
 @cache
 def faults_of(profile):
-    return {each.name: each for each in missing_steps(TOPOLOGIES[profile]("demo", database=True))}
+    return {step.name: step for step in missing_steps(TOPOLOGIES[profile]("demo", database=True))}
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: f"{path.parent.name}/{path.name}")
@@ -33,7 +33,9 @@ def test_the_first_cause_is_the_missing_step(recording, tmp_path, fast_python):
 
     assert review_setup(faults_of(profile)[recording.name], report) == (True, []), "\n".join(report["screen"])
     causes = [report["root_cause"], *report["other_causes"]]
-    assert not OTHER_CNI[profile].search(" ".join(each[key] for each in causes for key in ("text", "remedy", "apply")))
+    assert not OTHER_CNI[profile].search(
+        " ".join(cause[key] for cause in causes for key in ("text", "remedy", "apply"))
+    )
 
 
 @pytest.mark.parametrize(
@@ -55,5 +57,5 @@ def test_unconnected_clusters_get_their_steps_in_order(recording, steps, remedy,
     """All of Calico's mesh and DNS steps were undone. The second run follows the commands of the first."""
     report = replay(Path(__file__).with_name(recording), "", tmp_path)
 
-    assert [each["step"] for each in (report["root_cause"], *report["other_causes"])] == steps
+    assert [cause["step"] for cause in (report["root_cause"], *report["other_causes"])] == steps
     assert report["root_cause"]["remedy"].startswith(remedy)

@@ -52,7 +52,7 @@ class Setup(Recording):
         self.plan = replace(self.plan, regions=tuple(replace(region, **values) for region in self.plan.regions))
 
     def outcome(self, requirement):
-        missing = {each.value for each in set(Capability) - self.fleet.effective_capabilities}
+        missing = {capability.value for capability in set(Capability) - self.fleet.effective_capabilities}
         if load_catalogue().get(requirement).skip_verdict(self.fleet):
             return "not-applicable"
         try:
@@ -61,7 +61,9 @@ class Setup(Recording):
             return "not-recorded"
 
     def failures(self, *selectors):
-        outcomes = {each.id: self.outcome(each.id) for each in load_catalogue().select(selectors or AREAS)}
+        outcomes = {
+            requirement.id: self.outcome(requirement.id) for requirement in load_catalogue().select(selectors or AREAS)
+        }
         outcomes.pop(SINGLE_REPLICA, None)
         return {name: outcome for name, outcome in outcomes.items() if outcome in ("violated", "inconclusive")}
 
@@ -112,7 +114,9 @@ def test_calico_full_mesh():
     mesh = Setup("aws-calico", bgp=BgpTopology.FULL_MESH)
     mesh.update_regions(route_reflectors=None, cluster_id=None)
     mesh.update("configuration", "identities", full_node_mesh=True)
-    external = [each for each in mesh.routing.sessions if each.peer_as != mesh.plan.region(each.region).as_number]
+    external = [
+        session for session in mesh.routing.sessions if session.peer_as != mesh.plan.region(session.region).as_number
+    ]
     internal = [
         BgpSession(a.region, a.name, "Mesh_", b.internal_ip, mesh.plan.region(a.region).as_number, "Established")
         for a, b in permutations(mesh.inventory.nodes, 2)
@@ -163,7 +167,7 @@ def test_calico_ebpf(subnets, outcome):
     mesh.update("inventory", "nodes", external_ip=IPv4Address("203.0.113.9"))
     dump = "192.168.0.1/32: remote host in-pool nat-out tunneled\n203.0.113.9/32: remote host\n"
     dump += "".join(
-        f"  {half}: remote host\n" for each in mesh.plan.regions[:subnets] for half in each.node_cidr.subnets()
+        f"  {half}: remote host\n" for region in mesh.plan.regions[:subnets] for half in region.node_cidr.subnets()
     )
     (hosts,) = read_sets(dump)
     mesh.set("forwarding", filter_sets=(FilterSet(node.region, node.name, *hosts) for node in mesh.inventory.nodes))
@@ -215,7 +219,7 @@ def test_cilium_ipam(mode):
 
     for extra, expected in (((), {}), ((replace(blocks[0], node="other"),), {"NET-ADDR-010": "violated"})):
         mesh.addressing = merge_facts(
-            type(mesh.addressing), (observe(each, blocks + extra) for each in mesh.plan.regions)
+            type(mesh.addressing), (observe(region, blocks + extra) for region in mesh.plan.regions)
         )
         assert mesh.failures("NET-ADDR", "NET-ROUTE-008", "NET-ROUTE-019") == expected
 

@@ -155,7 +155,7 @@ def database(case):
     plan = plan_of((ROOT / "examples/environments/aws-calico.yaml").read_text())
     plan = replace(
         plan,
-        regions=tuple(replace(each, **case.get("regions", {}).get(each.name, {})) for each in plan.regions),
+        regions=tuple(replace(region, **case.get("regions", {}).get(region.name, {})) for region in plan.regions),
         database=replace(
             plan.database,
             ports=tuple(case.get("ports", plan.database.ports)),

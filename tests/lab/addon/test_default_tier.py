@@ -11,6 +11,6 @@ def test_a_run_tests_what_doctor_predicts(install, meshproof, tmp_path):
     assert_run_tests_what_doctor_predicts(meshproof, file, tmp_path)
 
     rows = {row["id"]: row for row in json.loads((tmp_path / "latest/compliance.json").read_text())["requirements"]}
-    assert [rows[each]["verdict"] for each in ("NET-FLOW-001", "NET-FLOW-002")] == ["met", "inconclusive"]
+    assert [rows[requirement]["verdict"] for requirement in ("NET-FLOW-001", "NET-FLOW-002")] == ["met", "inconclusive"]
     (check,) = rows["NET-FLOW-002"]["tests"]
-    assert {each["subject"].split()[0] for each in check["findings"]} == {"database-to-resolver"}
+    assert {finding["subject"].split()[0] for finding in check["findings"]} == {"database-to-resolver"}

@@ -73,4 +73,4 @@ def test_a_worker_is_drained_during_a_run_and_a_watch(lab, kubectl, tmp_path):
     report = json.loads((tmp_path / "run/latest/compliance.json").read_text())
     assert report["run"]["left_behind"] == []
     verdicts = {row["id"]: row["verdict"] for row in report["requirements"]}
-    assert {verdicts[each] for each in ("NET-ROUTE-004", "NET-POL-005", "NET-POL-011")} == {"met"}
+    assert {verdicts[requirement] for requirement in ("NET-ROUTE-004", "NET-POL-005", "NET-POL-011")} == {"met"}

@@ -46,7 +46,7 @@ def rights_of(kubeconfig, admins):
         rights[region] = (
             admin.get("/api/v1/namespaces/meshproof")["metadata"]["labels"],
             [admin.get(policy.format(kind))["spec"] for kind in ("ies", "ybindings")],
-            [each["metadata"]["name"] for each in admin.items("/api/v1/namespaces/meshproof/serviceaccounts")],
+            [account["metadata"]["name"] for account in admin.items("/api/v1/namespaces/meshproof/serviceaccounts")],
         )
     return rights
 
@@ -96,7 +96,7 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
     def verdicts_of(script, account):
         run = subprocess.run(["sh", "-exc", script], cwd=clone, env=variables, capture_output=True, text=True)
         assert run.returncode == 0, run.stdout + run.stderr
-        users = {each["user"] for each in json.loads((report / "fleet.json").read_text())["identities"]}
+        users = {identity["user"] for identity in json.loads((report / "fleet.json").read_text())["identities"]}
         assert users == {f"system:serviceaccount:{account}"}
         rows = json.loads((report / "compliance.json").read_text())["requirements"]
         return {row["id"]: row["verdict"] for row in rows}
@@ -142,7 +142,7 @@ def test_commands_of_the_readme(lab, control, fleet, admins, tmp_path, capsys):
     for region in (EAST, "us-east-2"):
         log = admins[region].text(f"/api/v1/namespaces/{region}/pods/cockroachdb-0/log", sinceTime=started)
         assert "demoting self" not in log, "the probes caused a failover"
-    assert {verdicts[each] for each in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
-    assert {verdicts[each] for each in ("SEC-TLS-002", "DB-SURV-014")} == {"not-tested"}
+    assert {verdicts[requirement] for requirement in ("DB-FORM-001", "DB-SURV-001")} == {"met"}
+    assert {verdicts[requirement] for requirement in ("SEC-TLS-002", "DB-SURV-014")} == {"not-tested"}
     assert "it was edited during the outage" in (report / "compliance.json").read_text()
     assert verdicts["NET-ROUTE-018"] == "not-tested", "an outage does not raise the tier"

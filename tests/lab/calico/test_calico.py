@@ -275,7 +275,12 @@ def test_federated_service_tracks_remote_endpoints(east, second):
     def backends():
         selector = "kubernetes.io/service-name=everywhere"
         slices = east.discovery.list_namespaced_endpoint_slice("default", label_selector=selector).items
-        return {address for each in slices for endpoint in each.endpoints for address in endpoint.addresses}
+        return {
+            address
+            for endpoint_slice in slices
+            for endpoint in endpoint_slice.endpoints
+            for address in endpoint.addresses
+        }
 
     backing = {"metadata": {"name": "front", "labels": {"run": "front"}}, "spec": {"ports": ports}}
     endpoint_slice = {

@@ -79,7 +79,7 @@ def test_shell_works_on_a_terminal(lab, pytestconfig):
 
 
 def test_list_shows_running_lab(lab, meshproof):
-    labs = {each["name"]: each for each in json.loads(meshproof("lab", "list", "--json").stdout)}
+    labs = {entry["name"]: entry for entry in json.loads(meshproof("lab", "list", "--json").stdout)}
 
     assert labs[lab.state.name]["state"] == "ready"
     assert labs[lab.state.name]["environment"] == str(lab.folder.environment)

@@ -118,7 +118,7 @@ class Members:
         result = self._run(region, argv)
         if result.returncode != 0:
             raise LookupError(result.stderr)
-        return sorted(each["role"] for each in json.loads(result.stdout)["members"])
+        return sorted(member["role"] for member in json.loads(result.stdout)["members"])
 
     @until
     def wait_healthy(self) -> str:

@@ -67,7 +67,9 @@ def workload_pods(control):
 
 def test_a_run_changes_exactly_what_the_plan_lists(lab, control, meshproof, attached, tmp_path):
     file = attached(shared=["dns", "nodes"])
-    options = [f"--requirement={each}" for each in ("NET-DNS-011", "NET-DNS-015", "NET-ROUTE-017", "MESH-CP-010")]
+    options = [
+        f"--requirement={requirement}" for requirement in ("NET-DNS-011", "NET-DNS-015", "NET-ROUTE-017", "MESH-CP-010")
+    ]
     await_uptime(control)
     before = workload_pods(control)
     nodes = {region.name: control.get(region.name, "/api/v1/nodes") for region in control.plan.regions}

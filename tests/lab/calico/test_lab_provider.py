@@ -69,9 +69,9 @@ def test_cloud_facts_match_topology(networks):
     assert [(set(group.rules), group.region) for group in map(sorted_sources, facts.security_groups)] == [
         (set(sorted_sources(security_group(lab, region)).rules), region.name) for region in lab.regions
     ]
-    assert [(each.node, each.address, each.public_address, each.groups) for each in facts.instances] == [
-        (node.name, node.address, node.public_address, ("mesh-nodes",)) for node in lab.nodes
-    ]
+    assert [
+        (instance.node, instance.address, instance.public_address, instance.groups) for instance in facts.instances
+    ] == [(node.name, node.address, node.public_address, ("mesh-nodes",)) for node in lab.nodes]
     assert [(end.region, end.peer_region, end.state) for end in facts.peerings] == [
         (one.name, other.name, "active") for one, other in permutations(lab.regions, 2)
     ]
@@ -98,7 +98,7 @@ def test_disabled_source_check_is_ip_forwarding(networks, at):
     finally:
         at("us-east-1/vpc", "nft", "add", "element", "bridge", "vpc", "checked", "{ node-2 }")
 
-    assert [each.node for each in changed.instances if each.ip_forwarding] == ["us-east-1-node-2"]
+    assert [instance.node for instance in changed.instances if instance.ip_forwarding] == ["us-east-1-node-2"]
 
 
 def test_vantage_points_have_their_addresses(fleet):

@@ -118,7 +118,7 @@ def test_attached_modes_require_disruption_opt_in(lab, control, tmp_path):
 def test_power_takes_down_two_regions_and_restores_each(outages, at, control):
     def restarts():
         status = control.get(LOST, f"/api/v1/namespaces/{LOST}/pods/cockroachdb-0")["status"]
-        return sum(each["restartCount"] for each in status.get("containerStatuses", ()))
+        return sum(container["restartCount"] for container in status.get("containerStatuses", ()))
 
     def reachable(region, target):
         """Ping from the node's network namespace, which also exists while the node is off."""

@@ -31,6 +31,6 @@ def test_delay_that_ends_after_the_first_measurement(fleet, control, faults, mon
         }
         facts = database.observe_database_ports(clusters, probes_on(nodes))
 
-    assert sum(bool(each.later_rtts_us) for each in facts.exchanges) > 1
+    assert sum(bool(exchange.later_rtts_us) for exchange in facts.exchanges) > 1
     verdict = check(fleet.plan, facts)
     assert verdict.outcome is Outcome.MET, verdict

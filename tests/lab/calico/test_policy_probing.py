@@ -49,8 +49,10 @@ def test_a_pod_without_its_labels_is_treated_like_one_without_a_role(enforcement
 
 
 def test_pods_are_healthy_and_listening(enforcement):
-    pods = [item for item in enforcement.participants if item.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)]
-    assert all(item.healthy and item.listening for item in pods)
+    pods = [
+        participant for participant in enforcement.participants if participant.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)
+    ]
+    assert all(pod.healthy and pod.listening for pod in pods)
 
 
 def test_port_scan_reaches_only_allowed_ports(enforcement):
@@ -64,7 +66,9 @@ def test_port_scan_reaches_only_allowed_ports(enforcement):
 def test_policies_are_read_and_pass_dry_run(deployed):
     facts = observe("policies", *deployed)
     assert not facts.gaps
-    assert {item.region for item in facts.objects if item.kind == "GlobalNetworkPolicy"} == set(deployed[0].regions)
+    assert {policy.region for policy in facts.objects if policy.kind == "GlobalNetworkPolicy"} == set(
+        deployed[0].regions
+    )
     assert {(admission.accepted, admission.dropped) for admission in facts.admissions} == {(True, ())}
     assert {remote.in_sync for remote in facts.remotes} == {True}
 

@@ -86,10 +86,10 @@ def granting(rule):
         scopes[str(rule)] = f"namespaces/{rule.namespace}/roles"
     scopes |= {text.replace(f"/{rule.name} ", " "): path for text, path in scopes.items()}
     return {
-        f"{RBAC}/{scopes[each]}/meshproof-{role.name}"
+        f"{RBAC}/{scopes[rule]}/meshproof-{role.name}"
         for role in ROLES
-        for each in map(str, role.rules)
-        if each in scopes
+        for rule in map(str, role.rules)
+        if rule in scopes
     }
 
 

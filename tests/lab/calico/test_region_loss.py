@@ -25,8 +25,8 @@ def test_a_lost_region_is_the_root_cause(lab, control, admins, meshproof, tmp_pa
 
     def own_objects():
         paths = ("/api/v1/pods", "/apis/batch/v1/jobs")
-        lists = (admins[each.name].items(path, labelSelector=OWNED) for each in others for path in paths)
-        return {each["metadata"]["uid"] for items in lists for each in items if not is_terminating(each)}
+        lists = (admins[region.name].items(path, labelSelector=OWNED) for region in others for path in paths)
+        return {item["metadata"]["uid"] for items in lists for item in items if not is_terminating(item)}
 
     before = own_objects()
     try:

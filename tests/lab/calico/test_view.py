@@ -37,7 +37,7 @@ def requests(monkeypatch):
 
 
 def names(items):
-    return [each["metadata"]["name"] for each in items]
+    return [item["metadata"]["name"] for item in items]
 
 
 def test_pages_add_up_to_one_snapshot(cluster, requests):
@@ -58,7 +58,7 @@ def test_view_follows_changes_with_one_list(cluster, requests):
     finally:
         cluster.delete(f"{IN_DEFAULT}/viewed")
     assert poll(lambda: "viewed" not in names(cluster.items(SERVICES)), within=timedelta(seconds=30))
-    assert names(each.before for each in cluster.view.changes(SERVICES, since) if not each.after) == ["viewed"]
+    assert names(change.before for change in cluster.view.changes(SERVICES, since) if not change.after) == ["viewed"]
     assert [encoding for query, encoding in requests if "limit" in query] == ["gzip"]
 
 

@@ -91,8 +91,8 @@ def test_a_region_loss_made_by_hand_is_measured_and_fails_a_watch_that_ends_firs
         watching(lab, tmp_path, f"--expect-loss={LOST}") as process,
         watching(lab, tmp_path / "plain", file=impatient) as plain,
     ):
-        for each in (process, plain):
-            wait_for(each, {LOST: "SQL up"})
+        for watcher in (process, plain):
+            wait_for(watcher, {LOST: "SQL up"})
         try:
             control.patch(LOST, path, {"spec": {"replicas": 0}})
             wait_for(process, {region.name: "SQL up" for region in control.plan.regions} | {LOST: "lost"})

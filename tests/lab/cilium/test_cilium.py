@@ -215,7 +215,9 @@ def test_traffic_and_global_service_backends_outlast_a_kvstore_outage(east, west
         "metadata": {"name": "everywhere", "annotations": {"service.cilium.io/global": "true"}},
         "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53, "protocol": "TCP"}]},
     }
-    addresses = [each.core.create_namespaced_service("kube-system", body).spec.cluster_ip for each in (east, west)]
+    addresses = [
+        cluster.core.create_namespaced_service("kube-system", body).spec.cluster_ip for cluster in (east, west)
+    ]
 
     def clusters():
         """Return the first two octets of the DNAT targets, which identify their clusters."""

@@ -95,7 +95,10 @@ def test_policy_selects_remote_pods_by_label(east, expect_ports):
 def test_agent_reports_enforcement(at, east, expect_ports):
     def enforced():
         endpoints = json.loads(at(f"{EAST}/node-1", "python3", "-c", LIST_ENDPOINTS).stdout)
-        pods = {each["status"]["external-identifiers"]["k8s-pod-name"]: each["status"]["policy"] for each in endpoints}
+        pods = {
+            endpoint["status"]["external-identifiers"]["k8s-pod-name"]: endpoint["status"]["policy"]
+            for endpoint in endpoints
+        }
         return pods["demo-1-1"]["realized"]["policy-enabled"]
 
     assert enforced() == "none"

@@ -182,11 +182,11 @@ def test_default_tier_reaches_no_secret_node_or_other_pod(install, verifier, adm
 def test_kubeconfig_is_private_and_expires(install, capsys):
     file = install("read-only", f"--region={EAST}")
     kubeconfig = file.with_name("verifier")
-    tokens = [each["user"]["token"] for each in yaml.safe_load(kubeconfig.read_text())["users"]]
+    tokens = [user["user"]["token"] for user in yaml.safe_load(kubeconfig.read_text())["users"]]
     claims = [json.loads(urlsafe_b64decode(token.split(".")[1] + "==")) for token in tokens]
 
     assert stat.S_IMODE(kubeconfig.stat().st_mode) == 0o600
-    assert [each["exp"] - each["iat"] for each in claims] == [20 * 60] * 2
+    assert [claim["exp"] - claim["iat"] for claim in claims] == [20 * 60] * 2
     assert main(["kubeconfig", str(file), f"--output={kubeconfig}"]) == 4, "the verifier cannot renew its token"
     output = "".join(capsys.readouterr())
     assert "needs a cluster administrator" in output
@@ -234,7 +234,7 @@ def test_the_manifest_follows_a_default_deny(install, admins, capsys):
     def doctor(file):
         capsys.readouterr()
         main(["doctor", str(file), "--json"])
-        return " ".join(each["text"] for each in json.loads(capsys.readouterr().out)["diagnostics"])
+        return " ".join(diagnostic["text"] for diagnostic in json.loads(capsys.readouterr().out)["diagnostics"])
 
     cluster, file = admins[EAST], install("probes")
     theirs = f"/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies"
@@ -248,7 +248,7 @@ def test_the_manifest_follows_a_default_deny(install, admins, capsys):
 
         cluster.patch(f"{theirs}/lockdown", {"spec": {"policyTypes": ["Ingress"]}})
         install("probes", f"--region={EAST}")
-        assert ["egress" in each["spec"] for each in cluster.items(ours)] == [False]
+        assert ["egress" in policy["spec"] for policy in cluster.items(ours)] == [False]
     finally:
         cluster.delete(f"{theirs}/lockdown")
         install("probes", f"--region={EAST}")

@@ -24,7 +24,7 @@ def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     variables = {
         "PATH": f"{tmp_path}:{os.environ['PATH']}",
         "HOME": tmp_path,
-        "PYTEST_ADDOPTS": " ".join(f"--requirement={each}" for each in REQUIREMENTS),
+        "PYTEST_ADDOPTS": " ".join(f"--requirement={requirement}" for requirement in REQUIREMENTS),
         "RUNNER_TEMP": tmp_path,
         "GITHUB_STEP_SUMMARY": "summary",
         "GITHUB_OUTPUT": "output",

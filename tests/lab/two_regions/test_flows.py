@@ -28,7 +28,9 @@ def faults(lab):
 
 def test_faults_are_detected(assert_detected):
     report = assert_detected("open-flow-rejected").report
-    assert {tuple(each["loss"]["hops"]) for each in report["traces"]} == {("network", "target-pod")}, report["untraced"]
+    assert {tuple(trace["loss"]["hops"]) for trace in report["traces"]} == {("network", "target-pod")}, report[
+        "untraced"
+    ]
     assert_detected("closed-flow-accepted")
 
 

@@ -136,5 +136,7 @@ def test_without_a_database(lab, control, run, tmp_path):
             step = Patch(region.name, COREFILE, {"data": {"Corefile": root}})
             heal.callback(step.heal, control, step.apply(control))
         found = verdicts(run(file, *NOT_DISRUPTIVE))
-    assert {found[each] for each in ("NET-FLOW-001", "NET-FLOW-002", "NET-POD-002", "NET-DNS-012")} == {"met"}
-    assert {found[each] for each in ("DB-FORM-001", "NET-POL-005", "NET-DNS-001")} == {"not-tested"}
+    assert {found[requirement] for requirement in ("NET-FLOW-001", "NET-FLOW-002", "NET-POD-002", "NET-DNS-012")} == {
+        "met"
+    }
+    assert {found[requirement] for requirement in ("DB-FORM-001", "NET-POL-005", "NET-DNS-001")} == {"not-tested"}

@@ -42,7 +42,7 @@ def _judges(cni: Cni, *, without: set[str]) -> Judges:
             continue
         if entry.cni and not cni.value.startswith(entry.cni):
             continue
-        if without.isdisjoint([*check.marks.get("needs", ()), *(each.value for each in entry.needs)]):
+        if without.isdisjoint([*check.marks.get("needs", ()), *(capability.value for capability in entry.needs)]):
             selected.append(check)
     return by_requirement(selected, vars)
 

@@ -256,7 +256,9 @@ class LargeMesh:
             small.federation,
             remotes=on_all_nodes(small.federation.remotes, nodes=self.plan.regions[0].node_count),
             identities=on_all_nodes(small.federation.identities),
-            settings=tuple(replace(each, addresses=addresses[each.remote]) for each in small.federation.settings),
+            settings=tuple(
+                replace(setting, addresses=addresses[setting.remote]) for setting in small.federation.settings
+            ),
             nodes=self.tables(known, "name", own=True),
             health=self.tables(health, "name", own=True),
         )
@@ -278,8 +280,10 @@ class LargeMesh:
 
     def with_connects(self, federation: facts.Federation) -> facts.Federation:
         endpoints: dict[str, list[DatastoreEndpoint]] = {region.name: [] for region in self.plan.regions}
-        for each in federation.settings:
-            endpoints[each.region] += (DatastoreEndpoint(each.remote, address, each.port) for address in each.addresses)
+        for setting in federation.settings:
+            endpoints[setting.region] += (
+                DatastoreEndpoint(setting.remote, address, setting.port) for address in setting.addresses
+            )
         connects = (
             facts.DatastoreProbe(*node, target.remote, target.address, target.port, OPEN)
             for node, targets in select_endpoints(list(self.nodes), endpoints, self.sample).items()

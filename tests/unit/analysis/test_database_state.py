@@ -25,7 +25,9 @@ def assess(*, lost=(), silent=(), detached=(), plan=PLAN, **fields):
     facts = replace(
         HEALTHY,
         health=tuple(replace(reply, status=None) if reply.region in regions else reply for reply in HEALTHY.health),
-        links=tuple(replace(link, healthy=link.source not in [x.name for x in detached]) for link in HEALTHY.links),
+        links=tuple(
+            replace(link, healthy=link.source not in [member.name for member in detached]) for link in HEALTHY.links
+        ),
     )
     unreachable = tuple(UnreachableCluster(node.region, silent=("DNS",)) for node in lost)
     return DatabaseState(plan, replace(facts, **fields), PodListing(unreachable=unreachable))

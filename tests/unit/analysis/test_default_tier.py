@@ -52,7 +52,7 @@ def recording(name):
         "reachability": facts.ReachabilityMatrix,
         "mtu": facts.Mtu,
     }
-    families = {each: read_facts(facts_file(folder / "facts", each), kind) for each, kind in kinds.items()}
+    families = {family: read_facts(facts_file(folder / "facts", family), kind) for family, kind in kinds.items()}
     return {"plan": plan, "fleet": default_fleet(plan), **families}
 
 
@@ -65,7 +65,8 @@ def with_ttl(change):
     matrix = recording("real-calico-3.33")["reachability"]
     ends = matrix.endpoints
     probes = (
-        replace(each, ttl=each.ttl and change(ends[each.target], ends[each.source], each.ttl)) for each in matrix.probes
+        replace(probe, ttl=probe.ttl and change(ends[probe.target], ends[probe.source], probe.ttl))
+        for probe in matrix.probes
     )
     return replace(matrix, probes=tuple(probes))
 
@@ -216,7 +217,7 @@ def cluster_with_service(*, is_global=True, shared=True, ready=True, readable=Tr
     ],
 )
 def test_global_services_from_endpoint_slices(second, third, outcome):
-    assert offered_services([cluster_with_service(**each) for each in ({}, second, third)]) is outcome
+    assert offered_services([cluster_with_service(**options) for options in ({}, second, third)]) is outcome
 
 
 @pytest.mark.parametrize(
@@ -242,7 +243,7 @@ def test_a_port_is_not_blamed_if_the_whole_path_is_down(monkeypatch, pods_reach,
 
 def mesh_control_plane_verdict(outcomes):
     plan = aws_calico("unit").plan
-    source, *targets = (ProbeEndpoint(each.name, "a", "a", IPv4Address("10.0.0.1"), True) for each in plan.regions)
+    source, *targets = (ProbeEndpoint(region.name, "a", "a", IPv4Address("10.0.0.1"), True) for region in plan.regions)
     probes = tuple(
         UnderlayPortProbe(source, target, PortRole.MESH_CONTROL_PLANE, 6443, ProbeOutcome(outcome))
         for target, outcome in zip(targets, outcomes, strict=True)
@@ -268,7 +269,7 @@ def test_name_and_search_list_from_the_pod_spec(changes, outcome):
     lab = aws_calico("unit")
     dns, spec = perfect_dns(lab), {"subdomain": "cockroachdb"} | changes
     members = (
-        replace(each, spec=read_dns_spec({"metadata": {"name": each.pod}, "spec": spec})) for each in dns.members
+        replace(member, spec=read_dns_spec({"metadata": {"name": member.pod}, "spec": spec})) for member in dns.members
     )
     verdict = resolution.test_short_names_resolve_inside_database_pods(lab.plan, replace(dns, members=tuple(members)))
     assert verdict.outcome is outcome

@@ -37,7 +37,9 @@ def first_edited(run, family, part, **fields):
 
 
 def changes(before, after):
-    return [(each.category, each.before, each.after, each.regression) for each in compare(before, after).changes]
+    return [
+        (change.category, change.before, change.after, change.regression) for change in compare(before, after).changes
+    ]
 
 
 @pytest.mark.parametrize("profile", ["aws-calico", "azure-cilium"])

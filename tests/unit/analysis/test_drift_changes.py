@@ -10,7 +10,7 @@ GAP = "routing.gaps added {region=us-east-1, subject=BIRD, error=timeout, node=u
 
 
 def snapshot(world):
-    return Snapshot("run", {}, world.plan, {name: each for name, each in vars(world).items() if name in FAMILIES}, {})
+    return Snapshot("run", {}, world.plan, {name: facts for name, facts in vars(world).items() if name in FAMILIES}, {})
 
 
 @pytest.mark.parametrize(
@@ -52,5 +52,7 @@ def snapshot(world):
 )
 def test_change(name, edits, change):
     changes = compare(snapshot(healthy(name)), snapshot(edited(healthy(name), edits))).changes
-    found = [f"{each.subject}: {each.before} -> {each.after}" + ", worse" * each.regression for each in changes]
-    assert {each.endswith(change) for each in found} == ({True} if change else set()), found
+    found = [
+        f"{change.subject}: {change.before} -> {change.after}" + ", worse" * change.regression for change in changes
+    ]
+    assert {line.endswith(change) for line in found} == ({True} if change else set()), found

@@ -773,5 +773,7 @@ def test_fault_violates_expected_requirements(fault):
     assert ids_with_outcome(Outcome.VIOLATED, results) == set(fault.violates)
     findings = results[fault.violates[0]].findings
     assert len(findings) <= 24
-    text = "\n".join(f"{item.subject}: {item.expected}; {item.observed}; {item.cause}" for item in findings)
+    text = "\n".join(
+        f"{finding.subject}: {finding.expected}; {finding.observed}; {finding.cause}" for finding in findings
+    )
     assert [message for message in fault.messages if message not in text] == []

@@ -78,7 +78,7 @@ class Network(Clusters):
             facts,
             Policies(
                 tuple(self.policies),
-                tuple(pod for each in clusters for pod in _read_endpoints(each, plan, each.items("/pods"))),
+                tuple(pod for cluster in clusters for pod in _read_endpoints(cluster, plan, cluster.items("/pods"))),
                 tuple(LabelledNamespace(region, name, ()) for region in self.regions for name in ("shop", "meshproof")),
                 gaps=tuple(Gap(region, "policies", "forbidden") for region in self.unread),
             ),
@@ -164,8 +164,8 @@ class Network(Clusters):
         found = ((kind, records.get((name, kind))) for _, _, name, kind, _ in operation["queries"])
         return {
             "answers": [
-                {"outcome": "open", "code": "NXDOMAIN", "answers": [["", kind, 5, each]] if each else []}
-                for kind, each in found
+                {"outcome": "open", "code": "NXDOMAIN", "answers": [["", kind, 5, data]] if data else []}
+                for kind, data in found
             ]
         }
 
@@ -192,9 +192,11 @@ def between_nodes(source, target, _port):
 def test_every_region_gets_a_verdict(network, regions, target):
     network.regions_count, network.records = regions, {"api.shop.svc.cluster.local": "172.20.0.7"}
     verdicts = network.verdicts("web", target)
-    assert [(each.region, each.outcome) for each in verdicts] == [(region, Outcome.MET) for region in network.regions]
+    assert [(verdict.region, verdict.outcome) for verdict in verdicts] == [
+        (region, Outcome.MET) for region in network.regions
+    ]
     assert len(verdicts) == regions
-    assert all("real pod web" in each.observed for each in verdicts)
+    assert all("real pod web" in verdict.observed for verdict in verdicts)
 
 
 @pytest.mark.parametrize(
@@ -285,7 +287,7 @@ def test_udp_silence_counts_only_if_another_probe_is_answered(network, expect, w
 def test_look_alikes_send_without_workload_access_and_are_deleted(network, source, namespace):
     network.access = False
     verdicts = network.verdicts(source, "api")
-    assert all(each.outcome is Outcome.MET and "look-alike pod" in each.observed for each in verdicts)
+    assert all(verdict.outcome is Outcome.MET and "look-alike pod" in verdict.observed for verdict in verdicts)
     assert [pod.namespace for pod in network.created] == [namespace] * 3
     assert set(network.deleted) == set(network.created)
     (granted,) = (role for role in roles(network.fleet, EAST) if role.name == "observe-flows")
@@ -320,9 +322,9 @@ def test_a_new_pod_that_policy_allows_is_not_known_to_be_blocked(network):
 
 def test_an_unread_cluster_leaves_only_its_own_flows_undecided(network):
     network.unread = (OTHER,)
-    assert {each.outcome for each in network.verdicts("web", "api")} == {Outcome.INCONCLUSIVE}
+    assert {verdict.outcome for verdict in network.verdicts("web", "api")} == {Outcome.INCONCLUSIVE}
     local = network.verdicts("web", "api", same_region=True)
-    assert [each.outcome for each in local] == [Outcome.MET, Outcome.INCONCLUSIVE, Outcome.MET]
+    assert [probe.outcome for probe in local] == [Outcome.MET, Outcome.INCONCLUSIVE, Outcome.MET]
 
 
 def test_checks_name_every_flow_and_one_can_be_waived(network):
@@ -370,8 +372,10 @@ def test_a_name_with_only_ipv6_addresses_is_no_dns_failure(network):
 
 def test_a_dual_stack_verdict_says_that_it_omits_ipv6(network):
     plan, *facts = network.observe(flow := DeclaredFlow("flow", "web", "api", 443))
-    plan = replace(plan, regions=tuple(replace(each, ipv6_pod_cidr=IPv6Network("fd00::/48")) for each in plan.regions))
-    assert all("not probed: IPv6" in each.observed for each in FlowEvaluator(plan, *facts).verdicts(flow))
+    plan = replace(
+        plan, regions=tuple(replace(region, ipv6_pod_cidr=IPv6Network("fd00::/48")) for region in plan.regions)
+    )
+    assert all("not probed: IPv6" in verdict.observed for verdict in FlowEvaluator(plan, *facts).verdicts(flow))
 
 
 @pytest.mark.parametrize("target", [f"api@{EAST}", SERVICE])
@@ -517,4 +521,4 @@ def test_a_finding_has_the_nodes_of_all_failed_connections(network):
     assert verdict.probe in verdict.alike
     other = replace(verdict.probe, source=replace(verdict.probe.source, node="other"))
     subject = checks._subject(replace(verdict, alike=(verdict.probe, other)))
-    assert {each.node for each in subject.location.places} == {verdict.probe.source.node, "other"}
+    assert {place.node for place in subject.location.places} == {verdict.probe.source.node, "other"}

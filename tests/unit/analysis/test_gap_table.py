@@ -60,7 +60,7 @@ def healthy_inputs(check):
 def required_parts(check, inputs, family):
     """Return the parts in which a gap keeps the check from being met. `*` is a gap in the whole family."""
     facts, required = inputs[family], []
-    regions = {each.name for folder in RECORDINGS for each in recorded(folder, "plan").regions}
+    regions = {region.name for folder in RECORDINGS for region in recorded(folder, "plan").regions}
     for part in ("*", *sorted(facts.parts())):
         parts = () if part == "*" else (part,)
         gaps = tuple(Gap(region, "objects", "timed out", parts) for region in sorted(regions))

@@ -68,8 +68,8 @@ def test_api_error_is_inconclusive(family, area):
 def without_cluster(world, region):
     for name in ("inventory", "addressing", "configuration", "routing", "forwarding"):
         facts = getattr(world, name)
-        for part in (each.name for each in fields(facts) if isinstance(getattr(facts, each.name), tuple)):
-            facts = replace(facts, **{part: tuple(each for each in getattr(facts, part) if each.region != region)})
+        for part in (field.name for field in fields(facts) if isinstance(getattr(facts, field.name), tuple)):
+            facts = replace(facts, **{part: tuple(item for item in getattr(facts, part) if item.region != region)})
         world = replace(world, **{name: facts}).add(name, "gaps", Gap(region, name, "unreachable"))
     return world.add("inventory", "unreachable", UnreachableCluster(region))
 
@@ -85,7 +85,7 @@ def test_an_unreachable_cluster_hides_no_fault_of_the_others(requirement, family
 
     world = without_cluster(HEALTHY, "us-east-1")
     assert {requirement, "NET-ROUTE-003"} <= {
-        key for key, each in outcomes(world).items() if each is Outcome.INCONCLUSIVE
+        key for key, outcome in outcomes(world).items() if outcome is Outcome.INCONCLUSIVE
     }
     assert JUDGES[requirement](world.edit(family, part, remove_item, is_lost)).outcome is Outcome.VIOLATED
 

@@ -23,7 +23,7 @@ def issue(key):
 
 def rejections(leaf, *anchors):
     handshake = PresentedChain("west", "east", "db-0", DatabasePort.SQL, "db-0.test", (leaf,), verified=True)
-    return [each.observed for each in rejected_by_go(Tls(leaf.not_before, anchors, presented=(handshake,)))]
+    return [finding.observed for finding in rejected_by_go(Tls(leaf.not_before, anchors, presented=(handshake,)))]
 
 
 @pytest.mark.parametrize(
@@ -88,14 +88,14 @@ def test_chains_of_a_private_ca(rsa_key, chain, reason):
     if "extension" in chain:
         ca = ca.add_extension(chain["extension"], critical=True)
     leaf = builder(named("node"), new_key(), chain.get("issuer", named("ca")))
-    signed = [each.sign(rsa_key, hashes.SHA256(), rsa_padding=chain.get("padding")) for each in (leaf, ca)]
-    assert [reason in each for each in rejections(*describe_certificates(signed))] == [True] * bool(reason)
+    signed = [builder.sign(rsa_key, hashes.SHA256(), rsa_padding=chain.get("padding")) for builder in (leaf, ca)]
+    assert [reason in rejection for rejection in rejections(*describe_certificates(signed))] == [True] * bool(reason)
 
 
 @pytest.mark.parametrize(("file", "reason"), [("rsa-pss.crt", "type rsa-pss"), ("compressed.crt", "compressed point")])
 def test_keys_that_only_openssl_writes(file, reason):
     leaf, ca = describe_certificates(load_certificates((Path(__file__).with_name("chains") / file).read_text()))
-    assert [reason in each for each in rejections(leaf, ca)] == [True]
+    assert [reason in rejection for rejection in rejections(leaf, ca)] == [True]
 
 
 @pytest.mark.parametrize(("bits", "rejected"), [(1023, True), (1024, False), (8192, False), (8193, True)])

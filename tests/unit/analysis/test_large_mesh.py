@@ -99,7 +99,11 @@ def share(rows: Any, key: str = "prefix") -> Any:
 
 def with_shared_rows(world: World) -> World:
     fib, federation = world.forwarding, world.federation
-    sets = [replace(each, members=members) for each in fib.filter_sets for members in ((), *zip(each.members))]
+    sets = [
+        replace(filter_set, members=members)
+        for filter_set in fib.filter_sets
+        for members in ((), *zip(filter_set.members))
+    ]
     return replace(
         world,
         routing=replace(world.routing, routes=share(world.routing.routes)),
@@ -114,8 +118,8 @@ def with_shared_rows(world: World) -> World:
 def test_shared_rows_give_the_same_verdicts(build: Callable[[], World], cases: list[FaultCase]) -> None:
     def summary(world: World) -> dict[str, Any]:
         return {
-            name: (each.outcome, each.examined, Counter((f.subject, f.cause, f.layer) for f in each.findings))
-            for name, each in verdicts(world).items()
+            name: (verdict.outcome, verdict.examined, Counter((f.subject, f.cause, f.layer) for f in verdict.findings))
+            for name, verdict in verdicts(world).items()
         }
 
     def tables(world: World) -> tuple[Any, ...]:

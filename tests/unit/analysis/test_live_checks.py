@@ -75,8 +75,12 @@ class Scenario:
         return self.answers.get("ipam", True)
 
     def await_convergence(self, subject, observers, condition, *, appears, **_):
-        where = "".join(sorted({LETTERS[each.region] for each in observers}))
-        self.log("present" if appears else "absent", where, "nodes" if any(each.on_host for each in observers) else "")
+        where = "".join(sorted({LETTERS[observer.region] for observer in observers}))
+        self.log(
+            "present" if appears else "absent",
+            where,
+            "nodes" if any(observer.on_host for observer in observers) else "",
+        )
         return self.answers.get("converges", True)
 
 

@@ -26,8 +26,10 @@ def outcomes(profile, regions, *, database=True):
     inputs, capabilities = mesh.families() | {"plan": mesh.plan}, PROFILES[profile].capabilities
     if not database:  # and no cluster forwards a zone for one
         inputs["plan"] = replace(mesh.plan, database=None, policy=None)
-        configurations = (replace(each, files=(("Corefile", ROOT_ZONE),)) for each in inputs["dns"].configurations)
-        local = (each for each in inputs["dns"].responses if each.purpose in LOCAL)
+        configurations = (
+            replace(configuration, files=(("Corefile", ROOT_ZONE),)) for configuration in inputs["dns"].configurations
+        )
+        local = (response for response in inputs["dns"].responses if response.purpose in LOCAL)
         inputs["dns"] = replace(inputs["dns"], configurations=tuple(configurations), responses=tuple(local))
         capabilities -= {Capability.DATABASE_PODS, Capability.POLICY}
     fleet = Fleet(inputs["plan"], "lab", (), capabilities)
@@ -45,7 +47,9 @@ def outcomes(profile, regions, *, database=True):
 @pytest.mark.parametrize("profile", MESH_PROFILES)
 def test_verdicts_do_not_depend_on_the_shape(profile, regions, database):
     reference, verdicts = outcomes(profile, 3), outcomes(profile, regions, database=database)
-    changed = {key[0]: each.outcome for key, each in verdicts.items() if each.outcome is not reference[key].outcome}
+    changed = {
+        key[0]: verdict.outcome for key, verdict in verdicts.items() if verdict.outcome is not reference[key].outcome
+    }
     assert changed == ({} if database else dict.fromkeys(OF_REMOTE_ZONES, Outcome.NOT_TESTED))
-    areas = {key[0].rpartition("-")[0] for key, each in verdicts.items() if each.outcome is Outcome.MET}
+    areas = {key[0].rpartition("-")[0] for key, verdict in verdicts.items() if verdict.outcome is Outcome.MET}
     assert areas >= {"NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP"}

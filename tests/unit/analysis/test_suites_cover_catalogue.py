@@ -98,11 +98,11 @@ def test_checks_have_their_stored_options():
     options = {
         f"{check.requirement} {check.function.__name__}": [
             *(name for name in ("supplementary", "exclusive", "disruptive") if name in check.marks),
-            *(f"{name} {each}" for name in ("needs", "may_need") for each in check.marks.get(name, ())),
+            *(f"{name} {capability}" for name in ("needs", "may_need") for capability in check.marks.get(name, ())),
         ]
         for check in all_checks()
     }
-    options = {name: ", ".join(each) for name, each in options.items() if each}
+    options = {name: ", ".join(values) for name, values in options.items() if values}
     if os.environ.get("UPDATE_VERDICTS"):
         path.write_text(yaml.safe_dump(options, width=1000))
     assert options == yaml.safe_load(path.read_text()), "If this change is intended, run `make verdicts`."

@@ -67,13 +67,16 @@ def test_summary_names_only_suspect_rules(route, rules, named):
     ],
 )
 def test_a_loss_has_a_layer_only_with_evidence(routes, control, layer):
-    found = tuple(TracedRoute("r", "a", False, each) for each in routes)
+    found = tuple(TracedRoute("r", "a", False, route) for route in routes)
     trace = Trace(FLOW, (attempt("0"),) * 2, (attempt(control, ProbeOutcome.OPEN),), found)
     assert analyse_trace(trace).loss.layer == layer
 
 
 def with_packet(base, number, **changes):
-    return replace(base, packets=tuple(replace(x, **changes) if n == number else x for n, x in enumerate(base.packets)))
+    return replace(
+        base,
+        packets=tuple(replace(packet, **changes) if n == number else packet for n, packet in enumerate(base.packets)),
+    )
 
 
 COMPLETE = attempt("01234567", ProbeOutcome.OPEN)

@@ -37,7 +37,9 @@ def trace(text, *, tunnelled=False, arrived=0):
         for role, signs in zip(ProbeRole, word.split("/"), strict=False)
         for sign in signs
     )
-    attempts = tuple(TraceAttempt(x.outcome, ()) for x in probes if (x.role, x.ttl) == (ProbeRole.FLOW, FULL_TTL))
+    attempts = tuple(
+        TraceAttempt(probe.outcome, ()) for probe in probes if (probe.role, probe.ttl) == (ProbeRole.FLOW, FULL_TTL)
+    )
     return Trace(FLOW, attempts, tunnelled=tunnelled, ttl=TtlProbes(probes, (), arrived, from_probe_pod=True))
 
 
@@ -99,7 +101,10 @@ def test_sender_of_an_error(text, tunnelled, summary, layer):
 @pytest.mark.parametrize(("text", "hops"), [("../A. ..", "source-node"), ("../A. aa", ANY)], ids=["route", "filter"])
 def test_only_a_control_gets_the_error_of_a_prohibit_route(text, hops):
     facts = trace(text)
-    probes = (replace(x, icmp=IcmpMessage(3, 13)) if x.icmp and x.icmp.unreachable else x for x in facts.ttl.requests)
+    probes = (
+        replace(request, icmp=IcmpMessage(3, 13)) if request.icmp and request.icmp.unreachable else request
+        for request in facts.ttl.requests
+    )
     loss = analyse_trace(replace(facts, ttl=replace(facts.ttl, requests=tuple(probes)))).loss
     assert (list(loss.hops), loss.layer) == (hops.split(), None)
 
@@ -112,7 +117,7 @@ def with_option(facts, *, all_the_way, second_hop):
         for role, signs in zip(ProbeRole, word.split("/"), strict=False)
         for sign in signs
     ]
-    probes = [replace(each, icmp=each.icmp and IcmpMessage(12, 0)) for each in probes]
+    probes = [replace(probe, icmp=probe.icmp and IcmpMessage(12, 0)) for probe in probes]
     return replace(facts, ttl=replace(facts.ttl, requests=(*facts.ttl.requests, *probes)))
 
 

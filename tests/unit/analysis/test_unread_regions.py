@@ -52,7 +52,11 @@ def test_an_unread_region_flips_no_verdict(profile, family):
 
 
 def flipped(plan, judged, family, partial):
-    met = {check: each for check, each in judged.items() if each.outcome is Outcome.MET and family in each.families}
+    met = {
+        check: verdict
+        for check, verdict in judged.items()
+        if verdict.outcome is Outcome.MET and family in verdict.families
+    }
     assert met
     return [check.name for check in met if is_flip(met[check], evaluate(check, plan, partial), "error")]
 

@@ -29,8 +29,8 @@ def fleet_of(sample):
 @pytest.mark.parametrize("sample", sorted(path.stem for path in ROOT.glob("examples/environments/*.yaml")))
 def test_every_untested_requirement_names_a_step(sample):
     fleet = fleet_of(sample)
-    for each in (fleet, allow_disruption(fleet, fleet.plan.name)):
-        results = predict_coverage(each)
+    for variant in (fleet, allow_disruption(fleet, fleet.plan.name)):
+        results = predict_coverage(variant)
         assert not results.with_outcome(Outcome.NOT_COVERED)
         assert all(row.reason.startswith("needs ") for row in results.with_outcome(Outcome.NOT_TESTED))
 
@@ -104,10 +104,10 @@ def test_requirements_above_the_tier_name_it_and_pass_the_gate():
     for tier, ids in added.items():
         expected = {f"needs the tier {tier}"}
         if tier is Tier.DISRUPTION:
-            expected = {f"needs --allow-disruption and the tier {each}" for each in ("probes", "secrets")}
-        assert {gate.results.row(each).reason for each in ids} == expected
-    tiers = {each: tier for tier, ids in added.items() for each in ids}
-    assert [tiers[each] for each in ("NET-POD-002", "NET-ROUTE-018", "SEC-TLS-008")] == list(Tier)[1:4]
+            expected = {f"needs --allow-disruption and the tier {tier}" for tier in ("probes", "secrets")}
+        assert {gate.results.row(requirement).reason for requirement in ids} == expected
+    tiers = {requirement: tier for tier, ids in added.items() for requirement in ids}
+    assert [tiers[requirement] for requirement in ("NET-POD-002", "NET-ROUTE-018", "SEC-TLS-008")] == list(Tier)[1:4]
 
 
 @pytest.mark.parametrize("skip", [None, not_applicable("", "by design")])
@@ -162,4 +162,6 @@ def test_the_manual_lists_what_needs_a_higher_tier(sample, column):
     fleet = fleet_of(sample)
     enabled = {Capability.DATABASE, Capability.FEDERATION, Capability.PACKET_CAPTURE, Capability.OUTSIDE}
     added = tier_coverage(replace(fleet, capabilities=fleet.capabilities | enabled))
-    assert listed == {each: str(tier) for tier in (Tier.NODE_ACCESS, Tier.SECRETS) for each in added[tier]}
+    assert listed == {
+        requirement: str(tier) for tier in (Tier.NODE_ACCESS, Tier.SECRETS) for requirement in added[tier]
+    }

@@ -43,7 +43,7 @@ def test_names_the_rejected_route(tmp_path):
     assert "clustermesh" not in result.stdout
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert_stored_verdicts("demo", report)
-    assert [each["answer"] for each in report["answers"]] == ["no", "no", "no", "yes", "partly", "not-tested"]
+    assert [answer["answer"] for answer in report["answers"]] == ["no", "no", "no", "yes", "partly", "not-tested"]
     assert (report["root_cause"]["requirement"], report["root_cause"]["layer"]) == ("NET-ROUTE-008", "rib")
     assert report["summary"].endswith(next(line for line in lines if line.startswith("FAILED: "))), "on one line"
     predicted = predict_coverage(read_facts(RECORDING / "fleet.json", Fleet))

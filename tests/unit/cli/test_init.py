@@ -542,7 +542,7 @@ def test_assumes_free_cilium_identities(clusters, capsys, configs, expected, not
     for cluster, config in zip(clusters, configs, strict=True):
         cilium_eni(cluster)
         cluster.objects["configmaps"][-1]["data"] |= config
-    assert [(each["cluster_id"], each["cluster_name"]) for each in init()["regions"]] == expected
+    assert [(region["cluster_id"], region["cluster_name"]) for region in init()["regions"]] == expected
     assert "# assumed: a free value" in OUTPUT.read_text()
     assert note in capsys.readouterr().err
 
@@ -554,7 +554,7 @@ def test_assumes_the_name_by_which_the_others_know_a_cluster(clusters):
     for cluster, other in zip(clusters, (2, 1), strict=True):
         aliases = [{"ip": f"10.{other}.0.5", "hostnames": [f"c{other}.mesh.cilium.io"]}]
         cluster.objects["pods"][-1]["spec"]["hostAliases"] = aliases
-    assert [each["cluster_name"] for each in init()["regions"]] == ["c1", "c2"]
+    assert [region["cluster_name"] for region in init()["regions"]] == ["c1", "c2"]
 
 
 @pytest.mark.parametrize(("shape", "absent"), [(cilium_eni, 1), (partial(cilium_tunnel, port="0"), 2)])
@@ -583,7 +583,7 @@ def test_one_pod_cidr_in_two_clusters_names_the_step(clusters, capsys):
         cluster.dns_pod["status"]["podIP"] = "10.244.0.9"
     init(code=11)
     message = capsys.readouterr().err
-    assert all(each in message for each in ("10.244.0.0/16", "10.244.0.0/17", "give the clusters distinct CIDRs"))
+    assert all(phrase in message for phrase in ("10.244.0.0/16", "10.244.0.0/17", "give the clusters distinct CIDRs"))
 
 
 def test_each_region_has_its_own_release_name(clusters):

@@ -15,7 +15,7 @@ families()  # before any pytester run, which would unload the observers but leav
 def test_every_command_has_the_option(capsys):
     for name in (name for section in COMMANDS.values() for name in section):
         _, command, _ = cli.resolve_command(click.Context(cli), [name])
-        for words in ([name], *([name, each] for each in getattr(command, "commands", ()))):
+        for words in ([name], *([name, subcommand] for subcommand in getattr(command, "commands", ()))):
             main([*words, "--help"])
             assert "--log-level" in capsys.readouterr().out, words
 

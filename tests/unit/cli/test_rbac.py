@@ -51,7 +51,7 @@ def manifest(tmp_path, capsys):
 def grants(objects, *accounts):
     """Everything that the bindings give to the ServiceAccounts; by default to that of the run."""
     accounts = accounts or ("verifier", "disruptor")
-    index = {(each["kind"], each["metadata"]["name"], each["metadata"].get("namespace")): each for each in objects}
+    index = {(item["kind"], item["metadata"]["name"], item["metadata"].get("namespace")): item for item in objects}
     assert len(index) == len(objects)
     granted = set()
     for (_, _, namespace), binding in index.items():
@@ -60,13 +60,13 @@ def grants(objects, *accounts):
             role = index[binding["roleRef"]["kind"], binding["roleRef"]["name"], namespace]
             for rule in role["rules"] if subject["name"] in accounts else ():
                 parts = product(rule["verbs"], rule["apiGroups"], rule["resources"], rule.get("resourceNames", [None]))
-                granted |= {Grant(*each, namespace) for each in parts}
+                granted |= {Grant(*part, namespace) for part in parts}
     return granted
 
 
 def writes(objects):
-    changing = (each for each in grants(objects) if each.verb not in ("get", "list", "watch"))
-    return {each for each in changing if each.resource != "pods/exec" and each.group != "authorization.k8s.io"}
+    changing = (grant for grant in grants(objects) if grant.verb not in ("get", "list", "watch"))
+    return {grant for grant in changing if grant.resource != "pods/exec" and grant.group != "authorization.k8s.io"}
 
 
 @pytest.mark.parametrize("cni", Cni)
@@ -80,10 +80,10 @@ def test_the_manifest_grants_exactly_the_rules(cni):
 
 def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
     objects = manifest("minimal")
-    assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "ciliumnodes"))]
-    assert {each.verb for each in grants(objects) if each.resource.endswith("policies")} == {"list"}
-    others = {(each.verb, each.resource, each.namespace) for each in writes(objects) if each.resource != "pods"}
-    created = {("create", each, "meshproof") for each in ("services", "jobs", "podtemplates")}
+    assert not [grant for grant in grants(objects) if grant.resource.endswith(("secrets", "ciliumnodes"))]
+    assert {grant.verb for grant in grants(objects) if grant.resource.endswith("policies")} == {"list"}
+    others = {(write.verb, write.resource, write.namespace) for write in writes(objects) if write.resource != "pods"}
+    created = {("create", resource, "meshproof") for resource in ("services", "jobs", "podtemplates")}
     statuses = {(verb, "caliconodestatuses", None) for verb in ("create", "delete")}
     assert others == created | statuses | {("delete", "jobs", "meshproof")}
     assert objects[0]["metadata"]["labels"] == {
@@ -91,20 +91,20 @@ def test_a_minimal_file_gets_no_access_to_secrets_or_another_cni(manifest):
         "meshproof/owned": "false",
     }
     shared = manifest("minimal", "--no-namespace")
-    assert [each["kind"] for each in objects if each not in shared] == ["Namespace", "ResourceQuota"]
-    assert ["scopeSelector" in each["spec"] for each in shared if each not in objects] == [True]
+    assert [item["kind"] for item in objects if item not in shared] == ["Namespace", "ResourceQuota"]
+    assert ["scopeSelector" in item["spec"] for item in shared if item not in objects] == [True]
 
 
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_by_default_only_the_files_test_namespaces_are_writable(manifest, sample):
     objects = manifest(sample, probes={"namespace": "netcheck"}, policy={"namespace": "trials"})
-    others = (each for each in writes(objects) if each.resource != "caliconodestatuses")
-    assert {each.namespace for each in others} == {"netcheck", "trials"}
-    assert "meshproof" not in {each["metadata"].get("namespace") for each in objects}
+    others = (write for write in writes(objects) if write.resource != "caliconodestatuses")
+    assert {grant.namespace for grant in others} == {"netcheck", "trials"}
+    assert "meshproof" not in {item["metadata"].get("namespace") for item in objects}
 
 
 def test_secrets_are_readable_only_in_the_database_namespace(manifest):
-    secrets = {each for each in grants(manifest("aws-calico", *ALL)) if each.resource == "secrets"}
+    secrets = {grant for grant in grants(manifest("aws-calico", *ALL)) if grant.resource == "secrets"}
     assert secrets == {("list", "", "secrets", None, "us-east-1")}
 
 
@@ -112,17 +112,17 @@ def test_secrets_are_readable_only_in_the_database_namespace(manifest):
 def test_policies_of_the_user_cannot_be_created_or_deleted(manifest, sample):
     """Discovery case 1: a policy that is created again no longer belongs to the tool that deployed it."""
     changed = writes(manifest(sample, *ALL, outages={"shared": ["dns", "cni", "nodes"]}))
-    policies = {each for each in changed if each.resource.endswith(("policies", "networksets"))}
-    assert {each.namespace for each in policies if each.verb != "update"} == {"meshproof"}
+    policies = {grant for grant in changed if grant.resource.endswith(("policies", "networksets"))}
+    assert {policy.namespace for policy in policies if policy.verb != "update"} == {"meshproof"}
     statuses = {"caliconodestatuses"} if "calico" in sample else set()
-    assert {each.resource for each in changed - policies if each.namespace is None} == {"nodes", *statuses}
+    assert {grant.resource for grant in changed - policies if grant.namespace is None} == {"nodes", *statuses}
 
 
 def test_the_outage_timer_can_only_scale(manifest):
     timer = grants(manifest("aws-calico", *ALL, outages={"shared": ["dns"]}), "outage-timer")
     scales = {"deployments/scale", "statefulsets/scale"}
-    assert {each.resource for each in timer if each.verb != "get"} == scales
-    assert {each.resource for each in timer} == scales | {"deployments", "statefulsets"}
+    assert {grant.resource for grant in timer if grant.verb != "get"} == scales
+    assert {grant.resource for grant in timer} == scales | {"deployments", "statefulsets"}
 
 
 def test_calico_policies_come_with_their_tier_permissions(manifest):
@@ -152,27 +152,27 @@ def test_rule_formatting():
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_each_tier_adds_only_what_it_says(manifest, sample):
     tiers = [manifest(sample, tier=tier) for tier in ("read-only", "probes", "node-access", "secrets")]
-    execs = [{each.namespace for each in grants(objects) if each.resource == "pods/exec"} for objects in tiers]
+    execs = [{grant.namespace for grant in grants(objects) if grant.resource == "pods/exec"} for objects in tiers]
     assert not writes(tiers[0])
     assert execs[:2] == [set(), {"meshproof"}]
     assert execs[2] - execs[1] in ({"calico-system"}, {"kube-system"})
     assert len(execs[3] - execs[2]) == 1
-    assert [any(each.resource == "secrets" for each in grants(objects)) for objects in tiers] == [False] * 3 + [True]
+    assert [any(grant.resource == "secrets" for grant in grants(objects)) for objects in tiers] == [False] * 3 + [True]
     levels = [objects[0]["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] for objects in tiers]
     assert levels == ["restricted", "restricted", "privileged", "privileged"]
 
 
 def test_the_default_tier_does_not_reach_the_database(manifest):
     granted = grants(manifest("eks"))
-    assert {(each.resource, each.namespace) for each in granted if each.resource in ("secrets", "pods/exec")} == {
+    assert {(grant.resource, grant.namespace) for grant in granted if grant.resource in ("secrets", "pods/exec")} == {
         ("pods/exec", "meshproof")
     }
 
 
 def test_disruption_may_read_the_status_of_a_killed_pod(manifest):
     granted = grants(manifest("eks", "--disruption"))
-    (database,) = {each.namespace for each in granted if each.resource == "statefulsets/scale"}
-    assert ("get", "pods", database) in {(each.verb, each.resource, each.namespace) for each in granted}
+    (database,) = {grant.namespace for grant in granted if grant.resource == "statefulsets/scale"}
+    assert ("get", "pods", database) in {(grant.verb, grant.resource, grant.namespace) for grant in granted}
 
 
 def test_the_header_states_the_consequences(capsys):
@@ -185,9 +185,9 @@ def test_the_header_states_the_consequences(capsys):
 
 
 def test_the_admission_policy_comes_before_any_role(manifest):
-    kinds = [each["kind"] for each in manifest("minimal")]
+    kinds = [item["kind"] for item in manifest("minimal")]
     assert kinds[1:5] == ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"] * 2
-    assert [each["kind"] for each in manifest("minimal", "--no-admission-policy")] == [kinds[0], *kinds[5:]]
+    assert [item["kind"] for item in manifest("minimal", "--no-admission-policy")] == [kinds[0], *kinds[5:]]
 
 
 @pytest.mark.parametrize("key", [{"host_network": True}, {"capture": True}, {"workload_access": "send"}], ids=str)
@@ -203,7 +203,7 @@ def test_a_key_raises_the_default_tier_but_not_a_declared_one(tmp_path, key):
 @pytest.mark.parametrize("command", [["kubeconfig"], ["rbac", "--apply", "--kubeconfig=admin"]], ids=str)
 def test_one_kubeconfig_needs_distinct_context_names(tmp_path, monkeypatch, capsys, command):
     data = yaml.safe_load((ROOT / "examples/environments/minimal.yaml").read_text())
-    data["regions"] = [each | {"kubeconfig": each["name"], "context": "default"} for each in data["regions"]]
+    data["regions"] = [region | {"kubeconfig": region["name"], "context": "default"} for region in data["regions"]]
     (tmp_path / "env.yaml").write_text(yaml.safe_dump(data))
     monkeypatch.chdir(tmp_path)
     assert main([*command, "env.yaml"]) == 4
@@ -261,13 +261,13 @@ def test_an_old_cluster_does_not_cost_the_others_their_admission_policy(tmp_path
     ("options", "version"), [((), "crd.projectcalico.org/v1"), (("--calico-v3",), "projectcalico.org/v3")]
 )
 def test_prints_policies_in_the_chosen_calico_group(manifest, options, version):
-    assert {each["apiVersion"] for each in manifest("aws-calico", *options) if each["kind"] == "NetworkPolicy"} == {
+    assert {item["apiVersion"] for item in manifest("aws-calico", *options) if item["kind"] == "NetworkPolicy"} == {
         version
     }
 
 
 def test_probe_namespace_is_global_in_cluster_mesh(manifest):
-    (namespace,) = (each for each in manifest("azure-cilium") if each["kind"] == "Namespace")
+    (namespace,) = (item for item in manifest("azure-cilium") if item["kind"] == "Namespace")
     assert namespace["metadata"]["annotations"] == {"clustermesh.cilium.io/global": "true"}
 
 
@@ -278,15 +278,15 @@ EVERY_OUTAGE = {"shared": ["dns", "cni", "nodes"], "partition_image": "nft"}
 @pytest.mark.parametrize("sample", SAMPLES)
 def test_disruption_changes_nothing_of_the_verifier(manifest, sample, tier):
     def keys(objects):
-        return {(each["kind"], each["metadata"].get("namespace"), each["metadata"]["name"]) for each in objects}
+        return {(item["kind"], item["metadata"].get("namespace"), item["metadata"]["name"]) for item in objects}
 
     nightly, disruptive = (manifest(sample, *options, tier=tier, outages=EVERY_OUTAGE) for options in ((), ALL))
     assert not keys(nightly) & keys(disruptive)
     assert not grants(disruptive, "verifier")
-    assert {each["metadata"]["labels"]["meshproof/rbac"] for each in disruptive} == {"meshproof-outages"}
-    homes = {each["metadata"]["namespace"] for each in disruptive if each["kind"] == "ServiceAccount"}
-    assert not homes & {each.namespace for each in grants(nightly)}
-    assert {each.verb for each in grants(nightly) if each.resource == "leases"} == {"get"}
+    assert {item["metadata"]["labels"]["meshproof/rbac"] for item in disruptive} == {"meshproof-outages"}
+    homes = {item["metadata"]["namespace"] for item in disruptive if item["kind"] == "ServiceAccount"}
+    assert not homes & {grant.namespace for grant in grants(nightly)}
+    assert {grant.verb for grant in grants(nightly) if grant.resource == "leases"} == {"get"}
 
 
 @pytest.mark.parametrize("tier", ["probes", "secrets"])
@@ -303,10 +303,10 @@ def test_disruption_changes_nothing_of_the_verifier(manifest, sample, tier):
 def test_an_outage_gets_only_what_it_needs_in_the_first_region(manifest, tier, outage, added):
     chosen = manifest("aws-calico", *ALL, f"--outage={outage}", tier=tier, outages=EVERY_OUTAGE)
     extra = writes(chosen) - writes(manifest("aws-calico", tier=tier))
-    expected = {(namespace, each) for namespace, resources in added.items() for each in resources.split()}
-    assert {(each.namespace, each.resource) for each in extra} == expected | {("kube-system", "leases")}
+    expected = {(namespace, resource) for namespace, resources in added.items() for resource in resources.split()}
+    assert {(grant.namespace, grant.resource) for grant in extra} == expected | {("kube-system", "leases")}
     mounted = {"cockroachdb.node", "cockroachdb.client.root"} if outage == "pods-us-east-1" else set()
-    readable = {each.name for each in grants(chosen) if each.resource == "secrets"}
+    readable = {grant.name for grant in grants(chosen) if grant.resource == "secrets"}
     assert readable == ({None} if tier == "secrets" else mounted)
     assert ("privileged" in chosen[0]["metadata"]["labels"].values()) is outage.startswith("isolation")
 
@@ -321,8 +321,8 @@ def test_outages_are_restricted_to_the_databases_objects(kind, scaled, killed):
     pod = {"metadata": {"name": "cockroachdb-0", "namespace": "us-east-1", "ownerReferences": owners}, "spec": {}}
     names = database_names(fleet, Mock(region="us-east-1", items=lambda _: [pod]))
     rules = [r for role in roles(fleet, "us-east-1", names=names) for r in role.rules if r.namespace == "us-east-1"]
-    assert {each.name for each in rules if each.resource == "statefulsets/scale"} == scaled
-    assert {each.name for each in rules if each.verb == "delete" or each.resource == "pods/exec"} == killed
+    assert {rule.name for rule in rules if rule.resource == "statefulsets/scale"} == scaled
+    assert {rule.name for rule in rules if rule.verb == "delete" or rule.resource == "pods/exec"} == killed
 
 
 APPLY, REVOKE = ("--apply", "--disruption --apply"), ("--revoke", "--disruption --revoke")
@@ -366,9 +366,9 @@ def test_no_cluster_is_changed_while_the_last_may_have_an_outage(monkeypatch, op
 
 def test_every_namespace_with_probe_pods_has_a_quota(manifest):
     objects = manifest("aws-calico", tier="probes", policy={"namespace": "trials"})
-    quotas = {each["metadata"]["namespace"]: each["spec"] for each in objects if each["kind"] == "ResourceQuota"}
-    (priority,) = (each for each in objects if each["kind"] == "PriorityClass")
-    assert quotas.keys() == {each.namespace for each in writes(objects) if each.namespace}
+    quotas = {item["metadata"]["namespace"]: item["spec"] for item in objects if item["kind"] == "ResourceQuota"}
+    (priority,) = (item for item in objects if item["kind"] == "PriorityClass")
+    assert quotas.keys() == {write.namespace for write in writes(objects) if write.namespace}
     assert quotas["trials"]["scopeSelector"]["matchExpressions"][0]["values"] == [priority["metadata"]["name"]]
     assert (priority["value"] < 0, priority["preemptionPolicy"]) == (True, "Never")
 
@@ -379,8 +379,8 @@ def test_no_deny_is_overridden_until_each_has_consent(monkeypatch, capsys, disru
     capabilities = fleet.capabilities - (set() if disruption else {Capability.DISRUPTION})
     fleet = replace(fleet, clusters=(ClusterHandle("us-east-1", "", ""),), capabilities=capabilities)
     denials = calico("last", egress=DENY), calico("guard", order=2000, egress=DENY)
-    for each in denials:
-        del each["spec"]["namespaceSelector"]
+    for denial in denials:
+        del denial["spec"]["namespaceSelector"]
     cluster, apply = Mock(**{"get.return_value": {}, "items.return_value": []}), Mock(return_value=[])
     monkeypatch.setattr(access, "read_policies", lambda _: stored(*denials))
     monkeypatch.setattr(access, "administrator", lambda _: nullcontext(cluster))
@@ -391,5 +391,5 @@ def test_no_deny_is_overridden_until_each_has_consent(monkeypatch, capsys, disru
             access._admit_probes(fleet, revoke=False, consent=consent)
     apply.assert_not_called()
     access._admit_probes(fleet, revoke=False, consent=("gnp/last", "gnp/guard"))
-    assert [each["spec"]["order"] for each in apply.call_args.args[2]] == [999]
+    assert [policy["spec"]["order"] for policy in apply.call_args.args[2]] == [999]
     assert "overriding gnp/guard/egress/0" in capsys.readouterr().out

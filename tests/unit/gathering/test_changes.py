@@ -101,7 +101,7 @@ def test_pod_of_another_team_matters_only_if_its_node_needs_a_new_block(tracker)
     tracker.add_existing(PODS, web("10.10.0.1"), START)
     for address in ("10.10.0.2", "10.10.0.64", "10.10.0.65"):
         tracker.update(PODS, None, web(address), START)
-    assert [(each.description, each.completed) for each in tracker.changes] == [
+    assert [(change.description, change.completed) for change in tracker.changes] == [
         ("block 10.10.0.64/26 on node node-1 got its first pod", True)
     ]
 
@@ -157,7 +157,7 @@ def test_node_that_is_down_from_the_start_is_a_change_only_if_it_returns(tracker
     tracker.add_cluster([DEAD], [], at(1))
     assert tracker.changes == []
     tracker.update(NODES, DEAD, node(True), at(30))
-    assert [(each.start, each.end, each.completed) for each in tracker.changes] == [(at(1), at(30), True)]
+    assert [(change.start, change.end, change.completed) for change in tracker.changes] == [(at(1), at(30), True)]
 
 
 def replica(name, host, **fields):
@@ -204,7 +204,7 @@ def test_pod_that_is_stuck_from_the_start_is_a_change_only_if_it_recovers(log, s
     tracker.add_existing(PODS, stuck, at(5))
     assert tracker.changes == []
     tracker.update(PODS, stuck, pod(), at(30))
-    assert [(each.start, each.end, each.completed) for each in tracker.changes] == [(at(5), at(30), True)]
+    assert [(change.start, change.end, change.completed) for change in tracker.changes] == [(at(5), at(30), True)]
 
 
 def test_node_that_is_leaving_from_the_start_is_waited_for(tracker):
@@ -268,7 +268,7 @@ def test_rollout_is_waited_for_while_it_makes_progress(log):
     run = Simulation(log, [(1, 40), (41, 80), (81, 120)])
     assert run.repeats()
     assert run.now == at(120) + QUIET_PERIOD
-    assert [each.observed for each in log.read().discarded] == ["no answer"]
+    assert [finding.observed for finding in log.read().discarded] == ["no answer"]
 
 
 def test_stuck_rollout_is_reported(log):
@@ -355,7 +355,10 @@ AGENT = pod(
 
 def violated(*subjects, observed="none"):
     verdict = conclude(
-        expected="an answer", examined=1, violations=[Finding(x, "one", observed) for x in subjects], gaps=()
+        expected="an answer",
+        examined=1,
+        violations=[Finding(subject, "one", observed) for subject in subjects],
+        gaps=(),
     )
     return Failure("test_it", verdict.observed, verdict)
 
@@ -419,7 +422,7 @@ def test_only_the_unexplained_part_of_a_violation_stands(log):
 @pytest.mark.parametrize(("on", "repeated"), [("reflector", [True, False]), ("node-2", [True, True, False])])
 def test_violation_that_recurs_at_one_place_stands(log, on, repeated):
     run = Simulation(log, [(1, 2), (101, 102), (201, 202)])
-    run.changes = [replace(each, node=on) for each in run.changes]
+    run.changes = [replace(change, node=on) for change in run.changes]
     for number, expected in enumerate(repeated):
         run.now = at(100 * number)
         subject = extend_location(PATH, Traffic(("TCP", "UDP", "ICMP")[number]))
@@ -440,7 +443,7 @@ def test_a_second_failure_during_changes_in_a_third_region_is_reported(log, chan
 def test_another_subject_on_its_path_does_not_replace_a_final_violation():
     waived, final = Subject("waived", PATH), Subject("final", PATH)
     merged = merge_violations(violated(waived).violation, violated(final, waived).violation)
-    assert sorted(each.subject for each in merged.violations) == [final, waived]
+    assert sorted(violation.subject for violation in merged.violations) == [final, waived]
 
 
 @pytest.mark.parametrize("interval", [600, 120, 30])
@@ -449,7 +452,10 @@ def test_churn_in_a_third_region_costs_no_detection(tmp_path, share, interval):
     def is_detected(seed, departures):
         folder = Run("run", tmp_path / f"{seed}-{len(departures)}", START)
         folder.facts.mkdir(parents=True)
-        run, fault = Simulation(ChangeLog(folder), [(each, each + 5) for each in departures]), Random(seed)
+        run, fault = (
+            Simulation(ChangeLog(folder), [(departure, departure + 5) for departure in departures]),
+            Random(seed),
+        )
         while fault.random() < share:
             start = run.now
             run.sleep(60)
@@ -495,7 +501,7 @@ def running(item, *, ready=True, exited=None, code=137, reason="OOMKilled", **me
     ],
 )
 def test_crash_is_a_finding_and_no_excuse(tracker, item, purpose, states, violations, remarks, changes):
-    history = [running(item, **each) for each in states]
+    history = [running(item, **state) for state in states]
     for before, after in pairwise(history):
         tracker.update(PODS, before, after, START)
     verdict = check_crashes(Crashes(tuple(follow_pods(history, PLAN, REGION, START))), purpose)

@@ -53,7 +53,9 @@ def test_every_pod_takes_the_settings(fleet_with):
         assert metadata["labels"].items() >= {"team": "net", "sidecar.istio.io/inject": "false"}.items()
         assert metadata["annotations"]["linkerd.io/inject"] == "disabled"
         assert (spec["imagePullSecrets"], spec["priorityClassName"]) == ([{"name": "a"}, {"name": "b"}], "low")
-        assert all(each["resources"] == resources for each in spec["containers"] + spec.get("initContainers", []))
+        assert all(
+            container["resources"] == resources for container in spec["containers"] + spec.get("initContainers", [])
+        )
 
 
 @pytest.mark.parametrize(
@@ -80,7 +82,7 @@ def test_refusal_names_the_key_without_retries(fleet_with, case):
     with pytest.raises(OutageError, match=case["right"]):
         jobs.create_job(cluster, "meshproof", "job", pod)
     assert cluster.create.call_count == 2
-    assert {each.level for each in check_admission(fleet, cluster)} == {"error"}
+    assert {check.level for check in check_admission(fleet, cluster)} == {"error"}
 
 
 def of_class(operator, *values):
@@ -131,14 +133,14 @@ def test_a_cpu_limit_that_admission_adds_must_not_throttle(fleet_with, chosen, a
         return body
 
     fleet = fleet_with(resources={"limits": {"cpu": chosen}}) if chosen else fleet_with()
-    assert any(each.level == "error" for each in check_admission(fleet, cluster_with(limit))) is refused
+    assert any(check.level == "error" for check in check_admission(fleet, cluster_with(limit))) is refused
 
 
 @pytest.mark.parametrize("exists", [True, False])
 def test_every_write_is_a_dry_run(fleet_with, exists):
     cluster = cluster_with()
     cluster.has_namespace.return_value = exists
-    assert [each.level for each in check_admission(fleet_with(), cluster)] == ["ok" if exists else "warning"]
+    assert [check.level for check in check_admission(fleet_with(), cluster)] == ["ok" if exists else "warning"]
     assert {call.kwargs.get("dryRun") for call in cluster.create.call_args_list} == {"All"}
 
 

@@ -251,9 +251,9 @@ def test_trip_interrupts_the_run_and_forbids_faults(run, monkeypatch):
 
 
 def test_a_poll_without_an_answer_neither_trips_nor_resets():
-    condition = stop_condition.StopCondition(PLAN, [replace(pods(0, ready=True), region=x) for x in REGIONS])
+    condition = stop_condition.StopCondition(PLAN, [replace(pods(0, ready=True), region=region) for region in REGIONS])
     polls = {at: [] if at in (20, 40) else [pods(at, ready=False)] for at in range(10, 60, 10)}
-    reasons = [condition.evaluate(Poll(Samples(pods=each)), now=at) for at, each in polls.items()]
+    reasons = [condition.evaluate(Poll(Samples(pods=pods)), now=at) for at, pods in polls.items()]
     assert [reason.partition(" for ")[2] for reason in reasons] == ["", "", "", "", "40.0 s in total"]
 
 

@@ -59,9 +59,9 @@ def test_a_failed_trace_costs_no_other(trace_with):
         return Trace(flow, ())
 
     result = trace_with(tracer)
-    assert [each.requirements for each in result.traces] == [("NET-POD-002",)] * (tracing.MAX_TRACES - 1)
+    assert [trace.requirements for trace in result.traces] == [("NET-POD-002",)] * (tracing.MAX_TRACES - 1)
     assert [gap.error for gap in result.gaps] == ["exec failed"]
-    assert all(each.policy.startswith("policy allows it") for each in result.traces)
+    assert all(trace.policy.startswith("policy allows it") for trace in result.traces)
 
 
 def test_a_trace_has_the_other_paths_of_its_ends(trace_with, facts):
@@ -74,10 +74,10 @@ def test_a_trace_has_the_other_paths_of_its_ends(trace_with, facts):
         is_lost = matrix.endpoints[probe.target] == cut_off and matrix.endpoints[probe.source].region != cut_off.region
         return ProbeOutcome.DROPPED if is_lost else ProbeOutcome.OPEN
 
-    write_facts(file, replace(matrix, probes=tuple(replace(each, outcome=outcome(each)) for each in matrix.probes)))
+    write_facts(file, replace(matrix, probes=tuple(replace(probe, outcome=outcome(probe)) for probe in matrix.probes)))
     others = len({end.node for end in pods if end.region == cut_off.region}) - 1
     traces = trace_with(lambda flow: Trace(flow, ())).traces
-    assert {(each.source_paths, each.target_paths) for each in traces} == {
+    assert {(trace.source_paths, trace.target_paths) for trace in traces} == {
         (OtherPaths(others, 0), OtherPaths(0, others))
     }
 
@@ -96,7 +96,7 @@ def test_other_violations_are_not_traced(trace_with):
 @pytest.mark.usefixtures("fast_python")
 def test_replay_reports_the_traces_of_its_requirements(facts, tmp_path):
     trace = Trace(FLOW, (attempt("012"),) * 2, (attempt("01234567", ProbeOutcome.OPEN),), pcap="AA==")
-    traces = tuple(replace(trace, requirements=(each,)) for each in ("NET-POD-002", "NET-POD-015"))
+    traces = tuple(replace(trace, requirements=(requirement,)) for requirement in ("NET-POD-002", "NET-POD-015"))
     write_facts(facts_file(facts, TRACES), Traces(traces))
     options = ["--requirement=NET-POD-002", f"--reports={tmp_path}"]
     command = [sys.executable, "-m", "meshproof", "replay", str(facts.parent), *options]
@@ -106,4 +106,6 @@ def test_replay_reports_the_traces_of_its_requirements(facts, tmp_path):
     for name in ("compliance.html", entry.files[0].path):
         assert "r/&lt;server&gt;" in (run.folder / name).read_text()
     results = (json.loads(path.read_text()) for path in run.folder.glob("allure-results/*-result.json"))
-    assert {"trace-1.svg", "trace-1.pcap"} <= {x["name"] for each in results for x in each.get("attachments", ())}
+    assert {"trace-1.svg", "trace-1.pcap"} <= {
+        attachment["name"] for result in results for attachment in result.get("attachments", ())
+    }

@@ -165,7 +165,7 @@ def test_a_contact_tries_again(servers, monkeypatch):
 def test_no_reachable_cluster_is_an_error(servers):
     for server in servers.values():
         server.side_effect = ConnectTimeoutError()
-    handles = tuple(replace(each, request_timeout=timedelta(0)) for each in FLEET.clusters)
+    handles = tuple(replace(cluster, request_timeout=timedelta(0)) for cluster in FLEET.clusters)
     with pytest.raises(ProvisionError, match="3 of 3 clusters cannot be used"):
         unreachable.find_unreachable(replace(FLEET, clusters=handles), Mock())
 
@@ -179,7 +179,7 @@ def test_what_one_process_gives_up_gets_no_request_and_no_outage(servers, tmp_pa
     for request in (cluster.ping, lambda: cluster.items("/api/v1/pods"), lambda: cluster.exec("ns", "pod", ["true"])):
         with pytest.raises(ClusterUnreachable, match=f"{A} is lost"):
             request()
-    assert clusters.each_reachable(lambda each: each.get("/version")) == [(B, {}), (C, {})]
+    assert clusters.each_reachable(lambda cluster: cluster.get("/version")) == [(B, {}), (C, {})]
     assert (servers[A].call_count, clusters.retries) == (0, 0)
     assert guard_of(run, FLEET, Mock())._refusal() == str(LOST)
 
@@ -203,7 +203,7 @@ def test_an_earlier_runs_pods_stay_in_its_journal(servers, tmp_path, monkeypatch
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
     earlier = journal_probes(FLEET, "earlier")
     own = journal_probes(replace(FLEET, unreachable=(LOST,)), "own")
-    assert [[each.region for each in journal.read().rollbacks] for journal in (earlier, own)] == [[A], [B, C]]
+    assert [[rollback.region for rollback in journal.read().rollbacks] for journal in (earlier, own)] == [[A], [B, C]]
     servers[A].assert_not_called()
 
 

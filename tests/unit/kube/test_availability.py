@@ -100,7 +100,7 @@ class Api:
 
 
 def states(api):
-    return [each.problem.state for each in find_down(api, PLAN, Part.DNS)]
+    return [workload.problem.state for workload in find_down(api, PLAN, Part.DNS)]
 
 
 @pytest.mark.parametrize("node", ["False", "Unknown"])

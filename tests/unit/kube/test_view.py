@@ -73,7 +73,7 @@ def test_watch_keeps_the_view_current(server):
         server.watch.events.put(None)
         server.watch = server.waiting.get(timeout=30)
     assert (server.informer.items(), server.lists, server.watch.since) == ([pod("b", version="2")], 1, "9")
-    assert [(each.before, each.after) for each in server.informer.changes(since=6)] == [(pod("a"), None)]
+    assert [(change.before, change.after) for change in server.informer.changes(since=6)] == [(pod("a"), None)]
 
 
 @pytest.mark.parametrize("end", [GONE, DOWN, ApiError("east", "GET", 403, "forbidden"), None])
@@ -82,7 +82,7 @@ def test_lists_again_after_the_watch_breaks(server, end):
     server.watch.thread.join()
     server.pods = [pod("a", uid="2")]
     assert server.informer.items() == server.pods
-    changes = [(each.before, each.after) for each in server.informer.changes(since=0)]
+    changes = [(change.before, change.after) for change in server.informer.changes(since=0)]
     assert changes == [(pod("a"), None), (None, pod("a", uid="2"))]
 
 
@@ -125,7 +125,7 @@ def cluster(api, tmp_path):
 
 def test_pages_are_compressed_and_reduced(api, cluster):
     pods = cluster.items(PODS)
-    assert ["env" in each["spec"]["containers"][0] for each in pods] == [True] * 60 + [False] * 60
+    assert ["env" in pod["spec"]["containers"][0] for pod in pods] == [True] * 60 + [False] * 60
     assert cluster.items(PODS, labelSelector="app=team-0-0") == pods[:10]
     assert [size < 50_000 for *_, size in api.requests] == [True] * 3
     cluster.items(PODS, labelSelector="app=team-1-0")
@@ -154,7 +154,7 @@ def test_observers_share_one_list_and_leave_other_teams_alone(api, tmp_path):
     assert "team-" not in facts["policies"]
     inventory = json.loads(facts["inventory"])
     assert (inventory["services"], len(inventory["other_pods"])) == ([], 120)
-    assert {each["region"] for each in inventory["pods"]} == {"us-east-2", "us-west-1"}, "outside their pod CIDRs"
+    assert {pod["region"] for pod in inventory["pods"]} == {"us-east-2", "us-west-1"}, "outside their pod CIDRs"
 
 
 def test_rate_limit_delays_requests_after_the_burst(monkeypatch):

@@ -126,10 +126,12 @@ def test_dcs_spans_all_regions():
 def test_only_the_first_of_three_pods_can_lead_or_be_synchronous():
     lab = topology_from_spec(replace(aws_calico_lab("three", database=True), database_pods=3).to_spec())
     region = lab.regions[0]
-    (files,) = (x["data"] for x in database.objects(lab, region, lab.plan.database) if x["kind"] == "ConfigMap")
+    (files,) = (
+        item["data"] for item in database.objects(lab, region, lab.plan.database) if item["kind"] == "ConfigMap"
+    )
     members = {name: yaml.safe_load(text) for name, text in files.items()}
     assert list(members) == ["patroni.yaml", "cockroachdb-1.yaml", "cockroachdb-2.yaml"]
-    assert [each["name"] for each in members.values()] == [f"cockroachdb-{n}.{region.name}" for n in range(3)]
-    assert [{"nofailover", "nosync"} <= each["tags"].keys() for each in members.values()] == [False, True, True]
+    assert [member["name"] for member in members.values()] == [f"cockroachdb-{n}.{region.name}" for n in range(3)]
+    assert [{"nofailover", "nosync"} <= member["tags"].keys() for member in members.values()] == [False, True, True]
     with pytest.raises(ValueError, match="1 to 3 database pods"):
         replace(lab, database_pods=4)

@@ -26,20 +26,22 @@ def catalogue():
 def test_ids_are_unique(catalogue):
     """YAML keeps only the last of two equal keys."""
     text = "".join(path.read_text() for path in SUITES.glob("*/requirements.yaml"))
-    assert sorted(re.findall(r"^  ([A-Z-]+\d+):", text, re.M)) == sorted({item.id for item in catalogue.requirements})
+    assert sorted(re.findall(r"^  ([A-Z-]+\d+):", text, re.M)) == sorted(
+        {requirement.id for requirement in catalogue.requirements}
+    )
 
 
 def test_every_failure_mode_has_a_symptom_and_a_cause(catalogue):
     modes = catalogue.failure_modes
-    caused = {name for item in catalogue.requirements for name in (*item.causes, *item.explains)}
+    caused = {name for requirement in catalogue.requirements for name in (*requirement.causes, *requirement.explains)}
     assert set(modes) <= caused.union(*(mode.implies for mode in modes.values()))
-    assert set(modes) <= {name for item in catalogue.requirements for name in item.symptom_of}
+    assert set(modes) <= {name for requirement in catalogue.requirements for name in requirement.symptom_of}
 
 
 def test_ids_are_consecutive(catalogue):
     ids = [*(requirement.id for requirement in catalogue.requirements), *catalogue.reserved]
     for area in {requirement.area for requirement in catalogue.requirements}:
-        numbers = sorted(int(each[-3:]) for each in ids if each[:-4] == area)
+        numbers = sorted(int(requirement[-3:]) for requirement in ids if requirement[:-4] == area)
         assert numbers == list(range(1, len(numbers) + 1))
 
 
@@ -88,7 +90,7 @@ def test_a_missing_section_or_flag_is_not_tested(catalogue, requirement, fleet, 
 
 def test_workloads_and_certificates_are_judged_without_a_login(catalogue):
     fleet = fleet_of(Capability.DATABASE_WORKLOAD)
-    assert sum(item.skip_verdict(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 15
+    assert sum(entry.skip_verdict(fleet) is None for entry in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 15
 
 
 def test_every_capability_is_either_design_or_access():
@@ -102,8 +104,10 @@ def test_requirement_levels(catalogue):
 
 def test_selection_by_area_and_by_id(catalogue):
     selected = catalogue.select(["NET-POD", "NET-ADDR-005"])
-    assert [item.id for item in selected][:2] == ["NET-ADDR-005", "NET-POD-002"]
-    assert list(selected[1:]) == [item for item in catalogue.requirements if item.area == "NET-POD"]
+    assert [requirement.id for requirement in selected][:2] == ["NET-ADDR-005", "NET-POD-002"]
+    assert list(selected[1:]) == [
+        requirement for requirement in catalogue.requirements if requirement.area == "NET-POD"
+    ]
     assert catalogue.select([]) == catalogue.requirements
 
 
@@ -154,7 +158,10 @@ def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
         "X-4": {"symptom_of": ["X-2"], "depends_on": ["X-3"]},
     }
     loaded = load(tmp_path, entries, {"no-route": ["no-dns"], "no-dns": []}, depends_on=["X-1"])
-    assert [(item.higher_layer_effects, item.direct_effects, item.depends_on) for item in loaded.requirements] == [
+    assert [
+        (requirement.higher_layer_effects, requirement.direct_effects, requirement.depends_on)
+        for requirement in loaded.requirements
+    ] == [
         ({"X-2", "X-3"}, set(), ()),
         (set(), {"X-3", "X-4"}, ("X-1",)),
         ({"X-4"}, set(), ("X-1",)),

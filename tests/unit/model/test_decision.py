@@ -45,7 +45,7 @@ def finding(subject=RULE, **fields):
 def context(requirement=MUST, waivers=(), paths=()):
     """The id of a control lists the outcomes of its checks."""
     return Context(
-        requirement, waivers, TODAY, lambda name: [Verdict(Outcome(each), "", "", paths=paths) for each in name.split()]
+        requirement, waivers, TODAY, lambda name: [Verdict(Outcome(word), "", "", paths=paths) for word in name.split()]
     )
 
 
@@ -156,8 +156,8 @@ def test_a_verdict_states_its_worst_finding():
         [finding(placed("x"), controls=("met",)), finding("y")],
     )
     decided, _ = decide_verdict(found, context(CONTROLLED))
-    assert [each.subject for each in decided.findings] == ["tunnel", "ping", "y", "x"]
-    assert [each.status for each in decided.decisions] == [BINDING[0], ADVISORY[0], BINDING[1], ADVISORY[1]]
+    assert [finding.subject for finding in decided.findings] == ["tunnel", "ping", "y", "x"]
+    assert [decision.status for decision in decided.decisions] == [BINDING[0], ADVISORY[0], BINDING[1], ADVISORY[1]]
     assert decided.observed == "tunnel: observed (and 1 more)"
 
 
@@ -185,7 +185,9 @@ def test_only_a_verdict_whose_findings_are_all_waived_is_waived(found, outcome, 
 @pytest.mark.parametrize("outcome", Outcome)
 def test_no_control_overrules_a_result_without_findings(outcome):
     expected = {Outcome.VIOLATED: [Status.FAILS], Outcome.MET: [], Outcome.WAIVED: [], Outcome.NOT_APPLICABLE: []}
-    assert [each.status for each in decide_outcome(outcome, CONTROLLED)] == expected.get(outcome, [Status.UNDECIDED])
+    assert [decision.status for decision in decide_outcome(outcome, CONTROLLED)] == expected.get(
+        outcome, [Status.UNDECIDED]
+    )
 
 
 @pytest.mark.parametrize(
@@ -198,7 +200,7 @@ def test_no_control_overrules_a_result_without_findings(outcome):
 )
 def test_a_place_keeps_the_findings_that_can_concern_it(places, kept):
     found = verdict(map(finding, (A1, A2, RegionRef("a"), PathRef(B1, A1), B1, "all")))
-    assert [each.subject for each in limit_verdict(found, places).findings] == kept
+    assert [finding.subject for finding in limit_verdict(found, places).findings] == kept
 
 
 @pytest.mark.parametrize(

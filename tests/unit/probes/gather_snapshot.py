@@ -18,7 +18,7 @@ from meshproof.storage.serialization import from_json, to_json
 def gather(recording, kubeconfig):
     """Return both families as JSON."""
     fleet = from_json(Fleet, Path(recording, "fleet.json").read_bytes())
-    handles = tuple(replace(each, kubeconfig=str(kubeconfig), context="double") for each in fleet.clusters)
+    handles = tuple(replace(cluster, kubeconfig=str(kubeconfig), context="double") for cluster in fleet.clusters)
     connect = getattr(meshproof, "Clusters", None) or meshproof.Mesh  # its name in the baseline
     clusters = connect(replace(fleet, clusters=handles), "bench")
     probes = ProbeSet("bench", fleet.probe_namespace, "", ())

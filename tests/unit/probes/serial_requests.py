@@ -174,7 +174,7 @@ def start_agents(mesh):
 def sample_resolvers(mesh):
     pods = mesh.probe_set.pods
     samples = (ServiceSample(pod.node_key, SampleKind.RESOLVER, "kube-dns") for pod in pods)
-    sample_services(mesh, pods, [ServicePath(each, "dns-udp", IPv4Address("10.96.0.10"), 53) for each in samples])
+    sample_services(mesh, pods, [ServicePath(sample, "dns-udp", IPv4Address("10.96.0.10"), 53) for sample in samples])
 
 
 def count(nodes):

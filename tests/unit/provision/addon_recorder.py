@@ -35,8 +35,12 @@ def sample(kind, **changes):
     data["cni"].pop("federation", None)  # the add-on installs open-source Calico
     if kind == "native":
         bgp = dict.fromkeys(("as_number", "cluster_id", "route_reflectors"))
-        data |= {"profile": "custom", "cni": {"kind": kind}, "regions": [merged(each, bgp) for each in data["regions"]]}
-    client = {"label": "app=cockroachdb-client", "namespace": [each["name"] for each in data["regions"]]}
+        data |= {
+            "profile": "custom",
+            "cni": {"kind": kind},
+            "regions": [merged(region, bgp) for region in data["regions"]],
+        }
+    client = {"label": "app=cockroachdb-client", "namespace": [region["name"] for region in data["regions"]]}
     data["policy"]["roles"]["client"] = client
     return Environment.parse(merged(data, changes))
 
@@ -76,7 +80,7 @@ class Recorder:
     def objects(self, region, *kinds):
         applied = (call for call in self.calls if call.region == region and "--filename=-" in call.line)
         return [
-            each for call in applied for each in json.loads(call.stdin)["items"] if not kinds or each["kind"] in kinds
+            item for call in applied for item in json.loads(call.stdin)["items"] if not kinds or item["kind"] in kinds
         ]
 
     def values(self, region, release):

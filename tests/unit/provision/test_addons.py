@@ -59,16 +59,16 @@ def test_calico_objects_match_real_mesh(recorded):
     real = json.loads((ROOT / "tests/cases/real_calico/objects.json").read_text())["items"]
     generated = recorded["calico"].objects(EAST, "IPPool", "BGPPeer", "BGPConfiguration", "FelixConfiguration")
     extra = [
-        each["spec"].get("peerIP")
-        for each in generated
+        item["spec"].get("peerIP")
+        for item in generated
         if not any(
-            all(other["spec"].get(key) == value for key, value in each["spec"].items() if key != "password")
+            all(other["spec"].get(key) == value for key, value in item["spec"].items() if key != "password")
             for other in real
-            if other["kind"] == each["kind"]
+            if other["kind"] == item["kind"]
         )
     ]
     assert (len(generated), extra) == (11, ["10.1.1.11", "10.2.1.11"])
-    assert all("password" in each["spec"] for each in generated if each["kind"] == "BGPPeer")
+    assert all("password" in item["spec"] for item in generated if item["kind"] == "BGPPeer")
     assert recorded["calico"].values(EAST, "calico")["installation"]["calicoNetwork"]["mtu"] == 1480
 
 
@@ -82,19 +82,19 @@ def test_default_cluster_id_differs_from_declared_ones(tmp_path):
 
 def test_remote_pools_meet_their_requirement(recorded):
     plan = recorded["calico"].environment.plan()
-    pools = [read_pool(r.name, each) for r in plan.regions for each in recorded["calico"].objects(r.name, "IPPool")]
+    pools = [read_pool(r.name, pool) for r in plan.regions for pool in recorded["calico"].objects(r.name, "IPPool")]
     assert test_remote_cidrs_have_disabled_pools(plan, Addressing(tuple(pools), ())).outcome is Outcome.MET
 
 
 def test_cilium_clusters_share_a_ca_and_name_each_other(recorded):
     values = [recorded["cilium"].values(region.name, "cilium") for region in recorded["cilium"].environment.regions]
-    assert [each["cluster"]["id"] for each in values] == [1, 2, 3]
-    assert len({each["tls"]["ca"]["cert"] for each in values}) == 1
-    for each in values:
-        (spread,) = each["clustermesh"]["apiserver"]["topologySpreadConstraints"]
+    assert [chart["cluster"]["id"] for chart in values] == [1, 2, 3]
+    assert len({chart["tls"]["ca"]["cert"] for chart in values}) == 1
+    for chart in values:
+        (spread,) = chart["clustermesh"]["apiserver"]["topologySpreadConstraints"]
         assert (spread["minDomains"], spread["whenUnsatisfiable"]) == (2, "DoNotSchedule")
-        remotes = [remote["name"] for remote in each["clustermesh"]["config"]["clusters"]]
-        assert remotes == [other["cluster"]["name"] for other in values if other is not each]
+        remotes = [remote["name"] for remote in chart["clustermesh"]["config"]["clusters"]]
+        assert remotes == [other["cluster"]["name"] for other in values if other is not chart]
 
 
 @pytest.mark.parametrize(("kind", "upstream"), [("calico", "172.21.0.10"), ("native", "10.1.1.10:30053")])
@@ -128,7 +128,7 @@ def test_init_accepts_an_initialized_cluster(error, status):
 
 
 def test_node_certificates_are_regional_and_come_without_other_keys(recorded):
-    node, _ = (each["data"] for each in recorded["native"].objects(EAST, "Secret"))
+    node, _ = (secret["data"] for secret in recorded["native"].objects(EAST, "Secret"))
     assert set(node) == {"ca.crt", "node.crt", "node.key"}
     certificate, ca = (x509.load_pem_x509_certificate(b64decode(node[key])) for key in ("node.crt", "ca.crt"))
     certificate.verify_directly_issued_by(ca)
@@ -205,10 +205,12 @@ def policy_facts(kind):
         manifests = policy.policies(plan, region)
         for remote in plan.others(region.name) if kind == "calico" else ():
             sets = enumerate(network_sets.network_sets(plan, remote).values(), 1)
-            manifests += (each | {"spec": {"nets": [f"{remote.pod_cidr[n]}/32"]}} for n, each in sets)
-        for each in manifests:
-            name = each["metadata"].get("namespace", ""), each["metadata"]["name"]
-            objects.append(PolicyObject(region.name, each["kind"], each["apiVersion"], *name, json.dumps(each)))
+            manifests += (item | {"spec": {"nets": [f"{remote.pod_cidr[n]}/32"]}} for n, item in sets)
+        for manifest in manifests:
+            name = manifest["metadata"].get("namespace", ""), manifest["metadata"]["name"]
+            objects.append(
+                PolicyObject(region.name, manifest["kind"], manifest["apiVersion"], *name, json.dumps(manifest))
+            )
     settings = tuple((region.name, "version", cilium.CHART.version) for region in plan.regions if kind == "cilium")
     return plan, Policies(tuple(objects), tuple(pods), tuple(namespaces), settings=settings)
 
@@ -221,7 +223,7 @@ def test_policy_meets_the_requirements_on_objects(kind, number):
     outcome, reason = judge(f"NET-POL-{number:03}", plan, SimpleNamespace(policies=policies))
     assert outcome == ("not-applicable" if number == 19 and kind != "cilium" else "met"), reason
     assert f'"{sample(kind).probes.namespace}"' not in "".join(
-        json.dumps(json.loads(each.document)["spec"]) for each in policies.objects
+        json.dumps(json.loads(policy.document)["spec"]) for policy in policies.objects
     )
 
 
@@ -254,11 +256,11 @@ def policy_world(kind, plan):
         location = (region.pod_cidr[n], region.name, region.name, f"node-{n}", "default")
         roles.append((model.Endpoint(f"pod-{n}", model.EndpointKind.POD, *location, labels), role))
     for region in plan.regions:
-        objects += (ApiObject(region.name, each) for each in policy.policies(plan, region))
+        objects += (ApiObject(region.name, policy) for policy in policy.policies(plan, region))
     for local, remote in plan.ordered_pairs():
-        for role, each in network_sets.network_sets(plan, remote).items():
+        for role, network_set in network_sets.network_sets(plan, remote).items():
             nets = [f"{pod.address}/32" for pod, name in roles if (name, pod.cluster) == (role.name, remote.name)]
-            objects.append(ApiObject(local.name, each | {"spec": {"nets": nets}}))
+            objects.append(ApiObject(local.name, network_set | {"spec": {"nets": nets}}))
     engine = model.Engine("kubernetes" if kind == "native" else kind)
     namespaces = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod, _ in roles}
     return snapshot_from(engine, objects, endpoints=tuple(pod for pod, _ in roles), namespaces=namespaces), roles
@@ -290,7 +292,7 @@ def test_policy_allows_exactly_intended_flows(kind, same_region):
 
 def test_network_sets_hold_only_live_pods_of_the_pod_cidr():
     statuses = [{"podIP": "10.1.0.7"}, {"podIP": "10.1.0.8", "phase": "Failed"}, {"podIP": "10.9.0.1"}, {}]
-    assert addresses([{"status": each} for each in statuses], "10.1.0.0/16") == ["10.1.0.7/32"]
+    assert addresses([{"status": status} for status in statuses], "10.1.0.0/16") == ["10.1.0.7/32"]
 
 
 def test_cockroachdb_follows_the_vendors_advice(recorded):
@@ -305,7 +307,7 @@ def test_locality_has_the_zone_of_the_node(node, zone):
     plan = sample("calico").plan()
     nodes = [ClusterNode(name, None, {cockroachdb.ZONE_LABEL: at}, 0, 0) for name, at in (("n11", "b"), ("n1", "a"))]
     values = cockroachdb.helm_values(plan, plan.regions[0], {EAST: nodes})
-    variables = {each["name"]: each.get("value", node) for each in values["statefulset"]["env"]}
+    variables = {variable["name"]: variable.get("value", node) for variable in values["statefulset"]["env"]}
     flag = f"--locality={values['conf']['locality']}"
     shell = subprocess.run(
         ["/bin/sh", "-ec", f"echo {flag}"], env=variables, capture_output=True, text=True, check=True
@@ -373,5 +375,5 @@ def test_policy_for_a_role_exceeds_only_a_narrower_role(kind, role, narrower):
     world, roles = policy_world(kind, plan)
     pods = [pod for pod, name in roles if name == "database"]
     assert compute_remainder(plan, world, pods) == Remainder()
-    directions = {each.direction.value for each in compute_remainder(plan_with(narrower), world, pods).excess}
+    directions = {flows.direction.value for flows in compute_remainder(plan_with(narrower), world, pods).excess}
     assert directions == ({"egress"} if "dns_name" in role else {"ingress", "egress"})

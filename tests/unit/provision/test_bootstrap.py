@@ -86,7 +86,7 @@ def test_a_machine_image_extends_the_kubeadm_configuration():
     overrides = "ClusterConfiguration: {controllerManager: {extraArgs: [{name: v, value: '2'}]}}"
     _, cluster, kubelet = yaml.safe_load_all(init_configuration(CLUSTER, "systemd", overrides))
 
-    assert [each["name"] for each in cluster["controllerManager"]["extraArgs"]] == ["node-cidr-mask-size", "v"]
+    assert [argument["name"] for argument in cluster["controllerManager"]["extraArgs"]] == ["node-cidr-mask-size", "v"]
     assert kubelet["cgroupDriver"] == "systemd"
 
 
@@ -160,7 +160,7 @@ def test_download_verifies_checksum(tmp_path, served, installed):
 
 
 def on_host(root, files, commands):
-    """Run shell functions with /etc, /sys and /var below `root`, and no program on the PATH that could change this host."""
+    """Run shell functions with /etc, /sys and /var below `root`, and no program that could change this host."""
     for file in files:
         (root / file).parent.mkdir(parents=True, exist_ok=True)
         (root / file).write_text("ours\n")

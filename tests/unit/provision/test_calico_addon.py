@@ -113,4 +113,4 @@ def test_invalid_object_is_not_retried(error, message, tmp_path):
 
 def test_network_sets_have_a_spec_without_members():
     plan = sample("calico").plan()
-    assert [each["spec"] for each in network_sets.network_sets(plan, plan.regions[0]).values()] == [{}, {}]
+    assert [item["spec"] for item in network_sets.network_sets(plan, plan.regions[0]).values()] == [{}, {}]

@@ -42,7 +42,7 @@ def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
         evidence = tuple(describe_file(run, path) for path in write_report(PLAN, outage, folder / REPORTS))
     for family, value in facts.items():
         write_facts(facts_file(run.facts, family), value)
-    ids = [each.id for each in catalogue.requirements]
+    ids = [requirement.id for requirement in catalogue.requirements]
     checks = [
         CheckResult(
             name,

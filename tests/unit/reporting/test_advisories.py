@@ -35,18 +35,19 @@ def concluded(identifier, violations=(), gaps=(), controls=Outcome.MET):
 def violated(identifier, *advisory, refutes=None, has_gaps=False, controls=Outcome.MET):
     """Return a violated requirement with one finding for each flag. No control overrules one that is False."""
     findings = [
-        Finding(RegionRef("a"), "b", "c", advisory=each, refutes=refutes, controls=() if each is False else None)
-        for each in advisory
+        Finding(RegionRef("a"), "b", "c", advisory=flag, refutes=refutes, controls=() if flag is False else None)
+        for flag in advisory
     ]
     return concluded(identifier, findings, [Finding("gap", "", "")] * has_gaps, controls)
 
 
 def test_no_harmful_fault_passes_the_default_gate():
     passing = set()
-    for fault in (each for faults in CATALOGUES.values() for each in faults()):
+    for fault in (fault for faults in CATALOGUES.values() for fault in faults()):
         # The mildest findings with which its trial passes.
         rows = [
-            violated(each, bool(CATALOGUE.get(each).risk) and each not in fault.harm) for each in fault.must_violate
+            violated(requirement, bool(CATALOGUE.get(requirement).risk) and requirement not in fault.harm)
+            for requirement in fault.must_violate
         ]
         assert exit_code(*rows, level="all") == 1
         if exit_code(*rows) == 0:
@@ -55,20 +56,24 @@ def test_no_harmful_fault_passes_the_default_gate():
 
 
 def test_every_requirement_has_a_ground_or_a_risk():
-    for each in CATALOGUE.requirements:
-        assert (each.level is Level.SHOULD) == (each.ground is None) == (each.severity is Severity.MINOR), each.id
-        assert each.risk or (each.ground and not each.controls), each.id
-        for measurement in map(CATALOGUE.get, each.controls):
-            assert (measurement.ground, measurement.controls) == (Ground.MEASURED, ()), each.id
-            assert all(check.is_pure for check in checks_of(measurement.id)), each.id
-        assert each.risk or not each.refuses_outage, each.id
+    for requirement in CATALOGUE.requirements:
+        assert (
+            (requirement.level is Level.SHOULD)
+            == (requirement.ground is None)
+            == (requirement.severity is Severity.MINOR)
+        ), requirement.id
+        assert requirement.risk or (requirement.ground and not requirement.controls), requirement.id
+        for measurement in map(CATALOGUE.get, requirement.controls):
+            assert (measurement.ground, measurement.controls) == (Ground.MEASURED, ()), requirement.id
+            assert all(check.is_pure for check in checks_of(measurement.id)), requirement.id
+        assert requirement.risk or not requirement.refuses_outage, requirement.id
 
 
 @pytest.mark.parametrize("verdict", Outcome)
 def test_only_measurements_that_are_met_overrule(verdict):
-    for each in CATALOGUE.requirements:
-        if each.controls:
-            assert exit_code(violated(each.id, None, controls=verdict)) == (verdict is not Outcome.MET)
+    for requirement in CATALOGUE.requirements:
+        if requirement.controls:
+            assert exit_code(violated(requirement.id, None, controls=verdict)) == (verdict is not Outcome.MET)
 
 
 @pytest.mark.parametrize(
@@ -168,5 +173,5 @@ def test_a_partly_selected_requirement_is_undecided_despite_an_advisory():
 @pytest.mark.parametrize("advisory", [None, True])
 def test_every_no_fails_the_default_gate(advisory):
     for question in CATALOGUE.questions:
-        for changed in (violated(each, advisory) for each in question.refuted_by):
+        for changed in (violated(requirement, advisory) for requirement in question.refuted_by):
             assert (answer(question.name, changed).answer.value == "no") == (exit_code(changed) == 1) == (not advisory)

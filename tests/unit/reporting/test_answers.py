@@ -28,7 +28,7 @@ from tests.paths import ROOT
 from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run
 
 CATALOGUE = load_catalogue()
-QUESTIONS = {each.name: each for each in CATALOGUE.questions}
+QUESTIONS = {question.name: question for question in CATALOGUE.questions}
 UNDECIDED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED, Outcome.INCONCLUSIVE)
 
 
@@ -40,13 +40,16 @@ def row(identifier, verdict, reason="", *, prerequisites=(), **fields):
 
 def results(*changed):
     """Return a run in which all other requirements are met, with their id as the measured state."""
-    rows = {each.id: RequirementResult(each, Outcome.MET, each.id) for each in CATALOGUE.requirements}
-    rows |= {each.requirement.id: each for each in changed}
+    rows = {
+        requirement.id: RequirementResult(requirement, Outcome.MET, requirement.id)
+        for requirement in CATALOGUE.requirements
+    }
+    rows |= {result.requirement.id: result for result in changed}
     return RunResults(tuple(rows.values()), questions=CATALOGUE.questions)
 
 
 def answer(name, *changed, plan=PLAN):
-    return next(each for each in answer_questions(results(*changed), plan) if each.question == name)
+    return next(question for question in answer_questions(results(*changed), plan) if question.question == name)
 
 
 def test_survival_without_a_canary_says_what_was_not_measured():
@@ -56,8 +59,8 @@ def test_survival_without_a_canary_says_what_was_not_measured():
 def test_yes_has_the_sentence_of_the_first_essential_requirement_and_no_step():
     plan = replace(PLAN, database=replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "orders"),)))
     found = answer_questions(results(), plan, measured=Measured(nodes=6, probed_nodes=6, packet_size=1480))
-    assert {(each.answer, each.step, each.unmet) for each in found} == {(Answer.YES, "", ())}
-    assert [each.text for each in found] == [
+    assert {(answer.answer, answer.step, answer.unmet) for answer in found} == {(Answer.YES, "", ())}
+    assert [answer.text for answer in found] == [
         "All 6 nodes have routes to the pods of both other clusters",
         "All 6 nodes reach the pods of both other clusters",
         "Packets of 1480 bytes fit the paths between the clusters, in the planned tunnel",
@@ -71,7 +74,10 @@ def test_a_sentence_is_that_of_a_requirement_which_is_met():
     for name, question in QUESTIONS.items():
         sentences = set()
         for met in question.essential:
-            found = answer(name, *(row(each, Outcome.NOT_TESTED) for each in question.essential if each != met))
+            found = answer(
+                name,
+                *(row(requirement, Outcome.NOT_TESTED) for requirement in question.essential if requirement != met),
+            )
             assert found.requirement == met
             sentences.add(found.figure)
         assert len(sentences) == len(question.essential)
@@ -124,7 +130,7 @@ def test_the_step_is_a_command_or_a_line_for_the_file(changes, name, step):
     fleet = read_facts(RECORDINGS / "aws-calico/fleet.json", Fleet)
     fleet = replace(fleet, provider="attach", capabilities=fleet.capabilities - {Capability.DISRUPTION})
     found = predict_answers(predict_coverage(replace(fleet, **changes)), PLAN, file="prod.yaml")
-    assert {each.question: each.step for each in found}[name] == step
+    assert {answer.question: answer.step for answer in found}[name] == step
 
 
 def test_a_filtered_run_names_the_whole_run():
@@ -142,7 +148,9 @@ def test_never_yes_unless_every_essential_requirement_is_met(verdict):
 
 @pytest.mark.parametrize("verdict", [*UNDECIDED, Outcome.NOT_APPLICABLE])
 def test_related_requirements_alone_answer_nothing(verdict):
-    found = answer("routes", *(row(each, verdict, "needs a key") for each in QUESTIONS["routes"].essential))
+    found = answer(
+        "routes", *(row(requirement, verdict, "needs a key") for requirement in QUESTIONS["routes"].essential)
+    )
     assert (found.answer, found.figure, bool(found.text)) == (Answer.NOT_TESTED, "", True)
     assert bool(found.step) is (verdict is not Outcome.NOT_APPLICABLE)
 
@@ -181,7 +189,7 @@ def test_a_violation_wins_over_what_is_untested_and_names_its_cause():
     ],
 )
 def test_violations_that_leave_the_sentence_true_are_counted(name, violated, note, step):
-    found = answer(name, *(row(each, Outcome.VIOLATED) for each in violated))
+    found = answer(name, *(row(requirement, Outcome.VIOLATED) for requirement in violated))
     assert (found.answer, found.notes, found.step) == (Answer.YES, (note,), step)
 
 
@@ -190,9 +198,9 @@ def test_survival_has_the_worst_rto_and_names_the_stand_in():
         SimpleNamespace(rto_s=rto, budget_s=budget, kept=True, resumed=True)
         for rto, budget in ((28.9, 30), (29.2, 30), (90, None))
     ]
-    outages = [SimpleNamespace(service=[each], mode="pods", lost=("west",)) for each in impacts]
+    outages = [SimpleNamespace(service=[impact], mode="pods", lost=("west",)) for impact in impacts]
     found = answer_questions(results(), PLAN, stand_ins=["database"], outages=outages)
-    assert [each.text for each in found if each.notes] == [
+    assert [answer.text for answer in found if answer.notes] == [
         f"The longest downtime in an outage was 29.2 s, of 30 s allowed (west lost; {NO_CANARY}; PostgreSQL stand-in)"
     ]
 
@@ -237,12 +245,14 @@ def test_gate_with_an_essential_requirement_that_needs_an_opt_in(scope, requeste
 
 
 def test_essential_requirements_can_fail_the_default_gate():
-    assert {CATALOGUE.get(each).level for question in QUESTIONS.values() for each in question.essential} == {Level.MUST}
+    assert {
+        CATALOGUE.get(requirement).level for question in QUESTIONS.values() for requirement in question.essential
+    } == {Level.MUST}
 
 
 def test_the_manual_and_the_ci_templates_name_the_questions():
     table = re.findall(r"^\| `(\w+)` \|.*\| (.*) \|$", (ROOT / "docs/reference/answers.md").read_text(), re.MULTILINE)
-    assert table == [(name, ", ".join(each.essential)) for name, each in QUESTIONS.items()]
+    assert table == [(name, ", ".join(question.essential)) for name, question in QUESTIONS.items()]
     for template in ("github-actions.yaml", "gitlab-ci.yaml"):
         [names] = re.findall(r"--require-answers=(\S+)", (ROOT / "examples/deploy" / template).read_text())
         # Survival needs outages. The default tier answers ports fully only if the policy applies to the test pods.
@@ -254,7 +264,7 @@ def test_every_report_has_the_answers_before_the_root_cause(tmp_path):
     allure = render_results(run)["environment.properties"].decode().replace("\\ ", " ")
     for report in (render_summary(run), render_markdown(run), render_html(run), allure):
         lead = report[: report.index("Root cause")]
-        assert [each.title for each in run.compliance.answers if each.title not in lead] == []
+        assert [answer.title for answer in run.compliance.answers if answer.title not in lead] == []
         assert "fix NET-DNS-006" in lead
 
 
@@ -279,6 +289,6 @@ NODE_ACCESS = {Capability.CNI_AGENTS, Capability.NODE_PROBES}
     ],
 )
 def test_an_answer_says_what_it_rests_on(name, access, untested, evidence):
-    run = results(*(row(each, Outcome.NOT_TESTED) for each in untested))
-    notes = {each.question: each.notes for each in answer_questions(run, PLAN, access=access)}
+    run = results(*(row(requirement, Outcome.NOT_TESTED) for requirement in untested))
+    notes = {question.question: question.notes for question in answer_questions(run, PLAN, access=access)}
     assert notes[name][0] == evidence

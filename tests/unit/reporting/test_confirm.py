@@ -53,11 +53,11 @@ def test_runs_on_the_node_of_a_pod():
 
 
 def test_every_template_can_be_filled():
-    for template in {template for each in load_catalogue().requirements for template in each.confirm}:
+    for template in {template for requirement in load_catalogue().requirements for template in requirement.confirm}:
         filled = [
             confirm_command(
                 [template],
-                PathRef(*(ClusterRef(each.name) for each in fleet.plan.regions[:2])).location,
+                PathRef(*(ClusterRef(region.name) for region in fleet.plan.regions[:2])).location,
                 fleet,
                 inventory,
             )
@@ -80,7 +80,7 @@ def test_values_are_quoted():
 
 
 def test_names_the_kubeconfig_if_regions_have_their_own():
-    clusters = tuple(ClusterHandle(each.region, f"/{each.region}", "default") for each in CALICO[0].clusters)
+    clusters = tuple(ClusterHandle(cluster.region, f"/{cluster.region}", "default") for cluster in CALICO[0].clusters)
     command = confirm_command(
         ["{kubectl}"], ClusterRef("us-east-2").location, replace(CALICO[0], clusters=clusters), CALICO[1]
     )

@@ -17,7 +17,7 @@ from tests.unit.reporting.html_samples import PLAN, RECORDINGS, finished_run, pr
 RTO = f"4.0 s (budget {PLAN.budgets.rto.total_seconds():g} s)"
 
 MARKUP = '"></title></script><img class=injected src="https://example.invalid/a"> `<b class=injected>`'
-IDS = [each.id for each in load_catalogue().requirements]
+IDS = [requirement.id for requirement in load_catalogue().requirements]
 ROWS = "#requirements summary .id"
 
 
@@ -81,7 +81,7 @@ def test_a_passing_default_run_shows_its_answers_figures_and_topology(browser, t
     assert set(browser.texts("#policy td:last-child")) == {"as intended"}
     assert browser.texts(".failed, .undecided, #untested h3") == []
     browser.evaluate("document.querySelector('#untested summary').click()")
-    assert sum("the tier node-access" in each for each in browser.texts("#untested h3")) == 1
+    assert sum("the tier node-access" in text for text in browser.texts("#untested h3")) == 1
 
 
 def test_no_figure_is_marked_healthy_against_its_verdict(browser, tmp_path):

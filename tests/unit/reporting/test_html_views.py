@@ -73,7 +73,7 @@ def about_peering(decisions):
 )
 def test_a_mark_has_the_regions_of_its_finding(tmp_path, subject, regions):
     row = finished_run(tmp_path, {"NET-POD-002": subject}).compliance.requirement("NET-POD-002")
-    assert row.marks == tuple(MarkEntry(mark="failed", regions=each) for each in regions)
+    assert row.marks == tuple(MarkEntry(mark="failed", regions=region) for region in regions)
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_a_mark_has_the_regions_of_its_finding(tmp_path, subject, regions):
 )
 def test_an_observation_has_only_a_mark_that_was_decided_for_its_place(decisions, marks):
     observations = Observation("2/2"), Observation("1/2", deviates=True), Observation("1/2", incomplete=True)
-    assert [decisions.cell(each, (A, B)).mark for each in observations] == marks
+    assert [decisions.cell(observation, (A, B)).mark for observation in observations] == marks
 
 
 def test_failing_node_among_500_has_its_own_row():
@@ -127,8 +127,10 @@ def test_ipv6_loss_breaks_a_link():
 
 def test_sessions_can_break_a_link_but_not_prove_it():
     sessions = [
-        replace(each, state="Active") if (each.region, each.peer_as) == (C, PLAN.region(B).as_number) else each
-        for each in recorded(Routing).sessions
+        replace(session, state="Active")
+        if (session.region, session.peer_as) == (C, PLAN.region(B).as_number)
+        else session
+        for session in recorded(Routing).sessions
     ]
     links = build_links(PLAN, {}, Routing(tuple(sessions), ()), None, about_peering(decided("failed")))
     assert (links[0].ends, links[0].broken) == ((B, C), ["BGP"])
@@ -159,7 +161,7 @@ def test_a_region_that_lacks_a_node_is_marked(tmp_path):
     ],
 )
 def test_only_what_passes_the_gate_is_called_an_advisory(marks, label):
-    assert label_verdict(Outcome.VIOLATED, [MarkEntry(mark=each) for each in marks]) == label
+    assert label_verdict(Outcome.VIOLATED, [MarkEntry(mark=mark) for mark in marks]) == label
 
 
 @pytest.mark.parametrize(("shortfall", "status"), [(0, "ok"), (150, "failed"), (None, "undecided")])
@@ -189,7 +191,7 @@ def test_latency_is_marked_by_a_finding_about_its_link(decisions, node_rtt, mark
 def test_a_small_path_mtu_is_no_failure_if_its_requirement_is_met():
     path = next(path for path in recorded(Mtu).paths if not path.source.on_host)
     mtu = Mtu((replace(path, largest=1300),))
-    assert [matrices_of(decided(each), mtu=mtu)["mtu"].mark for each in ("ok", "failed")] == ["neutral", "failed"]
+    assert [matrices_of(decided(name), mtu=mtu)["mtu"].mark for name in ("ok", "failed")] == ["neutral", "failed"]
 
 
 @pytest.mark.parametrize(
@@ -207,7 +209,7 @@ def test_worst_policy_row_is_first(changes, status, text):
     trials = tuple(
         replace(trial, **changes) if (trial.protocol, trial.port) == ("TCP", 26257) else trial for trial in facts.trials
     )
-    rows = [entry(status, identifier=each.id) for each in load_catalogue().select(["NET-POL"])]
+    rows = [entry(status, identifier=requirement.id) for requirement in load_catalogue().select(["NET-POL"])]
     compliance = Compliance.model_construct(requirements=rows)
     result = access_rows(PLAN.policy, replace(facts, trials=trials), compliance)[0].result
     assert result.mark == status
@@ -229,7 +231,9 @@ def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
 def test_the_worst_rto_is_the_longest_unless_another_fails(tmp_path, short, shown):
     run = finished_run(tmp_path, outage=outage())
     (row,) = outages.outage_rows(run)
-    slower = row.entry.model_copy(update={"service": [x.model_copy(update={"rto_s": 99}) for x in row.entry.service]})
+    slower = row.entry.model_copy(
+        update={"service": [service.model_copy(update={"rto_s": 99}) for service in row.entry.service]}
+    )
     rows = [replace(row, rto=Cell(short, "short")), replace(row, entry=slower, rto=Cell("ok", "long"))]
     _, _, figure = key_figures(run, PLAN, rows, decisions_by_figure(run.compliance))[0]
     assert (figure.mark, figure.text) == (short, shown)
@@ -242,8 +246,11 @@ def test_outage_figures_agree_with_the_verdicts(tmp_path):
     def marks(requirement, verdict, name, **measured):
         mark = MarkEntry(mark="failed" if verdict is Outcome.VIOLATED else "undecided", outage=name)
         update = {"verdict": verdict, "marks": (mark,), "outages": (InOutage(name),)}
-        rows = [x.model_copy(update=update) if x.id == requirement else x for x in run.compliance.requirements]
-        entries = [each.model_copy(update=measured) for each in run.compliance.outages]
+        rows = [
+            other.model_copy(update=update) if other.id == requirement else other
+            for other in run.compliance.requirements
+        ]
+        entries = [outage.model_copy(update=measured) for outage in run.compliance.outages]
         changed = replace(run, compliance=run.compliance.model_copy(update={"requirements": rows, "outages": entries}))
         (row,) = outages.outage_rows(changed)
         figures = key_figures(changed, PLAN, [row], decisions_by_figure(changed.compliance))

@@ -24,7 +24,7 @@ NODE = NodeRef(EAST, "n1")
 
 
 def concluded(identifier, examined=4, **subjects):
-    findings = {kind: [Finding(each, "", "") for each in found] for kind, found in subjects.items()}
+    findings = {kind: [Finding(subject, "", "") for subject in found] for kind, found in subjects.items()}
     verdict = conclude(expected="", examined=examined, **{"gaps": ()} | findings)
     return RequirementResult(CATALOGUE.get(identifier), verdict.outcome, "", (CheckResult.of("", identifier, verdict),))
 

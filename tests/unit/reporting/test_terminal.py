@@ -18,7 +18,9 @@ def plain(text, **_):
 
 @pytest.mark.parametrize("more", [0, 9])
 def test_the_summary_leaves_a_row_for_the_last_line_of_pytest(tmp_path, more):
-    violated = {each.id: f"{each.id} " + "long words " * 10 for each in load_catalogue().requirements}
+    violated = {
+        requirement.id: f"{requirement.id} " + "long words " * 10 for requirement in load_catalogue().requirements
+    }
     compliance = finished_run(tmp_path, violated).compliance
     compliance = compliance.model_copy(update={"other_causes": compliance.other_causes[:more]})
     lines = format_summary(compliance, "r" * 90, "meshproof run prod.yaml --rerun-failed", 120, plain)
@@ -41,9 +43,9 @@ def test_every_remedy_fits_beside_six_long_answers(tmp_path):
 @pytest.mark.parametrize("remedy_rows", [1, 6, 10])
 def test_an_answer_that_fits_its_row_keeps_its_sentence(tmp_path, remedy_rows):
     compliance = finished_run(tmp_path, {"SEC-TLS-012": "expired"}).compliance
-    short, *others = (each.model_copy(update={"notes": ("from probes",)}) for each in compliance.answers)
+    short, *others = (answer.model_copy(update={"notes": ("from probes",)}) for answer in compliance.answers)
     short = short.model_copy(update={"figure": "All nodes have routes"})
-    others = [each.model_copy(update={"figure": "long words " * 10}) for each in others]
+    others = [other.model_copy(update={"figure": "long words " * 10}) for other in others]
     cause = compliance.root_cause.model_copy(update={"remedy": "ten words " * 10 * remedy_rows})
     compliance = compliance.model_copy(update={"answers": (short, *others), "root_cause": cause})
     lines = format_summary(compliance, "report", "rerun", 120, plain)
@@ -124,7 +126,7 @@ def test_an_answer_is_never_cut():
 
 def with_untested(compliance, count, **gate):
     rows = [row.model_copy(update={"verdict": Outcome.NOT_TESTED, "reason": row.id}) for row in compliance.requirements]
-    answers = [each.model_copy(update={"unmet": ("ID",), "step": "set a key"}) for each in compliance.answers[:1]]
+    answers = [answer.model_copy(update={"unmet": ("ID",), "step": "set a key"}) for answer in compliance.answers[:1]]
     update = {"requirements": rows[:count], "answers": answers, "gate": compliance.gate.model_copy(update=gate)}
     return compliance.model_copy(update=update)
 

@@ -149,9 +149,9 @@ def writers(modules):
     found = {}
     for path, module in modules.items():
         for top in module.body:
-            for each in top.body if isinstance(top, ast.ClassDef) else [top]:
-                if any(map(is_write, ast.walk(each))):
-                    found.setdefault(path, set()).add(getattr(each, "name", ""))
+            for member in top.body if isinstance(top, ast.ClassDef) else [top]:
+                if any(map(is_write, ast.walk(member))):
+                    found.setdefault(path, set()).add(getattr(member, "name", ""))
     return found
 
 
@@ -187,7 +187,7 @@ def unguarded_imports(module):
     for node in ast.walk(module):
         if isinstance(node, ast.Import | ast.ImportFrom):
             prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
-            for name in (each.name for each in node.names if f"{prefix}{each.name}".startswith(OUTAGES)):
+            for name in (name.name for name in node.names if f"{prefix}{name.name}".startswith(OUTAGES)):
                 if name not in HARMLESS and not name.startswith("plan_"):
                     yield name
 

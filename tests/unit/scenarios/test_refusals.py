@@ -80,8 +80,10 @@ def test_no_waiver_is_offered_if_none_would_apply(verdict):
 
 def test_an_advisory_says_whether_it_refuses_outages():
     advisory = conclude(expected="", examined=1, violations=[Finding("east", "", "", advisory=True)], gaps=())
-    for each in CATALOGUE.requirements:
-        assert bool(refusals(each.id, decided(each.id, advisory))) == ("are refused" in describe_risk(each)), each.id
+    for requirement in CATALOGUE.requirements:
+        assert bool(refusals(requirement.id, decided(requirement.id, advisory))) == (
+            "are refused" in describe_risk(requirement)
+        ), requirement.id
 
 
 @pytest.mark.parametrize(
@@ -134,7 +136,9 @@ def test_idle_pods_and_exemptions_leave_what_is_related(idle):
 def test_the_statuses_that_refuse(requirement, related, required, refusing):
     prerequisites = Prerequisites(CATALOGUE, frozenset([requirement] * related), frozenset([requirement] * required))
     statuses = (Status.FAILS, Status.UNDECIDED, Status.ADVISORY, Status.ADVISORY_GAP)
-    assert {each for each in statuses if any(prerequisites.refusals([Unmet(requirement, each, "", "")]))} == refusing
+    assert {
+        status for status in statuses if any(prerequisites.refusals([Unmet(requirement, status, "", "")]))
+    } == refusing
 
 
 def test_refusals_are_ordered_by_status_and_then_by_id():

@@ -133,4 +133,4 @@ def test_a_damaged_file_is_rejected(matrix_file, damage):
 def test_outages_are_read_in_chronological_order(tmp_path):
     for name, origin in (("a", 2.0), ("b", 1.0)):
         write_facts(facts_file(tmp_path, f"outage-{name}"), replace(OUTAGE, name=name, origin=origin))
-    assert [each.name for each in read_outages(tmp_path)] == ["b", "a"]
+    assert [outage.name for outage in read_outages(tmp_path)] == ["b", "a"]

@@ -35,7 +35,7 @@ def test_tries_harmful_faults_that_need_only_the_clusters(name, is_tried):
 
 
 def test_tries_generated_faults_on_the_traffic_of_probe_pods():
-    assert {(suits_default_tier(x), x.database) for x in (generate(LAB, n) for n in range(9))} == {
+    assert {(suits_default_tier(fault), fault.database) for fault in (generate(LAB, n) for n in range(9))} == {
         (True, False),
         (False, True),
     }

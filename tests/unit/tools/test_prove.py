@@ -67,8 +67,8 @@ def test_resume_keeps_passed_trials_and_earlier_attempts(tmp_path):
     selected = [(AWS, name) for name in "abcd"]
     interrupted, record = ProofRecord(tmp_path, selected), ProofRecord(tmp_path, selected)
     interrupted.resume(narrow=False)
-    for each in (trial("a", detected=True), trial("b", error="no healing")):
-        interrupted.add(each)
+    for result in (trial("a", detected=True), trial("b", error="no healing")):
+        interrupted.add(result)
     record.resume(narrow=False)
     assert record.pending == selected[1:]
     record.add(trial("b", detected=True))

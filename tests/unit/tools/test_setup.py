@@ -188,7 +188,12 @@ def test_only_a_lab_installs_system_packages(checkout: Path, environment: str, c
 @pytest.mark.parametrize(("lock", "omitted"), [("requirements.txt", {"dev", "docs"}), ("requirements-dev.txt", set())])
 def test_lock_satisfies_pyproject(lock: str, omitted: set[str]) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    extras = [each for name, group in project["optional-dependencies"].items() if name not in omitted for each in group]
+    extras = [
+        dependency
+        for name, group in project["optional-dependencies"].items()
+        if name not in omitted
+        for dependency in group
+    ]
     text = (ROOT / lock).read_text()
     pins = dict(line.split()[0].split("==") for line in text.splitlines() if line[:1].isalnum())
     for needed in map(Requirement, project["dependencies"] + extras):

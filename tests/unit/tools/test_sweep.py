@@ -78,4 +78,4 @@ def test_one_command_of_a_batch_fails():
     response = ExecResult(0, b"\x1ea\none\n\x1e=0 \n\x1eb\ntwo\n\x1e=0 \n", b"")
     failed = failures_of("exec", "query a x\nquery b y\n")["a-fails"](response)
     outputs = split_outputs(failed.stdout.decode())
-    assert [(each.exit_code, each.text) for each in outputs.values()] == [(1, ""), (0, "two")]
+    assert [(output.exit_code, output.text) for output in outputs.values()] == [(1, ""), (0, "two")]

@@ -50,8 +50,8 @@ def test_member_is_not_restarted_while_a_secret_is_wrong():
 
 def test_batch_skips_dependent_faults_and_keeps_the_order():
     queue = deque(map(fault, ["SEC-TLS-001", "NET-ADDR-001", "NET-ADDR-002", "NET-DNS-001", "NET-MTU-001"]))
-    assert [each.name for each in take_batch(queue, 3)] == ["SEC-TLS-001", "NET-ADDR-001", "NET-DNS-001"]
-    assert [each.name for each in queue] == ["NET-ADDR-002", "NET-MTU-001"]
+    assert [fault.name for fault in take_batch(queue, 3)] == ["SEC-TLS-001", "NET-ADDR-001", "NET-DNS-001"]
+    assert [fault.name for fault in queue] == ["NET-ADDR-002", "NET-MTU-001"]
 
 
 def test_prefers_the_first_fault_with_a_place():

@@ -13,7 +13,7 @@ from meshproof.model.subjects import locate
 def causes_of(verdicts, topology=None):
     """Return the root causes for verdicts by requirement id."""
     findings = {
-        entry: [LocatedFinding(each, locate(each.subject)) for each in verdicts[entry.id].violations]
+        entry: [LocatedFinding(violation, locate(violation.subject)) for violation in verdicts[entry.id].violations]
         for entry in load_catalogue().select(verdicts)
     }
     return find_root_causes(divide_findings(findings, topology or Topology()))

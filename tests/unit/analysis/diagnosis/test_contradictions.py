@@ -105,7 +105,7 @@ def test_reachability_without_session_indicates_stale_routes() -> None:
         lambda session: {session.region, addresses.get(session.peer_address)} == {"us-east-1", "us-west-1"},
     )
     result = contradictions(world)
-    assert [item.subject for item in result] == ["us-east-1 -> us-west-1", "us-west-1 -> us-east-1"]
+    assert [finding.subject for finding in result] == ["us-east-1 -> us-west-1", "us-west-1 -> us-east-1"]
     assert result[0].control == "no BGP session between the regions is established"
     assert "graceful restart" in result[0].meaning
 

@@ -29,7 +29,9 @@ def failed(subject, **fields):
 
 
 def causes(findings, topology=None):
-    verdicts = {key: conclude(expected="", examined=1, violations=[each], gaps=()) for key, each in findings.items()}
+    verdicts = {
+        key: conclude(expected="", examined=1, violations=[finding], gaps=()) for key, finding in findings.items()
+    }
     return [cause.requirement for cause in causes_of(verdicts, topology)]
 
 
@@ -137,7 +139,7 @@ def test_dns_that_is_down_explains_a_database_that_crashes():
 def test_a_member_that_is_down_does_not_explain_a_firewall_in_another_region():
     findings = [down(State.IMAGE_NOT_PULLED), failed(B, layer=Layer.POLICY)]
     found = causes_of({DATABASE: conclude(expected="", examined=2, violations=findings, gaps=())})
-    assert [each.layer for each in found] == [Layer.AVAILABILITY, Layer.POLICY]
+    assert [violation.layer for violation in found] == [Layer.AVAILABILITY, Layer.POLICY]
 
 
 @pytest.mark.parametrize(("name", "expected"), [("cilium-operator", [CNI, PODS]), ("clustermesh-apiserver", [CNI])])

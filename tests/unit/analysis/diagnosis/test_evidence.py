@@ -52,10 +52,14 @@ def causes(violations, *, others=Outcome.MET, traces=(), topology=TOPOLOGY):
     """Return the sorted ids of the causes of a run with these (id, subject)."""
     checks = []
     for entry in load_catalogue().requirements:
-        found = tuple(LocatedFinding(Finding(x, "", ""), locate(x)) for name, x in violations if name == entry.id)
+        found = tuple(
+            LocatedFinding(Finding(subject, "", ""), locate(subject))
+            for name, subject in violations
+            if name == entry.id
+        )
         outcome = Outcome.VIOLATED if found else others
         checks.append(CheckResult(entry.id, entry.id, "call", outcome, "", 0, violations=found))
-    selected = [SelectedCheck(each.nodeid, each.requirement, needs_environment=True) for each in checks]
+    selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
     results = aggregate_results(
         load_catalogue(),
         selected,
@@ -66,7 +70,7 @@ def causes(violations, *, others=Outcome.MET, traces=(), topology=TOPOLOGY):
         losses=traced_losses(traces),
         topology=topology,
     )
-    return sorted(each.requirement for each in (results.root_cause, *results.other_causes))
+    return sorted(cause.requirement for cause in (results.root_cause, *results.other_causes))
 
 
 @pytest.mark.parametrize(
@@ -140,9 +144,11 @@ def failed_flow(requirement, text):
     source, target, points = text.split()
 
     def moved(template):
-        nodes = [source if each.point.node == "a" else target for each in template.packets]
+        nodes = [source if packet.point.node == "a" else target for packet in template.packets]
         pairs = zip(template.packets, nodes, strict=True)
-        packets = (replace(each, point=replace(each.point, region=node[0], node=node)) for each, node in pairs)
+        packets = (
+            replace(sighting, point=replace(sighting.point, region=node[0], node=node)) for sighting, node in pairs
+        )
         return replace(template, packets=tuple(packets))
 
     flow = replace(FLOW, source=Place(source[0], source, "pod"), target=Place(target[0], target, "pod"))
@@ -176,7 +182,7 @@ def test_losses_at_different_hops_are_different_causes(first, requirement, secon
     [([], None), ([None], None), ([Layer.FIB], Layer.FIB), ([Layer.POLICY], Layer.POLICY), ([Layer.FIB, None], None)],
 )
 def test_a_failed_probe_has_only_the_layer_that_all_its_traces_show(traced, layer):
-    losses = (TracedLoss(FLOW, Loss(LossKind.DROPPED, (Hop.SOURCE_NODE,), False, each), (PODS,)) for each in traced)
+    losses = (TracedLoss(FLOW, Loss(LossKind.DROPPED, (Hop.SOURCE_NODE,), False, place), (PODS,)) for place in traced)
     (cause,) = find_root_causes([Violation(load_catalogue().get(PODS), losses=frozenset(losses))])
     assert cause.layer is layer
 
@@ -219,7 +225,7 @@ def test_a_missing_route_explains_only_traffic_that_can_take_it(source, target, 
 
 def test_merged_extents_are_few_and_overlap_the_same():
     ends = [End(region, frozenset(nodes)) for region in "ab" for nodes in ("", "1", "2")]
-    extents = [Extent(each) for count in range(3) for each in product(ends, repeat=count)]
+    extents = [Extent(places) for count in range(3) for places in product(ends, repeat=count)]
     for pair in combinations(extents, 2):
         merged = merge_extents(pair)
         for other in extents:

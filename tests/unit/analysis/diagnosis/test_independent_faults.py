@@ -23,19 +23,23 @@ def drop_between(world, *regions):
 
 def flapping_session(world):
     node = f"{EAST}-node-2"
-    world = world.edit("routing", "sessions", lambda each: replace(each, restarts=2), where(node=node))
+    world = world.edit("routing", "sessions", lambda session: replace(session, restarts=2), where(node=node))
     return fail_probes(world, lambda a, b, _: not a.on_host and node in (a.node, b.node))
 
 
 def missing_routes(world):
     cidr = world.plan.region(OHIO).pod_cidr
-    world = world.edit("forwarding", "routes", remove_item, lambda x: x.region == WEST and x.prefix.subnet_of(cidr))
+    world = world.edit(
+        "forwarding", "routes", remove_item, lambda route: route.region == WEST and route.prefix.subnet_of(cidr)
+    )
     return drop_between(world, WEST, OHIO)
 
 
 def peering_down(world):
     asn = world.plan.region(OHIO).as_number
-    return world.edit("routing", "sessions", lambda each: replace(each, state="Idle"), where(region=EAST, peer_as=asn))
+    return world.edit(
+        "routing", "sessions", lambda session: replace(session, state="Idle"), where(region=EAST, peer_as=asn)
+    )
 
 
 def packet_filter(world):
@@ -63,7 +67,10 @@ def source_nat(world):
 
 def services_not_advertised(world):
     return world.edit(
-        "configuration", "identities", lambda x: replace(x, advertised_service_cidrs=()), where(region=EAST)
+        "configuration",
+        "identities",
+        lambda identity: replace(identity, advertised_service_cidrs=()),
+        where(region=EAST),
     )
 
 
@@ -89,7 +96,9 @@ PAIRS = [
 ]
 
 
-@pytest.mark.parametrize("faults", [*zip(CAUSES), *PAIRS], ids=lambda faults: "+".join(x.__name__ for x in faults))
+@pytest.mark.parametrize(
+    "faults", [*zip(CAUSES), *PAIRS], ids=lambda faults: "+".join(fault.__name__ for fault in faults)
+)
 def test_each_fault_is_one_cause(faults):
     world = HEALTHY
     for fault in faults:
@@ -113,7 +122,7 @@ def test_blocked_bgp_port_explains_only_a_session_that_needs_it(fault, expected)
 
 
 def test_blocked_queries_do_not_explain_a_response_from_another_cluster():
-    world = HEALTHY.edit("paths", "services", lambda each: replace(each, answered_by=EAST), where(target_region=WEST))
+    world = HEALTHY.edit("paths", "services", lambda probe: replace(probe, answered_by=EAST), where(target_region=WEST))
     blocked = Finding(RegionRef(OHIO), "a response", "no answer")
     causes = causes_of(
         verdicts(world) | {"NET-POL-009": conclude(expected="", examined=1, violations=[blocked], gaps=())}

@@ -22,7 +22,7 @@ def without_sessions(world, state="Active", error=""):
     def is_between(session):
         return {session.region, REGIONS[session.peer_address]} == PAIR
 
-    return world.edit("routing", "sessions", lambda each: replace(each, state=state, error=error), is_between)
+    return world.edit("routing", "sessions", lambda session: replace(session, state=state, error=error), is_between)
 
 
 def without_probes(world, *, on_host):

@@ -56,5 +56,5 @@ DOWN = "routing.sessions[0] {state=Idle}; routing.sessions[2] {state=Idle}"
 )
 def test_contradictions(name, edits, number):
     world = edited(healthy(name), edits)
-    observed = MeshFacts(*(getattr(world, each.name) for each in fields(MeshFacts)))
+    observed = MeshFacts(*(getattr(world, field.name) for field in fields(MeshFacts)))
     assert len(find_contradictions(world.plan, observed)) == number

@@ -113,7 +113,10 @@ def test_four_regions_split_in_two():
 
 def test_a_path_is_dead_only_if_all_its_probes_are_lost():
     endpoints = WORLD.reachability.endpoints
-    path = tuple(next((x.region, x.node) for x in endpoints if x.region == region) for region in (EAST, WEST))
+    path = tuple(
+        next((endpoint.region, endpoint.node) for endpoint in endpoints if endpoint.region == region)
+        for region in (EAST, WEST)
+    )
 
     def is_on_path(source, target):
         return ((source.region, source.node), (target.region, target.node)) == path
@@ -123,7 +126,10 @@ def test_a_path_is_dead_only_if_all_its_probes_are_lost():
     assert find_dead_paths(dead.reachability) == {path}
     for outcome in (ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.INCONCLUSIVE):
         one_protocol = dead.edit(
-            "reachability", "probes", partial(replace, outcome=outcome), lambda x: x.protocol is ProbeProtocol.TCP
+            "reachability",
+            "probes",
+            partial(replace, outcome=outcome),
+            lambda probe: probe.protocol is ProbeProtocol.TCP,
         )
         assert find_dead_paths(one_protocol.reachability) == set()
     broken_agents = dead.edit("reachability", "agents", partial(replace, loopback_ok=False), lambda _agent: True)

@@ -88,7 +88,7 @@ def test_loss_between_existing_pods_explains_that_a_new_pod_is_not_reached():
 
 def test_missing_agent_state_explains_missing_routes():
     found = violated("NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-002", "MESH-CP-015")
-    assert diagnose(*(item.requirement.id for item in found)) == (Layer.RIB, "NET-ROUTE-019")
+    assert diagnose(*(violation.requirement.id for violation in found)) == (Layer.RIB, "NET-ROUTE-019")
     assert find_causes(violation("MESH-CP-015"), found) == ("NET-ROUTE-019", "NET-ROUTE-008")
 
 
@@ -115,7 +115,7 @@ def test_cause_and_effect_share_region():
 
 def located(requirement: str, *subjects: str, leaves=()) -> Violation:
     return locate_violation(
-        load_catalogue().get(requirement), None, [locate(each) for each in subjects], Topology(frozenset(leaves))
+        load_catalogue().get(requirement), None, [locate(subject) for subject in subjects], Topology(frozenset(leaves))
     )
 
 
@@ -207,7 +207,9 @@ def test_expired_certificate_explains_handshake_failures():
 
 
 def test_direct_effects_are_acyclic():
-    TopologicalSorter({item.id: item.direct_effects for item in load_catalogue().requirements}).prepare()
+    TopologicalSorter(
+        {requirement.id: requirement.direct_effects for requirement in load_catalogue().requirements}
+    ).prepare()
 
 
 @pytest.mark.parametrize(

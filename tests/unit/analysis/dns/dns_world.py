@@ -140,10 +140,10 @@ def change(dns: Dns, collection: str, predicate, **values) -> Dns:
 
 def rewrite(dns: Dns, region: str, edit) -> Dns:
     """Apply `edit` to a region's Corefile."""
-    config = next(each for each in dns.configurations if each.region == region)
+    config = next(configuration for configuration in dns.configurations if configuration.region == region)
     ((name, text),) = config.files
     assert edit(text) != text
-    return change(dns, "configurations", lambda each: each.region == region, files=((name, edit(text)),))
+    return change(dns, "configurations", lambda config: config.region == region, files=((name, edit(text)),))
 
 
 def _frontends(lab: LabTopology, region: LabRegion) -> list[DnsFrontend]:
@@ -203,7 +203,7 @@ def _responses_in(lab: LabTopology, region: LabRegion) -> list[DnsResponse]:
             ),
             response(QueryPurpose.DATABASE_PUBLIC, public, other.name, addresses=(other.plan.service_cidr[99],)),
         ]
-        responses += [*names, *(replace(each, protocol=TCP) for each in names)]
+        responses += [*names, *(replace(name, protocol=TCP) for name in names)]
         if other is region:
             continue
         for protocol in (UDP, TCP):

@@ -34,7 +34,7 @@ def test_validates_server_block(lines, tag, error):
     errors = load_corefile(
         [("coredns/Corefile", f".:53 {{;{lines};}}".replace(";", "\n"))], [parse_version(tag)]
     ).errors
-    assert [error in each.text for each in errors] == ([True] if error else [])
+    assert [error in problem.text for problem in errors] == ([True] if error else [])
 
 
 @pytest.mark.parametrize(("tag", "outcome"), [("1.8.4", Outcome.VIOLATED), ("v1.12.1", Outcome.MET)])

@@ -72,7 +72,9 @@ def test_missing_zone(lab, plan, dns):
 def test_names_that_still_resolve_do_not_overrule_a_corefile_without_reload(lab, plan, dns, directive, controls):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text[: text.index(f"{c}.svc")].replace("{", "{\n" + directive, 1))
-    assert [each.controls for each in test_config.test_remote_zones_are_forwarded(plan, broken).findings] == [controls]
+    assert [finding.controls for finding in test_config.test_remote_zones_are_forwarded(plan, broken).findings] == [
+        controls
+    ]
 
 
 def test_leaked_zone_reports_line(lab, plan, dns):
@@ -92,7 +94,7 @@ def test_missing_zone_with_unread_import_is_inconclusive(lab, plan, dns):
 
 def test_k3s_config_map_is_not_persistent(lab, plan, dns):
     a, b, c = regions(lab)
-    managed = change(dns, "configurations", lambda each: each.region == a, reconciler="k3s")
+    managed = change(dns, "configurations", lambda config: config.region == a, reconciler="k3s")
     verdict = test_config.test_forwarding_config_is_persistent(plan, managed)
     assert verdict.outcome is VIOLATED
     assert [finding.subject.partition(" (")[0] for finding in verdict.findings] == [
@@ -107,7 +109,7 @@ def test_custom_config_map_is_persistent(lab, plan, dns):
     (region, *_), text = regions(lab), corefile(lab, lab.regions[0])
     at = text.index(f"{lab.regions[1].name}.svc")
     files = (("coredns/Corefile", text[:at] + "import custom/*.server\n"), ("coredns-custom/a.server", text[at:]))
-    managed = change(dns, "configurations", lambda each: each.region == region, reconciler="k3s", files=files)
+    managed = change(dns, "configurations", lambda config: config.region == region, reconciler="k3s", files=files)
     assert test_config.test_forwarding_config_is_persistent(plan, managed).outcome is MET
     assert not test_config.test_servers_accept_corefile(plan, managed).warnings
 
@@ -220,7 +222,7 @@ def test_dns_pod_as_upstream(lab, plan, dns, with_service, outcome):
     pod = next(server.address for server in dns.servers if server.region == c.name)
     stable = " ".join(f"{address}:{port}" for address, port in targets_of(lab, c))
     dns = rewrite(dns, a.name, lambda text: text.replace(stable, f"{pod} {stable if with_service else ''}"))
-    answers = (replace(each, server=pod, port=53) for each in dns.responses if each.direct)
+    answers = (replace(response, server=pod, port=53) for response in dns.responses if response.direct)
     verdict = test_config.test_upstreams_respond(plan, replace(dns, responses=(*dns.responses, *answers)))
     assert verdict.outcome is outcome
     assert "changes when the pod is replaced" in " ".join([verdict.observed, *verdict.warnings])
@@ -289,7 +291,7 @@ def test_unresolved_load_balancer_is_inconclusive(lab, plan, dns, balanced):
     assert (
         test_config.test_upstreams_respond(plan, balanced).outcome is INCONCLUSIVE
     )  # it works, but no Service describes it
-    balanced = replace(balanced, responses=tuple(replace(each, addresses=()) for each in balanced.responses))
+    balanced = replace(balanced, responses=tuple(replace(response, addresses=()) for response in balanced.responses))
     assert test_config.test_upstreams_respond(plan, balanced).outcome is VIOLATED
     gap = Gap(lab.regions[2].name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
     assert upstream_outcomes(plan, replace(balanced, gaps=(gap,))) == {INCONCLUSIVE}
@@ -448,7 +450,7 @@ def test_public_service_must_resolve(lab, plan, dns):
 
 def test_missing_public_service(lab, plan, dns):
     c = regions(lab)[2]
-    services = tuple(each for each in dns.services if (each.region, each.headless) != (c, False))
+    services = tuple(service for service in dns.services if (service.region, service.headless) != (c, False))
     without = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
     verdict = test_resolution.test_database_names_resolve(plan, replace(without, services=services))
     assert verdict.outcome is VIOLATED
@@ -495,7 +497,7 @@ def test_tcp_response_replaces_truncated_udp(lab, plan, dns):
 def test_unresolved_short_names_report_search_list(lab, plan, dns):
     member = dns.members[0]
     unresolved = tuple((name, None) for name, _ in member.short_names)
-    broken = change(dns, "members", lambda each: each == member, short_names=unresolved, search=("example.net",))
+    broken = change(dns, "members", lambda other: other == member, short_names=unresolved, search=("example.net",))
     verdict = test_resolution.test_short_names_resolve_inside_database_pods(plan, broken)
     assert verdict.outcome is VIOLATED
     assert verdict.cause == "its search list lacks svc.cluster.local"
@@ -505,8 +507,8 @@ def test_an_unlisted_cluster_hides_no_wrong_name_in_the_others(lab, plan, dns):
     lost, check = dns.members[0].region, test_resolution.test_short_names_resolve_inside_database_pods
     rest = replace(
         dns,
-        members=tuple(each for each in dns.members if each.region != lost),
-        configurations=tuple(each for each in dns.configurations if each.region != lost),
+        members=tuple(member for member in dns.members if member.region != lost),
+        configurations=tuple(configuration for configuration in dns.configurations if configuration.region != lost),
         gaps=(Gap(lost, "DNS", "unreachable"),),
     )
     assert check(plan, rest).outcome is INCONCLUSIVE
@@ -515,7 +517,7 @@ def test_an_unlisted_cluster_hides_no_wrong_name_in_the_others(lab, plan, dns):
 
 def test_low_ndots_warns(lab, plan, dns):
     verdict = test_resolution.test_short_names_resolve_inside_database_pods(
-        plan, change(dns, "members", lambda each: True, ndots=2)
+        plan, change(dns, "members", lambda _: True, ndots=2)
     )
     assert verdict.outcome is MET
     assert "ndots:2" in verdict.warnings[0]
@@ -529,7 +531,9 @@ def test_pods_must_be_published_before_they_are_ready(lab, plan, dns):
 def test_a_cluster_ip_on_the_governing_service_is_a_remark(plan, dns):
     address = IPv4Address("192.0.2.9")
     dns = change(dns, "services", lambda service: service.headless, headless=False, address=address)
-    dns = change(dns, "responses", lambda each: each.purpose is QueryPurpose.DATABASE_MEMBERS, addresses=(address,))
+    dns = change(
+        dns, "responses", lambda response: response.purpose is QueryPurpose.DATABASE_MEMBERS, addresses=(address,)
+    )
     verdict = test_resolution.test_not_ready_pods_are_published(plan, dns)
     assert (verdict.outcome, test_resolution.test_database_names_resolve(plan, dns).outcome) == (MET, MET)
     assert "is not headless" in verdict.warnings[0]
@@ -588,7 +592,9 @@ def test_tcp_timeout_reports_udp_only_service(plan):
     dns = replace(
         dns,
         frontends=tuple(
-            e for e in dns.frontends if (e.region, e.service, e.protocol) != (c, "kube-dns-lb", ProbeProtocol.TCP)
+            frontend
+            for frontend in dns.frontends
+            if (frontend.region, frontend.service, frontend.protocol) != (c, "kube-dns-lb", ProbeProtocol.TCP)
         ),
     )
     dropped = change(
@@ -651,7 +657,7 @@ def test_a_single_failed_query_is_a_gap(plan, dns, purpose, requirement):
 
 
 def test_failed_tcp_probe_is_a_gap(plan, dns):
-    first = next(each for each in dns.responses if each.direct and each.protocol is ProbeProtocol.TCP)
+    first = next(response for response in dns.responses if response.direct and response.protocol is ProbeProtocol.TCP)
     dns = change(dns, "responses", first.__eq__, outcome=ProbeOutcome.INCONCLUSIVE)
     assert test_resolution.test_remote_zones_resolve_over_tcp(plan, dns).outcome is INCONCLUSIVE
 

@@ -20,7 +20,7 @@ SILENT = {"outcome": ProbeOutcome.DROPPED, "code": "", "seconds": 3.0}
 
 
 def first(purpose):
-    return next(each for each in DNS.responses if each.purpose is purpose)
+    return next(response for response in DNS.responses if response.purpose is purpose)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_verdicts_say_what_the_facts_lack():
 
 def test_names_the_completed_pod_in_the_headless_service():
     members, extra = first(QueryPurpose.DATABASE_MEMBERS), IPv4Address("192.168.0.99")
-    dns = change(DNS, "responses", lambda each: each == members, addresses=(*members.addresses, extra))
+    dns = change(DNS, "responses", lambda response: response == members, addresses=(*members.addresses, extra))
     dns = replace(dns, owners=(AddressOwner(HERE, "db", "init", extra, "Succeeded"),))
     assert f"{extra} belongs to pod db/init (Succeeded)" in checks.test_database_names_resolve(LAB.plan, dns).observed
 
@@ -73,4 +73,4 @@ STALE = replace(CURRENT, pod="coredns-2", failure="NXDOMAIN")
 def test_stale_server(results, option, outcome, subjects):
     dns = rewrite(replace(DNS, propagation=results), HERE, lambda text: text.replace("ttl 30", option))
     verdict = checks.test_local_and_external_names_resolve(LAB.plan, dns)
-    assert (verdict.outcome, [each.subject for each in verdict.findings]) == (outcome, subjects)
+    assert (verdict.outcome, [finding.subject for finding in verdict.findings]) == (outcome, subjects)

@@ -101,7 +101,7 @@ def test_misspelt_region_gets_suggestion(plan):
 def test_stale_entries_are_an_advisory_if_the_others_lead_to_two_regions(plan, stale, working, advisory):
     names = join_list(plan).split(",")
     verdict = judge(plan, command(",".join([*map(stale.format, names), *names[:working]]), "us-east-2"))
-    assert {each.advisory for each in verdict.violations} == {advisory}
+    assert {violation.advisory for violation in verdict.violations} == {advisory}
 
 
 def test_reports_missing_region(plan):
@@ -138,7 +138,7 @@ def test_missing_stateful_set_is_inconclusive(plan):
 @pytest.mark.parametrize(("entries", "advisory"), [(slice(-2), True), (slice(1), False)])
 def test_a_short_list_is_an_advisory_if_it_outlasts_a_region(plan, entries, advisory):
     verdict = judge(plan, command(",".join(join_list(plan).split(",")[entries]), "us-east-2"))
-    assert [each.advisory for each in verdict.violations] == [advisory]
+    assert [violation.advisory for violation in verdict.violations] == [advisory]
 
 
 def test_one_node_of_a_region_is_too_few(plan):

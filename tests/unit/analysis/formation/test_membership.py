@@ -306,7 +306,7 @@ def test_reports_failed_reads_or_writes(plan, database, first, field, what):
 @pytest.mark.parametrize(("seen", "outcome"), [(False, VIOLATED), (None, INCONCLUSIVE)])
 def test_reports_stale_or_failed_read(plan, database, first, seen, outcome):
     broken = change(
-        database, "cross_region_reads", lambda read: replace(read, seen=seen), lambda item: item.written_in == first
+        database, "cross_region_reads", lambda read: replace(read, seen=seen), lambda read: read.written_in == first
     )
     verdict = test_every_region_reads_and_writes(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 2)

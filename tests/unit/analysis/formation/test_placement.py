@@ -209,7 +209,8 @@ def test_the_stand_in_needs_a_synchronous_standby_elsewhere(stand_in):
         database,
         "placement",
         lambda placement: replace(
-            placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
+            placement,
+            replicas=tuple(replace(replica, voter=replica.node == placement.leader) for replica in placement.replicas),
         ),
     )
     verdict = test_replicas_are_spread_over_the_regions(plan, single_voter)
@@ -241,21 +242,21 @@ def test_lost_member_leaves_too_few_regions(stand_in):
     ],
 )
 def test_reports_unhealthy_range_counts(plan, database, count, outcome):
-    broken = change(database, "counts", lambda _: count, lambda item: item.node == "4")
+    broken = change(database, "counts", lambda _: count, lambda counts: counts.node == "4")
     verdict = test_no_range_is_under_replicated(plan, broken)
     assert verdict.outcome is outcome
     assert verdict.findings[0].subject == f"{B}: node 4"
 
 
 def test_missing_metrics_are_inconclusive(plan, database):
-    broken = change(database, "counts", lambda _: None, lambda item: item.node == "4")
+    broken = change(database, "counts", lambda _: None, lambda counts: counts.node == "4")
     assert test_no_range_is_under_replicated(plan, broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("unavailable", "outcome"), [(0, INCONCLUSIVE), (1, VIOLATED)])
 def test_only_unavailable_ranges_violate_during_rebalancing(plan, database, unavailable, outcome):
     moving = with_units(database, unit(A, B, moving=True))
-    broken = change(moving, "counts", lambda item: replace(item, underreplicated=2, unavailable=unavailable))
+    broken = change(moving, "counts", lambda counts: replace(counts, underreplicated=2, unavailable=unavailable))
     assert test_no_range_is_under_replicated(plan, broken).outcome is outcome
 
 
@@ -285,7 +286,7 @@ def without_region(database, region):
 @pytest.mark.parametrize(("goal", "symptom_of"), [("region", "DB-FORM-001"), ("zone", "")])
 def test_dead_members_explain_a_lack_of_voters_but_not_a_zone_goal(plan, database, goal, symptom_of):
     verdict = check_zone_goals(plan, without_region(goals(database, goal=goal), C))
-    (finding,) = (each for each in verdict.violations if each.subject == "database meshproof")
+    (finding,) = (violation for violation in verdict.violations if violation.subject == "database meshproof")
     assert finding.symptom_of == symptom_of
     assert "a replica is on a node that is not live" in finding.cause
     assert finding.advice.text.startswith("Find out why members are not live")
@@ -296,7 +297,7 @@ def test_a_dead_member_explains_only_what_its_return_would_mend(plan, database, 
     replicas = tuple(Replica(node.name, node.region, voter=True) for node in database.nodes if node.name in voters)
     placed = replace(database, placement=(Placement("range 99", "meshproof.ledger", replicas),))
     degraded = change(placed, "nodes", lambda node: replace(node, live=False), lambda node: node.name == "7")
-    assert [each.symptom_of for each in check_zone_goals(plan, degraded).violations] == [symptom_of]
+    assert [violation.symptom_of for violation in check_zone_goals(plan, degraded).violations] == [symptom_of]
 
 
 @pytest.mark.parametrize(("synchronous", "symptom_of"), [(True, "DB-FORM-001"), (False, "")])
@@ -318,7 +319,8 @@ def test_asynchronous_stand_in_violates_survival_goal(stand_in):
         asynchronous,
         "placement",
         lambda placement: replace(
-            placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
+            placement,
+            replicas=tuple(replace(replica, voter=replica.node == placement.leader) for replica in placement.replicas),
         ),
     )
     verdict = check_zone_goals(plan, asynchronous)

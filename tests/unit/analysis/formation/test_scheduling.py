@@ -46,7 +46,7 @@ def findings(verdict):
 
 def with_gap(objects, collection, region=B):
     """Replace a region's items with a gap."""
-    without = change(objects, collection, lambda item: None, at(region))
+    without = change(objects, collection, lambda _: None, at(region))
     return replace(without, gaps=(Gap(region, f"{collection} of the database", "403: forbidden", (collection,)),))
 
 
@@ -199,7 +199,7 @@ def test_reports_overlapping_budgets(plan, objects):
 def test_zero_disruptions_is_a_warning(plan, objects):
     tight = change(objects, "budgets", lambda budget: replace(budget, max_unavailable="0"), at(B))
     verdict = test_disruption_budget_limits_evictions(plan, tight)
-    assert (verdict.outcome, sum("allows no disruption" in each for each in verdict.warnings)) == (MET, 1)
+    assert (verdict.outcome, sum("allows no disruption" in warning for warning in verdict.warnings)) == (MET, 1)
 
 
 # --- namespaces and bindings --------------------------------------------------------------------------------------
@@ -209,7 +209,7 @@ def test_zero_disruptions_is_a_warning(plan, objects):
 def test_strict_liveness_probe_is_a_remark(timeout, remarks):
     plan = aws_calico("demo", engine="cockroachdb").plan
     facts = change(
-        database_world.workloads(plan), "stateful_sets", lambda each: replace(each, liveness_timeout=timeout)
+        database_world.workloads(plan), "stateful_sets", lambda workload: replace(workload, liveness_timeout=timeout)
     )
     assert len(check_readiness(plan, facts).warnings) == remarks
 

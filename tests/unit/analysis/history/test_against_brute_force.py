@@ -82,7 +82,9 @@ class TestSeededAnomalies:
         acknowledged = [o.value[0] for o in operations if o.op_type is OperationType.APPEND and o.result is OK]
         assume(acknowledged)
         lost = data.draw(st.sampled_from(acknowledged))
-        finals = [replace(final, output=tuple(e for e in final.output if e != lost)) for final in finals]
+        finals = [
+            replace(final, output=tuple(element for element in final.output if element != lost)) for final in finals
+        ]
         assert AnomalyKind.LOST_WRITE in {anomaly.kind for anomaly in check_history(operations, finals)}
 
     @given(correct_histories(op_types=(OperationType.APPEND, OperationType.READ_LEDGER)), st.data())

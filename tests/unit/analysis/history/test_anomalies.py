@@ -46,7 +46,7 @@ class TestLedger:
     def test_anomaly_is_found_without_a_final_read(self):
         history = self.appended(OK)
         history(READ_LEDGER, output=(0, 7))
-        found = [each.kind for each in check_history(history.operations, [])]
+        found = [anomaly.kind for anomaly in check_history(history.operations, [])]
         assert found == [AnomalyKind.UNDECIDED, AnomalyKind.UNEXPECTED_VALUE]
 
     def test_lost_write_explanation(self):

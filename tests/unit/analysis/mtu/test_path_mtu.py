@@ -153,7 +153,7 @@ def test_low_planned_pmtu_names_its_key():
 )
 def test_an_assumed_pmtu_yields_to_the_measurement(planned, facts, advisory):
     verdict = test_pod_mtu_allows_for_overhead(plan_for("aws", planned), facts)
-    assert {each.advisory for each in verdict.violations} == {advisory}
+    assert {violation.advisory for violation in verdict.violations} == {advisory}
 
 
 def test_cloud_limit_applies_without_measurement():
@@ -393,7 +393,7 @@ def test_unknown_mtu_is_inconclusive():
 
 
 def with_database_pod(**fields):
-    end = next(each for each in ENDPOINTS if not each.on_host)
+    end = next(endpoint for endpoint in ENDPOINTS if not endpoint.on_host)
     pod = DatabasePodMtu(end.region, end.node, "cockroachdb-1", 1450, None, ("cali1", 1450))
     return test_path_mtu_equals_pod_mtu(TWO_REGIONS, replace(mtu_facts(), database_pods=(replace(pod, **fields),)))
 
@@ -440,4 +440,4 @@ def test_encryption_pads(encryption, link, pod, outcome, remarks):
     plan = plan_for("aws", link)
     plan = replace(plan, cni_settings=replace(plan.cni_settings, encryption=encryption))
     verdict = test_pod_mtu_allows_for_overhead(plan, jumbo(pod_mtu=pod))
-    assert (verdict.outcome, sum("padding" in each for each in verdict.warnings)) == (outcome, remarks)
+    assert (verdict.outcome, sum("padding" in warning for warning in verdict.warnings)) == (outcome, remarks)

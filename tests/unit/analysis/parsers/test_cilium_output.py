@@ -76,7 +76,7 @@ def test_failing_controllers(version):
 
 
 def test_nodes(output):
-    assert {(each.cluster, each.name, each.address, each.pod_cidrs) for each in parse_nodes(output["nodes"])} == {
+    assert {(node.cluster, node.name, node.address, node.pod_cidrs) for node in parse_nodes(output["nodes"])} == {
         (EAST, "crdb-eastus-node1", IPv4Address("10.1.1.4"), (IPv4Network("10.10.0.0/24"),)),
         (EAST, "crdb-eastus-node2", IPv4Address("10.1.1.5"), (IPv4Network("10.10.1.0/24"),)),
         (WEST, "crdb-westus-node1", IPv4Address("10.2.1.4"), (IPv4Network("10.11.0.0/24"),)),
@@ -84,10 +84,10 @@ def test_nodes(output):
 
 
 def test_node_without_pod_cidr(output):
-    assert {each.pod_cidrs for each in parse_nodes(output["nodes-without-pod-cidr"])} == {()}
+    assert {node.pod_cidrs for node in parse_nodes(output["nodes-without-pod-cidr"])} == {()}
 
 
-@pytest.mark.parametrize("version", [each for each in SAMPLES if each < "1.18"])
+@pytest.mark.parametrize("version", [sample for sample in SAMPLES if sample < "1.18"])
 def test_tunnel_map(output):
     assert parse_tunnels(output["tunnels"]) == {
         IPv4Address("10.10.1.0"): IPv4Address("10.1.1.5"),
@@ -97,7 +97,7 @@ def test_tunnel_map(output):
 
 
 def test_ipcache(output):
-    assert {(each.prefix, each.identity, each.tunnel) for each in parse_ipcache(output["ipcache"])} == {
+    assert {(entry.prefix, entry.identity, entry.tunnel) for entry in parse_ipcache(output["ipcache"])} == {
         (IPv4Network("10.1.1.4/32"), 1, None),
         (IPv4Network("10.10.0.17/32"), 110119, None),
         (IPv4Network("10.11.0.17/32"), 131912, IPv4Address("10.2.1.4")),

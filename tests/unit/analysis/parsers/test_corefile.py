@@ -70,7 +70,7 @@ def test_parses_server_blocks():
 )
 def test_parses_addresses(address, expected):
     (block,) = read(f"{address} {{\n    whoami\n}}\n").blocks
-    assert [(each.scheme, each.zone, each.port) for each in block.addresses] == expected
+    assert [(address.scheme, address.zone, address.port) for address in block.addresses] == expected
 
 
 def test_quoted_text_is_one_token():

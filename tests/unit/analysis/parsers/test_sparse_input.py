@@ -159,7 +159,7 @@ def test_port_of_a_server_block(address, port):
     ],
 )
 def test_line_of_a_corefile_problem(text, line):
-    assert [each.position.line for each in load(text).problems] == ([line] if line else [])
+    assert [problem.position.line for problem in load(text).problems] == ([line] if line else [])
 
 
 @pytest.mark.parametrize(
@@ -218,5 +218,8 @@ def test_authoritative_plugin(lines, served):
 )
 def test_stub_domains(text, problems, blocks):
     found = forwarding.with_stub_domains(forwarding.kube_dns_corefile("local"), [("kube-dns/stubDomains", text)])
-    assert [[each.position.line for each in part] for part in (found.problems, found.blocks)] == [problems, blocks]
+    assert [[element.position.line for element in part] for part in (found.problems, found.blocks)] == [
+        problems,
+        blocks,
+    ]
     assert coredns.kubernetes_ttl(found, "a.local") == 30

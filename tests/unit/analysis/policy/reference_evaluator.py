@@ -39,7 +39,7 @@ def kubernetes_allows(world: PolicySnapshot, flow: Flow, direction: str) -> bool
 
 def kubernetes_directions(spec: dict[str, Any]) -> list[str]:
     if spec.get("policyTypes"):
-        return [each.lower() for each in spec["policyTypes"]]
+        return [direction.lower() for direction in spec["policyTypes"]]
     return ["ingress", "egress"] if spec.get("egress") else ["ingress"]
 
 
@@ -57,7 +57,7 @@ def kubernetes_rule(
     if ports and not any(kubernetes_port(port, flow) for port in ports):
         return False
     peers = rule.get("from" if direction == "ingress" else "to") or []
-    return not peers or any(kubernetes_peer(world, policy, each, peer, by_address) for each in peers)
+    return not peers or any(kubernetes_peer(world, policy, entry, peer, by_address) for entry in peers)
 
 
 def kubernetes_port(port: dict[str, Any], flow: Flow) -> bool:
@@ -154,9 +154,9 @@ def cilium_rule(
     )
     pod = flow.target if direction == "ingress" else flow.source
     return (
-        any(cilium_peer(world, policy, each, peer) for each in peers.get(prefix + "Endpoints", []))
-        or any(cilium_entity(policy, each, peer, pod) for each in peers.get(prefix + "Entities", []))
-        or (cidrs_apply and any(in_block(peer, each, []) for each in peers.get(prefix + "CIDR", [])))
+        any(cilium_peer(world, policy, selector, peer) for selector in peers.get(prefix + "Endpoints", []))
+        or any(cilium_entity(policy, entity, peer, pod) for entity in peers.get(prefix + "Entities", []))
+        or (cidrs_apply and any(in_block(peer, cidr, []) for cidr in peers.get(prefix + "CIDR", [])))
         or (
             cidrs_apply
             and any(in_block(peer, s["cidr"], s.get("except", [])) for s in peers.get(prefix + "CIDRSet", []))
@@ -167,7 +167,10 @@ def cilium_rule(
 def cilium_peer(world: PolicySnapshot, policy: Policy, selector: dict[str, Any], peer: Endpoint) -> bool:
     if peer.kind.value != "pod":
         return False
-    keys = [*selector.get("matchLabels", {}), *(each["key"] for each in selector.get("matchExpressions", []))]
+    keys = [
+        *selector.get("matchLabels", {}),
+        *(expression["key"] for expression in selector.get("matchExpressions", [])),
+    ]
     if policy.namespace and NS not in keys and peer.namespace != policy.namespace:
         return False
     if CLUSTER not in keys and world.options.default_local_cluster and peer.cluster != policy.cluster:
@@ -204,22 +207,22 @@ def is_local_host(pod: Endpoint, peer: Endpoint) -> bool:
 
 def in_block(peer: Endpoint, cidr: str, exceptions: list[str]) -> bool:
     address = ip_address(str(peer.address))
-    return address in ip_network(cidr) and not any(address in ip_network(each) for each in exceptions)
+    return address in ip_network(cidr) and not any(address in ip_network(exception) for exception in exceptions)
 
 
 def selector_matches(selector: dict[str, Any], labels: Any) -> bool:
     for key, value in selector.get("matchLabels", {}).items():
         if key not in labels or labels[key] != value:
             return False
-    for each in selector.get("matchExpressions", []):
-        key, values = each["key"], each.get("values", [])
+    for expression in selector.get("matchExpressions", []):
+        key, values = expression["key"], expression.get("values", [])
         present = key in labels
-        if each["operator"] == "In" and not (present and labels[key] in values):
+        if expression["operator"] == "In" and not (present and labels[key] in values):
             return False
-        if each["operator"] == "NotIn" and present and labels[key] in values:
+        if expression["operator"] == "NotIn" and present and labels[key] in values:
             return False
-        if each["operator"] == "Exists" and not present:
+        if expression["operator"] == "Exists" and not present:
             return False
-        if each["operator"] == "DoesNotExist" and present:
+        if expression["operator"] == "DoesNotExist" and present:
             return False
     return True

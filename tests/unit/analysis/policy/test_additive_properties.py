@@ -228,7 +228,7 @@ def test_cilium_agrees_with_reference(policies: list[Policy], options: EngineOpt
 @given(st.lists(cilium_policies, max_size=3))
 def test_dead_rules_decide_no_flow(policies: list[Policy]) -> None:
     world = world_with(Engine.CILIUM, policies)
-    dead = {(each.cluster, each.rule) for each in dead_rules(world)}
+    dead = {(rule.cluster, rule.rule) for rule in dead_rules(world)}
     evaluator = Evaluator(world)
     for flow in FLOWS:
         decision = evaluator.decide(flow)

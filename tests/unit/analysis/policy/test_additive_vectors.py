@@ -41,6 +41,6 @@ def test_to_services_uses_the_selector_of_a_service_or_else_its_backends(referen
     spec = {"endpointSelector": {}, "egress": [{"toServices": [reference]}]}
     policy = {"kind": "cilium", "name": "n", "ns": "web", "spec": spec}
     world = replace(build_vector_world({"engine": "cilium", "policies": [policy]}), services=(*others, service))
-    pods = {each.name: each for each in world.endpoints}
-    flows = [Flow(pods["a-client"], each, Protocol.TCP, 80) for each in (pods["a-db-0"], pods["a-tool"], backend)]
+    pods = {endpoint.name: endpoint for endpoint in world.endpoints}
+    flows = [Flow(pods["a-client"], target, Protocol.TCP, 80) for target in (pods["a-db-0"], pods["a-tool"], backend)]
     assert [flow.target.name for flow in flows if Evaluator(world).decide(flow).allowed] == allowed

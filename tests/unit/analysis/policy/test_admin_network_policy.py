@@ -50,8 +50,10 @@ def decide(engine, *documents):
 
 def observed(*documents):
     objects = (
-        PolicyObject(world.EAST, each["kind"], each["apiVersion"], "", each["metadata"]["name"], json.dumps(each))
-        for each in documents
+        PolicyObject(
+            world.EAST, document["kind"], document["apiVersion"], "", document["metadata"]["name"], json.dumps(document)
+        )
+        for document in documents
     )
     return replace(world.policies(), objects=tuple(objects))
 
@@ -87,13 +89,13 @@ def test_precedence_and_matching(engine, documents, allowed):
     ],
 )
 def test_engines_differ(documents, by_api, by_calico):
-    assert [decide(each, *documents) for each in (KUBERNETES, CALICO, CILIUM)] == [by_api, by_calico, True]
+    assert [decide(engine, *documents) for engine in (KUBERNETES, CALICO, CILIUM)] == [by_api, by_calico, True]
 
 
 @pytest.mark.parametrize("engine", [CALICO, KUBERNETES, CILIUM])
 def test_remainder(engine):
     opened = remainder_with(engine, anp("Allow", SQL))
-    assert {each.rule for each in opened.excess} == (set() if engine is CILIUM else {"anp/guard/ingress/0"})
+    assert {excess.rule for excess in opened.excess} == (set() if engine is CILIUM else {"anp/guard/ingress/0"})
     too_wide = policy("kubernetes", ingress=[{"from": [{"namespaceSelector": {}}], "ports": [{"port": 22}]}])
     closed = remainder_with(engine, too_wide, anp("Deny", {"portNumber": {"port": 22}}))
     assert bool(closed.excess) is (engine is CILIUM)
@@ -112,9 +114,9 @@ def test_remainder(engine):
 def test_calico_release_decides_enforcement(tiers, enforced):
     objects = (document("projectcalico.org/v3", "Tier", name, defaultAction="Pass") for name in tiers)
     policies = observed(anp("Deny", SQL), banp("Deny"), *objects)
-    assert [each.path for each in snapshot_of(policies, world.PLAN).policies] == enforced
+    assert [policy.path for policy in snapshot_of(policies, world.PLAN).policies] == enforced
     assert sum(
-        "only Calico" in each for each in test_selectors_are_satisfiable(world.PLAN, policies).warnings
+        "only Calico" in warning for warning in test_selectors_are_satisfiable(world.PLAN, policies).warnings
     ) == 2 - len(enforced)
 
 
@@ -122,11 +124,11 @@ def test_calico_release_decides_enforcement(tiers, enforced):
 def test_unidentified_cni_must_be_seen_to_enforce(probed):
     deny = anp("Deny", to={"networks": ["0.0.0.0/0", "::/0"]})
     policies = observed(deny)
-    policies = replace(policies, objects=tuple(replace(policies.objects[0], region=each) for each in world.REGIONS))
+    policies = replace(policies, objects=tuple(replace(policies.objects[0], region=region) for region in world.REGIONS))
     facts = world.enforcement() if probed else replace(world.enforcement(), trials=())
     violations, gaps = remainder_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, facts, EGRESS)
     assert not violations
-    assert ["no probe shows" in each.observed for each in gaps] == ([] if probed else [True] * 3)
+    assert ["no probe shows" in gap.observed for gap in gaps] == ([] if probed else [True] * 3)
 
 
 SQL_EGRESS = policy("kubernetes", egress=[{"ports": [{"port": 26257}]}])
@@ -154,7 +156,7 @@ SQL_EGRESS = policy("kubernetes", egress=[{"ports": [{"port": 26257}]}])
     ],
 )
 def test_lint(documents, checks):
-    assert [each.check for each in lint_texts(*map(json.dumps, documents)).findings] == checks
+    assert [finding.check for finding in lint_texts(*map(json.dumps, documents)).findings] == checks
 
 
 def test_a_probe_that_a_network_policy_also_denies_shows_no_enforcement():
@@ -166,8 +168,10 @@ def test_a_probe_that_a_network_policy_also_denies_shows_no_enforcement():
         *policies.objects,
         PolicyObject("", "NetworkPolicy", ISOLATE["apiVersion"], "meshproof", "isolate", isolate),
     )
-    policies = replace(policies, objects=tuple(replace(each, region=name) for each in both for name in world.REGIONS))
+    policies = replace(
+        policies, objects=tuple(replace(policy, region=name) for policy in both for name in world.REGIONS)
+    )
     facts = world.enforcement()
-    trials = tuple(each for each in facts.trials if facts.participants[each.target].namespace == "meshproof")
+    trials = tuple(trial for trial in facts.trials if facts.participants[trial.target].namespace == "meshproof")
     _, gaps = remainder_findings(vary(world.PLAN, cni=Cni.NATIVE), policies, replace(facts, trials=trials), EGRESS)
-    assert ["no probe shows" in each.observed for each in gaps] == [True] * 3
+    assert ["no probe shows" in gap.observed for gap in gaps] == [True] * 3

@@ -15,9 +15,9 @@ VECTORS = [*dead_rule_vectors(Engine.KUBERNETES), *dead_rule_vectors(Engine.CILI
 @pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
 def test_dead_rule_vectors(vector: RawVector) -> None:
     dead = find_dead_additive_rules(vector.world)
-    expected = [(each["rule"], each["reason"], each.get("by", "")) for each in vector.fields["expect"]["dead"]]
-    assert [(each.rule, each.reason, each.by) for each in dead] == expected
-    assert all(each.explanation for each in dead)
+    expected = [(wanted["rule"], wanted["reason"], wanted.get("by", "")) for wanted in vector.fields["expect"]["dead"]]
+    assert [(found.rule, found.reason, found.by) for found in dead] == expected
+    assert all(found.explanation for found in dead)
 
 
 def test_contradiction_names_label_and_values() -> None:
@@ -58,8 +58,8 @@ def test_invalid_policy_is_reported_and_not_enforced(engine: str) -> None:
     (dead,) = find_dead_additive_rules(world)
     assert (dead.rule, dead.reason) == ("knp/web/k", "invalid")
     assert "'Is'" in dead.explanation
-    plain = next(each for each in world.endpoints if each.name == "a-plain")
-    external = next(each for each in world.endpoints if each.name == "ext")
+    plain = next(endpoint for endpoint in world.endpoints if endpoint.name == "a-plain")
+    external = next(endpoint for endpoint in world.endpoints if endpoint.name == "ext")
     assert Evaluator(world).decide(Flow(external, plain, Protocol.TCP, 80)).allowed
 
 

@@ -58,12 +58,12 @@ def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp
 
 
 def lint_texts(*texts: str) -> LintResult:
-    return lint(each for text in texts for each in read_manifests("p.yaml", dedent(text)))
+    return lint(manifest for text in texts for manifest in read_manifests("p.yaml", dedent(text)))
 
 
 def finding_lines(*texts: str) -> list[tuple[str, int]]:
     """Return (rule id, line) per finding. The manifests above start with an empty line, so `apiVersion` is line 2."""
-    return [(each.check, each.line) for each in lint_texts(*texts).findings]
+    return [(finding.check, finding.line) for finding in lint_texts(*texts).findings]
 
 
 def test_explains_published_sample(run: Run) -> None:
@@ -217,7 +217,7 @@ def test_arbitrary_field_values_do_not_crash(text: str, value: str) -> None:
     lines = dedent(text + "      ingress: [{}]\n      egress: [{}]").strip().splitlines()
     for number, line in enumerate(lines):
         changed = [*lines[:number], f"{line.partition(':')[0]}: {value}", *lines[number + 1 :]]
-        lint_texts("\n".join(each for each in changed if each.strip()))
+        lint_texts("\n".join(line for line in changed if line.strip()))
 
 
 def test_line_numbers_in_lists_and_later_documents() -> None:
@@ -307,7 +307,7 @@ def test_later_tier_does_not_override_default_deny() -> None:
     first = CALICO.replace("name: g", "name: first") + "      tier: security\n" + DENY_RULE
     allowed = CALICO + "      types: [Ingress]\n      ingress: [{action: Allow}]"
     passing = first.replace("}]", "}, {action: Pass}]")
-    assert {(each.check, each.object.split()[1]) for each in lint_texts(first, allowed, TIER).findings} == {
+    assert {(finding.check, finding.object.split()[1]) for finding in lint_texts(first, allowed, TIER).findings} == {
         ("denies-everything", "first"),
         ("denies-everything", "g"),
         ("shadowed", "g"),
@@ -354,7 +354,9 @@ def test_suggests_namespace_selector() -> None:
     policy = CALICO.replace("GlobalNetworkPolicy", "NetworkPolicy").replace("{name: g}", "{name: g, namespace: web}")
     rule = "{action: Allow, source: {selector: projectcalico.org/namespace == 'db'}}"
     (dead, *_) = (
-        each for each in lint_texts(policy + f"      ingress: [{rule}]").findings if each.remedy and each.line == 7
+        finding
+        for finding in lint_texts(policy + f"      ingress: [{rule}]").findings
+        if finding.remedy and finding.line == 7
     )
     assert '`namespaceSelector: projectcalico.org/name == "db"`' in dead.remedy
 
@@ -362,7 +364,7 @@ def test_suggests_namespace_selector() -> None:
 def test_names_shadowing_rule_of_another_policy() -> None:
     first = CALICO.replace("name: g", "name: first") + "      order: 1\n      ingress: [{action: Deny}]"
     second = CALICO + "      order: 2\n      ingress: [{action: Allow}]"
-    (shadowed,) = (each for each in lint_texts(first, second).findings if each.check == "shadowed")
+    (shadowed,) = (finding for finding in lint_texts(first, second).findings if finding.check == "shadowed")
     assert shadowed.message.endswith("by ingress rule 1 of GlobalNetworkPolicy first")
 
 
@@ -385,11 +387,11 @@ def test_json_output(run: Run) -> None:
     report = json.loads(text)
     assert code == FINDINGS
     assert (report["objects"], report["errors"], report["warnings"], report["notes"]) == (1, 4, 1, 0)
-    dead = [each for each in report["findings"] if each["check"] == "unsatisfiable-selector"]
+    dead = [finding for finding in report["findings"] if finding["check"] == "unsatisfiable-selector"]
     lines = SAMPLE.read_text(encoding="utf-8").splitlines()
-    assert [each["location"] for each in dead] == ["ingress rule 1", "ingress rule 2", "egress rule 1", "egress rule 2"]
-    assert all("- action:" in lines[each["line"] - 1] for each in dead)
-    assert {each["object"] for each in dead} == {"GlobalNetworkPolicy default.geography-isolation"}
+    assert [rule["location"] for rule in dead] == ["ingress rule 1", "ingress rule 2", "egress rule 1", "egress rule 2"]
+    assert all("- action:" in lines[rule["line"] - 1] for rule in dead)
+    assert {rule["object"] for rule in dead} == {"GlobalNetworkPolicy default.geography-isolation"}
 
 
 def test_sarif_output(run: Run) -> None:

@@ -22,7 +22,7 @@ def test_policy_set_vectors(vector: RawVector) -> None:
     expect = vector.fields["expect"]
     for pair, expected in expect["open"].items():
         source, target = (f"{cluster}-db-0" for cluster in pair.split("->"))
-        opened = [each for each in SAMPLED_PORTS if allowed(evaluator, source, target, each[1], Protocol(each[0]))]
+        opened = [port for port in SAMPLED_PORTS if allowed(evaluator, source, target, port[1], Protocol(port[0]))]
         assert [f"{protocol}/{port}" for protocol, port in opened] == expected
     exact = all(
         allowed(evaluator, f"{a}-db-0", f"{b}-db-0", port, protocol) is (protocol is Protocol.TCP and port in PORTS)
@@ -57,7 +57,7 @@ def test_decision_is_constant_within_range() -> None:
 
 
 def get_endpoint(world: PolicySnapshot, name: str) -> Endpoint:
-    return next(each for each in world.endpoints if each.name == name)
+    return next(endpoint for endpoint in world.endpoints if endpoint.name == name)
 
 
 def allowed(evaluator: Evaluator, source: str, target: str, port: int, protocol: Protocol = Protocol.TCP) -> bool:

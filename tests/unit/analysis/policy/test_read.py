@@ -67,7 +67,7 @@ def test_distinguishes_network_policy_by_api_group() -> None:
     assert [policy.path for policy in world.policies] == ["np/web/example", "knp/web/example"]
     assert world.tiers[0].order == 10
     assert world.network_sets[0].nets == ("10.2.0.0/16",)
-    assert [(each.name, each.kind) for each in world.endpoints] == [
+    assert [(endpoint.name, endpoint.kind) for endpoint in world.endpoints] == [
         ("front", EndpointKind.POD),
         ("agent", EndpointKind.HOST_POD),
     ]
@@ -126,7 +126,9 @@ def test_cidr_group_by_name_and_label() -> None:
         endpoints=(pod("front"),),
     )
     evaluator = Evaluator(snapshot_of(policies, plans()[1]))
-    inside, outside = (Endpoint("o", EndpointKind.EXTERNAL, IPv4Address(each)) for each in ("203.0.113.9", "8.8.8.8"))
+    inside, outside = (
+        Endpoint("o", EndpointKind.EXTERNAL, IPv4Address(address)) for address in ("203.0.113.9", "8.8.8.8")
+    )
     (front,) = evaluator.snapshot.endpoints
     allowed = evaluator.decide(Flow(front, inside, Protocol.TCP, 443))
     assert (allowed.allowed, allowed.decider, allowed.unresolved) == (True, "not-policed", "")

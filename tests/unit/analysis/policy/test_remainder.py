@@ -114,13 +114,18 @@ def correct(dialect):
     return policy(
         dialect,
         "base",
-        **{each.value: [rule(each, ("app", "cockroachdb"), port) for port in ports] for each in Direction},
+        **{
+            direction.value: [rule(direction, ("app", "cockroachdb"), port) for port in ports]
+            for direction in Direction
+        },
     )
 
 
 def world_with(engine, *documents, pods=PODS):
     namespaces = {(EAST, "db"): {}, (EAST, "probes"): {}, (EAST, "dev"): {"stage": "dev"}}
-    return snapshot_from(engine, [ApiObject(EAST, each) for each in documents], endpoints=pods, namespaces=namespaces)
+    return snapshot_from(
+        engine, [ApiObject(EAST, document) for document in documents], endpoints=pods, namespaces=namespaces
+    )
 
 
 def remainder_with(engine, *documents):
@@ -172,7 +177,7 @@ def test_reports_random_extra_allow_rule(engine, dialect, data, direction, index
     else:
         documents[0]["spec"][direction.value].insert(index, rule)
     result = compute_remainder(PLAN, world_with(engine, *documents), PODS)
-    (reported,) = {each.rule for each in result.excess}
+    (reported,) = {flows.rule for flows in result.excess}
     assert reported.endswith(f"extra/{direction.value}/0" if separate else f"base/{direction.value}/{index}")
     assert not result.unknown
 
@@ -208,7 +213,7 @@ def assert_same_decision(evaluator, flow):
 def test_agrees_with_evaluator_on_vectors(engine):
     for vector in flow_vectors(engine):
         # Forwarding policy of host endpoints is not counted as protection.
-        policies = tuple(each for each in vector.world.policies if not each.specs[0].get("applyOnForward"))
+        policies = tuple(policy for policy in vector.world.policies if not policy.specs[0].get("applyOnForward"))
         assert_same_decision(Evaluator(replace(vector.world, policies=policies)), vector.flow)
 
 
@@ -235,7 +240,7 @@ def test_agrees_with_evaluator_on_random_policies(engine, data, first):
 def test_reports_unselected_database_pod(engine, change):
     pods = PODS[0], replace(PODS[1], **change)
     result = compute_remainder(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
-    assert {(each.pod.name, each.direction, each.rule) for each in result.excess} == {
+    assert {(flows.pod.name, flows.direction, flows.rule) for flows in result.excess} == {
         ("db-2", direction, flows.DEFAULT_ALLOW) for direction in Direction
     }
 
@@ -267,7 +272,7 @@ def test_tiers_order_pass_and_deny_are_subtracted_exactly(first, tier, extents):
     result = remainder_with(
         CALICO, early, policy("calico", "first", **first), policy("calico", order=2, ingress=[from_dev("Allow")])
     )
-    assert [each.witness.extent for each in result.excess] == extents
+    assert [flows.witness.extent for flows in result.excess] == extents
 
 
 @pytest.mark.parametrize(
@@ -346,7 +351,7 @@ def test_only_cilium_ignores_controller_labels(engine, dialect):
     pods, base = (replace(PODS[0], labels=DB | labels),), correct(dialect)
     base["spec"] |= {key: {"matchLabels": labels} for key in DIALECTS[dialect][3]}
     result = compute_remainder(PLAN, world_with(engine, base, pods=pods), pods)
-    assert {each.rule for each in result.excess} == ({flows.DEFAULT_ALLOW} if engine is CILIUM else set())
+    assert {flows.rule for flows in result.excess} == ({flows.DEFAULT_ALLOW} if engine is CILIUM else set())
 
 
 def test_ignores_unmodelled_policy_for_other_pods():
@@ -403,7 +408,7 @@ def test_only_the_own_node_of_a_pod_needs_no_declaration(kind, node, is_excess):
     ],
 )
 def test_an_icmpv6_type_is_denied_by_its_name(name, number):
-    allow, deny = ([{"icmps": [{"fields": [{"family": "IPv6", "type": each}]}]}] for each in (number, name))
+    allow, deny = ([{"icmps": [{"fields": [{"family": "IPv6", "type": icmp_type}]}]}] for icmp_type in (number, name))
     assert remainder_with(CILIUM, policy("cilium", egress=allow)).excess
     assert not remainder_with(CILIUM, policy("cilium", egress=allow, egressDeny=deny)).excess
 

@@ -38,7 +38,7 @@ OUTSIDE = "source: {nets: [203.0.113.0/24]}"
 def test_extent(direction, rule, extent):
     extra = policy("calico", **{direction: [yaml.safe_load(f"{{action: Allow, {rule}}}")]})
     found = compute_remainder(PLAN, replace(world_with(CALICO, correct("calico"), extra), services=(SERVICE,)), PODS)
-    assert ({each.witness.extent for each in found.excess}, found.unknown) == ({extent} - {""}, ())
+    assert ({flows.witness.extent for flows in found.excess}, found.unknown) == ({extent} - {""}, ())
 
 
 @pytest.mark.parametrize(

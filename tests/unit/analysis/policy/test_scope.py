@@ -19,7 +19,7 @@ from meshproof.suites.policy import test_rules as rules
 
 RECORDINGS = Path(__file__).parents[3] / "recordings"
 CALICO = "projectcalico.org/v3"
-CONTRADICTION = {"matchExpressions": [{"key": "a", "operator": each} for each in ("Exists", "DoesNotExist")]}
+CONTRADICTION = {"matchExpressions": [{"key": "a", "operator": operator} for operator in ("Exists", "DoesNotExist")]}
 calico_only = pytest.mark.parametrize("shared", ["real-calico"], indirect=True)
 
 
@@ -38,7 +38,7 @@ class SharedClusters:
         return restrict_policies(replace(self.facts, objects=(*self.facts.objects, added)), self.fleet)
 
     def undeclared_peers(self, facts):
-        return " ".join(each.peer for each in evaluate_remainder(facts, self.plan, frozenset())[1].excess)
+        return " ".join(flows.peer for flows in evaluate_remainder(facts, self.plan, frozenset())[1].excess)
 
 
 @pytest.fixture(scope="module", params=["real-calico", "real-cilium"])
@@ -49,7 +49,7 @@ def shared(request, tmp_path_factory):
 
 
 def has_added(facts):
-    return any(each.name == "added" for each in facts.objects)
+    return any(policy.name == "added" for policy in facts.objects)
 
 
 def test_other_teams_become_one_remark(shared):
@@ -58,7 +58,7 @@ def test_other_teams_become_one_remark(shared):
     assert restrict_policies(facts, shared.fleet) == facts
     verdict = rules.test_every_selector_matches_something(shared.plan, facts)
     assert verdict.outcome is Outcome.MET
-    assert [f"8 in {shared.region}" in each for each in verdict.warnings] == [True]
+    assert [f"8 in {shared.region}" in warning for warning in verdict.warnings] == [True]
 
 
 @pytest.mark.parametrize("selector", [{"matchLabels": {"app": "scaled-to-zero"}}, CONTRADICTION])
@@ -118,7 +118,11 @@ def test_unread_pods_leave_the_scope_unknown(shared):
 
 @calico_only
 def test_a_pod_on_the_host_network_does_not_represent_its_team(shared, monkeypatch):
-    pod = next(each for each in shared.facts.endpoints if (each.region, each.namespace) == (shared.region, "team-1"))
+    pod = next(
+        endpoint
+        for endpoint in shared.facts.endpoints
+        if (endpoint.region, endpoint.namespace) == (shared.region, "team-1")
+    )
     on_host = replace(pod, name="on-host", host_network=True)
     monkeypatch.setattr(shared, "facts", replace(shared.facts, endpoints=(on_host, *shared.facts.endpoints)))
     spec = {"selector": "all()", "ingress": [{"action": "Allow", "source": {"selector": "owner == 'team-1'"}}]}
@@ -127,7 +131,11 @@ def test_a_pod_on_the_host_network_does_not_represent_its_team(shared, monkeypat
 
 @calico_only
 def test_a_pod_with_a_port_that_a_rule_names_is_kept(shared, monkeypatch):
-    pod = next(each for each in shared.facts.endpoints if (each.region, each.namespace) == (shared.region, "team-1"))
+    pod = next(
+        endpoint
+        for endpoint in shared.facts.endpoints
+        if (endpoint.region, endpoint.namespace) == (shared.region, "team-1")
+    )
     pod = replace(pod, name="exporter", ports=(("exporter", "TCP", 9100),))
     monkeypatch.setattr(shared, "facts", replace(shared.facts, endpoints=(*shared.facts.endpoints, pod)))
     for port in ("exporter", "other"):

@@ -10,15 +10,15 @@ from meshproof.analysis.underlay.security_groups.flow_sets import ANYWHERE, ICMP
 
 
 def intervals(numbers):
-    return sets.IntervalSet.of((each, each) for each in numbers)
+    return sets.IntervalSet.of((number, number) for number in numbers)
 
 
 def test_operations_on_all_small_sets():
-    subsets = [set(each) for size in range(6) for each in combinations(range(5), size)]
+    subsets = [set(combination) for size in range(6) for combination in combinations(range(5), size)]
     for left, right in product(subsets, repeat=2):
         a, b = intervals(left), intervals(right)
         assert [a | b, a & b, a - b] == list(map(intervals, (left | right, left & right, left - right)))
-        assert (len(a), a <= b, {each for each in range(-1, 6) if each in a}) == (len(left), left <= right, left)
+        assert (len(a), a <= b, {number for number in range(-1, 6) if number in a}) == (len(left), left <= right, left)
 
 
 def test_address_families_are_adjacent():

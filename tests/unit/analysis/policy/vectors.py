@@ -65,23 +65,23 @@ def flow_vectors(engine: Engine) -> Iterator[FlowVector]:
             continue
         world = build_vector_world(group)
         by_name = {endpoint.name: endpoint for endpoint in world.endpoints}
-        for each in group["flows"]:
-            if each["sure"]:
-                allowed = each["verdict"] == "allow"
+        for flow in group["flows"]:
+            if flow["sure"]:
+                allowed = flow["verdict"] == "allow"
                 yield FlowVector(
-                    id=each["id"],
+                    id=flow["id"],
                     world=world,
                     flow=Flow(
-                        by_name[each["src"]],
-                        by_name[each["dst"]],
-                        Protocol(each["proto"]),
-                        each.get("port", 0),
-                        icmp_type=each.get("icmp_type", 8),
-                        icmp_code=each.get("icmp_code", 0),
+                        by_name[flow["src"]],
+                        by_name[flow["dst"]],
+                        Protocol(flow["proto"]),
+                        flow.get("port", 0),
+                        icmp_type=flow.get("icmp_type", 8),
+                        icmp_code=flow.get("icmp_code", 0),
                     ),
                     allowed=allowed,
-                    egress=each["egress"],
-                    ingress=each["ingress"],
+                    egress=flow["egress"],
+                    ingress=flow["ingress"],
                     layer_7=bool(group.get("l7")) and allowed,
                 )
 
@@ -97,11 +97,11 @@ def set_vectors(engine: Engine) -> Iterator[RawVector]:
 
 
 def selector_vectors() -> list[dict[str, Any]]:
-    return [each for each in load_vectors()["selector_vectors"] if each["sure"]]
+    return [vector for vector in load_vectors()["selector_vectors"] if vector["sure"]]
 
 
 def relation_vectors() -> list[dict[str, Any]]:
-    return [each for each in load_vectors()["relation_vectors"] if each["sure"]]
+    return [vector for vector in load_vectors()["relation_vectors"] if vector["sure"]]
 
 
 def library_policy(name: str) -> Policy:
@@ -110,16 +110,16 @@ def library_policy(name: str) -> Policy:
 
 
 def _raw(section: str, engine: Engine) -> Iterator[RawVector]:
-    for each in load_vectors()[section]:
-        if each["engine"] == engine.value and each["sure"]:
-            yield RawVector(each["id"], build_vector_world(each), each)
+    for vector in load_vectors()[section]:
+        if vector["engine"] == engine.value and vector["sure"]:
+            yield RawVector(vector["id"], build_vector_world(vector), vector)
 
 
 def build_vector_world(group: Mapping[str, Any]) -> PolicySnapshot:
     """Combine the `fixture` section with the policies and options of a vector or group."""
     fixture = load_vectors()["fixture"]
     options: Mapping[str, Any] = group.get("options", {})
-    endpoints = tuple(_endpoint(each) for each in fixture["endpoints"])
+    endpoints = tuple(_endpoint(endpoint) for endpoint in fixture["endpoints"])
     clusters = {endpoint.node: endpoint.cluster for endpoint in endpoints if endpoint.node}
     return PolicySnapshot(
         engine=Engine(group["engine"]),
@@ -127,29 +127,31 @@ def build_vector_world(group: Mapping[str, Any]) -> PolicySnapshot:
         policies=tuple(policy for entry in group["policies"] for policy in _policies(entry)),
         namespaces={tuple(key.split("/")): labels for key, labels in fixture["namespaces"].items()},
         service_accounts={
-            (each.cluster, each.namespace, each.service_account): {} for each in endpoints if each.service_account
+            (endpoint.cluster, endpoint.namespace, endpoint.service_account): {}
+            for endpoint in endpoints
+            if endpoint.service_account
         },
         network_sets=tuple(
-            NetworkSet(cluster, each["name"], tuple(each["nets"]), each["labels"], each.get("ns", ""))
-            for each in options.get("networkSets", ())
-            for cluster in each.get("clusters", _DEFAULT_CLUSTERS)
+            NetworkSet(cluster, spec["name"], tuple(spec["nets"]), spec["labels"], spec.get("ns", ""))
+            for spec in options.get("networkSets", ())
+            for cluster in spec.get("clusters", _DEFAULT_CLUSTERS)
         ),
         tiers=tuple(
-            Tier(cluster, each["name"], each.get("order"), each.get("defaultAction", "Deny"))
-            for each in options.get("tiers", ())
-            for cluster in each.get("clusters", _DEFAULT_CLUSTERS)
+            Tier(cluster, tier["name"], tier.get("order"), tier.get("defaultAction", "Deny"))
+            for tier in options.get("tiers", ())
+            for cluster in tier.get("clusters", _DEFAULT_CLUSTERS)
         ),
         host_endpoints=tuple(
             HostEndpoint(
-                cluster=clusters[each["node"]],
-                name=each["name"],
-                node=each["node"],
-                interface=each.get("interfaceName", ""),
-                addresses=tuple(map(IPv4Address, each.get("expectedIPs", ()))),
-                labels=each.get("labels", {}),
-                profiles=tuple(each.get("profiles", ())),
+                cluster=clusters[spec["node"]],
+                name=spec["name"],
+                node=spec["node"],
+                interface=spec.get("interfaceName", ""),
+                addresses=tuple(map(IPv4Address, spec.get("expectedIPs", ()))),
+                labels=spec.get("labels", {}),
+                profiles=tuple(spec.get("profiles", ())),
             )
-            for each in options.get("hostEndpoints", ())
+            for spec in options.get("hostEndpoints", ())
         ),
         services=(*_backed_services(options), *_selecting_services(options)),
         options=EngineOptions(
@@ -188,7 +190,7 @@ def _policies(entry: str | Mapping[str, Any]) -> Iterator[Policy]:
 def _backed_services(options: Mapping[str, Any]) -> Iterator[Service]:
     for key, backends in options.get("services", {}).items():
         namespace, name = key.split("/")
-        addresses = (each.replace("/", ":").split(":") for each in backends)
+        addresses = (backend.replace("/", ":").split(":") for backend in backends)
         yield Service(
             cluster=_DEFAULT_CLUSTERS[0],
             namespace=namespace,

@@ -68,7 +68,7 @@ PAIRS = plan_pairs(nodes(4, 4, 4))
 
 
 def result(verdict):
-    return verdict.outcome, [each.subject for each in verdict.findings if each.cause]
+    return verdict.outcome, [finding.subject for finding in verdict.findings if finding.cause]
 
 
 @pytest.mark.parametrize("sizes", [(1, 1, 1), (2, 7, 30), (500, 500, 500)])
@@ -120,7 +120,7 @@ def test_localization_names_the_fewest_places(size, fails, places):
 
 def loss(changed, **values):
     samples = (LossSample(pair, 36, 36, 0, (), 108, 0, 36, 0) for pair in PAIRS)
-    return PacketLoss(tuple(replace(each, **values) if changed(each.pair) else each for each in samples))
+    return PacketLoss(tuple(replace(sample, **values) if changed(sample.pair) else sample for sample in samples))
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_loss_is_violated_only_if_significant(changed, values, expected):
 def test_random_loss_is_not_a_bad_ecmp_path(delayed, places):
     facts = loss(lambda p: X in (p.source, p.target), stuck=(40000, 40002), delayed=delayed)
     findings = test_loss_within_budget(PLAN, facts, IdleConnections()).findings
-    assert [str(each.subject) for each in findings if "flows kept failing" in each.observed] == places
+    assert [str(finding.subject) for finding in findings if "flows kept failing" in finding.observed] == places
 
 
 @pytest.mark.parametrize("delayed", [0, 2])
@@ -199,7 +199,7 @@ CLAMPED, UNSCALED = replace(END, mss=1200), replace(END, agreed=3, own_scale=0, 
 )
 def test_rewritten_options_are_judged_by_their_effect(changes, outcome, text):
     healthy = (ThroughputSample(p, *[2e6] * 3, transfers=2, rtt=0.001, sender=END, receiver=END) for p in PAIRS)
-    samples = (replace(each, **changes) if each.pair.source == X else each for each in healthy)
+    samples = (replace(sample, **changes) if sample.pair.source == X else sample for sample in healthy)
     verdict = test_throughput_of_every_node(PLAN, PathPerformance((), transfers=tuple(samples)))
     assert verdict.outcome is outcome
     assert text in (verdict.findings[0].cause if outcome is VIOLATED else "".join(verdict.warnings))
@@ -306,7 +306,7 @@ def test_handshakes_that_only_one_side_starts_are_lost():
 
 def test_one_stuck_flow_does_not_hide_lost_datagrams():
     facts = loss(lambda p: X in (p.source, p.target), lost_datagrams=12)
-    stuck = (replace(each, stuck=(40000,)) if each.pair.source == X else each for each in facts.samples)
+    stuck = (replace(sample, stuck=(40000,)) if sample.pair.source == X else sample for sample in facts.samples)
     facts = PacketLoss(tuple(stuck))
     assert result(test_loss_within_budget(PLAN, facts, IdleConnections())) == (VIOLATED, [X[1]])
     assert "UDP echoes lost" in test_loss_within_budget(PLAN, facts, IdleConnections()).observed
@@ -322,7 +322,7 @@ def database_ports(changed, later=(16000,), **values):
     attempt = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398, rtt_us=1000)
     attempts = {pair: replace(attempt, **values) if changed(pair) else attempt for pair in PAIRS}
     return DatabasePorts(
-        tuple(PayloadExchange(p, p.target[1], 26257, (each,), (), later) for p, each in attempts.items())
+        tuple(PayloadExchange(p, p.target[1], 26257, (attempt,), (), later) for p, attempt in attempts.items())
     )
 
 
@@ -335,7 +335,7 @@ def test_delay_to_one_database_pod():
 def test_delay_to_a_database_pod_fails_only_a_declared_budget(written, advisory):
     plan = replace(PLAN, budgets=Budgets(written_defaults=written))
     verdict = test_database_ports_carry_full_size_segments(plan, database_ports(lambda p: p.target == Y, rtt_us=16000))
-    assert [(each.advisory, each.refutes) for each in verdict.violations] == [(advisory, ("pods",))]
+    assert [(violation.advisory, violation.refutes) for violation in verdict.violations] == [(advisory, ("pods",))]
 
 
 @pytest.mark.parametrize(("later", "outcome"), [((64000, 1000), MET), ((64000, 16000), VIOLATED), ((), INCONCLUSIVE)])
@@ -426,7 +426,7 @@ def test_loss_between_the_pods_of_the_database(outcome, lost, expected):
 )
 def test_handshake_of_a_go_client(outcomes, control_seconds, expected):
     control = PayloadExchange(NodePair(X, Y), "db-0", 8080, (ANSWERED,), (DialAttempt("completed", control_seconds),))
-    tested = replace(control, port=26257, dials=tuple(DialAttempt(each, 0.1) for each in outcomes.split()))
+    tested = replace(control, port=26257, dials=tuple(DialAttempt(outcome, 0.1) for outcome in outcomes.split()))
     assert test_database_ports_carry_full_size_segments(PLAN, DatabasePorts((control, tested))).outcome is expected
 
 
@@ -437,7 +437,7 @@ def test_a_server_that_answers_no_client_does_not_refute_reachability(from_own_n
 
     exchanges = exchange(X, 8080, "completed"), exchange(X, 26257, "timeout"), exchange(Y, 26257, from_own_node)
     verdict = test_database_ports_carry_full_size_segments(PLAN, DatabasePorts(exchanges))
-    assert [each.refutes for each in verdict.violations] == [refutes]
+    assert [violation.refutes for violation in verdict.violations] == [refutes]
 
 
 def test_pmtu_discovery_between_nodes_is_a_remark():
@@ -486,7 +486,7 @@ SLOW_NODE = PathPerformance(
 def test_only_a_written_budget_fails_the_gate(key, check, facts):
     for written in ((), (key,)):
         verdict = check(replace(PLAN, budgets=Budgets(written_defaults=written)), facts)
-        assert {each.advisory for each in verdict.violations} == {not written}
+        assert {violation.advisory for violation in verdict.violations} == {not written}
 
 
 @pytest.mark.parametrize(("client", "findings"), [(X, 1), ((A, f"{A}-n3"), 2)])

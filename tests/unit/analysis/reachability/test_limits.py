@@ -31,7 +31,7 @@ ANSWERED = facts.PayloadAttempt("answered", acked=1400, received=1400, mss=1400,
 
 def result(verdict):
     """Return the outcome, or "advisory" or "remark"."""
-    if verdict.violations and all(each.advisory for each in verdict.violations):
+    if verdict.violations and all(violation.advisory for violation in verdict.violations):
         return "advisory"
     return "remark" if verdict.warnings and not verdict.findings else verdict.outcome.value
 
@@ -58,7 +58,7 @@ def test_pods_against_nodes(change, latency, throughput):
     checks = performance.test_latency_overhead_within_budget, performance.test_throughput_ratio_within_budget
     verdicts = [check(PLAN, observed) for check in checks]
     assert list(map(result, verdicts)) == [latency, throughput]
-    assert {each.examined for each in verdicts} == {1 if None in change.values() else 2}
+    assert {verdict.examined for verdict in verdicts} == {1 if None in change.values() else 2}
 
 
 def test_figures_are_in_milliseconds_and_megabits():
@@ -199,7 +199,7 @@ def test_layer_of_a_changed_payload(between_hosts, layer):
 )
 def test_failures_of_a_service_must_repeat_and_be_significant(failures, expected):
     sample = facts.ServiceSample(
-        THERE.source, facts.SampleKind.DATABASE, "db", rounds=tuple((each, 20) for each in failures)
+        THERE.source, facts.SampleKind.DATABASE, "db", rounds=tuple((failure, 20) for failure in failures)
     )
     observed = facts.DatabasePorts((facts.PayloadExchange(THERE, "a", 26257, (ANSWERED,)),), samples=(sample,))
     assert result(gray.test_database_ports_carry_full_size_segments(PLAN, observed)) == expected
@@ -227,7 +227,7 @@ def test_failures_of_a_service_must_repeat_and_be_significant(failures, expected
 def test_smallest_place_that_explains_the_failures(failing, directed, places):
     pairs = permutations(product("abc", "123"), 2)
     cells = {facts.NodePair(a, b): (bool(re.fullmatch(failing, "".join(a + b))), 1) for a, b in pairs}
-    assert [each.name for each in localize(cells, directed=directed)] == places
+    assert [suspect.name for suspect in localize(cells, directed=directed)] == places
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ REFLECTOR, WORKER = (node for node in WORLD.inventory.nodes if node.region == WE
 def commands(world):
     advice = (finding.advice for verdict in verdicts(world).values() for finding in verdict.violations)
     printed = dict.fromkeys(command for fix in advice if isinstance(fix, Fix) for command in fix.commands)
-    return [" ".join((each.region, *each.arguments, *each.stdin.split())) for each in printed]
+    return [" ".join((command.region, *command.arguments, *command.stdin.split())) for command in printed]
 
 
 def with_planned_west(**changes):
@@ -66,8 +66,8 @@ def test_a_reflector_gets_its_clients_before_it_leaves_the_node_mesh():
     world = world.edit(
         "configuration",
         "peerings",
-        lambda each: replace(each, peer_selector="rack == 'b'"),
-        lambda each: each.region == WEST.name and each.peer_selector,
+        lambda peering: replace(peering, peer_selector="rack == 'b'"),
+        lambda peering: peering.region == WEST.name and peering.peer_selector,
     )
 
     peering, annotation = commands(world)
@@ -77,7 +77,7 @@ def test_a_reflector_gets_its_clients_before_it_leaves_the_node_mesh():
 
 
 def test_a_pool_that_is_wider_than_the_remote_cidr_is_not_patched():
-    widen = lambda each: replace(each, cidr=network("172.16.0.0/12"), nat_outgoing=True)  # noqa: E731
+    widen = lambda pool: replace(pool, cidr=network("172.16.0.0/12"), nat_outgoing=True)  # noqa: E731
     world = WORLD.edit("addressing", "pools", widen, where(region=EAST.name, cidr=WEST.service_cidr))
     assert commands(world) == []
 
@@ -95,7 +95,7 @@ def test_a_list_is_replaced_only_if_all_of_it_is_known(field, bgp, felix, enviro
         identity = replace(identity, as_number=WEST.as_number)
         identity = replace(identity, bgp_resource_version=RESOURCE_VERSION, felix_resource_version=RESOURCE_VERSION)
         world = WORLD.edit("configuration", "identities", lambda _: identity, where(region=WEST.name))
-        return [each for each in commands(world) if field in each]
+        return [command for command in commands(world) if field in command]
 
     assert printed(read_identity(WEST.name, {}, {}, {}))
     assert printed(read_identity(WEST.name, bgp, felix, environment)) == []

@@ -46,8 +46,8 @@ def test_a_change_is_not_the_start_of_a_daemon(session, changed):
 )
 def test_successive_readings(readings, restarts, undecided):
     watch = SessionWatch(readings[0])
-    for each in readings[1:]:
-        watch.add(each)
+    for later in readings[1:]:
+        watch.add(later)
     assert (watch.restarts, watch.undecided) == (restarts, undecided)
 
 
@@ -57,5 +57,5 @@ def test_successive_readings(readings, restarts, undecided):
 )
 def test_filter_rule(operator, lengths):
     rule = BgpFilterRule(False, IPv4Network("10.0.0.0/16"), operator, (17, 18))
-    assert [each for each in range(15, 20) if rule_matches(rule, IPv4Network(f"10.0.0.0/{each}"))] == lengths
+    assert [length for length in range(15, 20) if rule_matches(rule, IPv4Network(f"10.0.0.0/{length}"))] == lengths
     assert rule_matches(BgpFilterRule(False, operator=operator), rule.cidr)

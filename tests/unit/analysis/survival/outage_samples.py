@@ -139,7 +139,10 @@ def without(record: Outage, *milestones: Milestone) -> Outage:
 
 def moved(record: Outage, milestone: Milestone, at: float) -> Outage:
     """Return the record with a milestone moved to `at`."""
-    return replace(record, events=tuple(replace(e, at=at) if e.milestone is milestone else e for e in record.events))
+    return replace(
+        record,
+        events=tuple(replace(event, at=at) if event.milestone is milestone else event for event in record.events),
+    )
 
 
 DATABASE = Database(

@@ -25,7 +25,7 @@ SPREAD, IN_A = (1, 2, 4, 5, 7), (1, 2, 3, 4, 7)
 
 
 def unit(number, owner, voters):
-    replicas = tuple(Replica(NODES[each].name, NODES[each].region, True) for each in voters)
+    replicas = tuple(Replica(NODES[voter].name, NODES[voter].region, True) for voter in voters)
     return Placement(f"range {number}", owner, replicas, system=owner == "system")
 
 
@@ -43,7 +43,7 @@ def test_prediction_and_table_agree_with_counting():
     for voters in (*combinations(NODES, 3), *combinations(NODES, 5)):
         database = facts(voters, goal=None)
         for cell in survival_table(PLAN, database):
-            survives = 2 * sum(NODES[each].region != cell.region for each in voters) > len(voters)
+            survives = 2 * sum(NODES[voter].region != cell.region for voter in voters) > len(voters)
             impact = predict_impact(PLAN, database, OutageMode.POWER, [cell.region])
             assert (cell.survives, impact.lost) == (survives, () if survives else (("shop", ("range 72",)),))
 
@@ -53,7 +53,7 @@ def test_one_pod_of_each_region():
 
     def lost(**changes):
         databases = (replace(facts(voters, system=(2, 5, 8)), **changes) for voters in placements)
-        impacts = (predict_impact(PLAN, each, OutageMode.POD_EACH, REGIONS) for each in databases)
+        impacts = (predict_impact(PLAN, database, OutageMode.POD_EACH, REGIONS) for database in databases)
         return sum("range 72" in dict(impact.lost).get("shop", ()) for impact in impacts)
 
     assert lost() == 7

@@ -114,15 +114,15 @@ def test_rejoin_budget(recovered, exceeded):
 )
 def test_network_interruptions(failing, found):
     record = replace(EMPTY, paths=pings(B, A, failing=failing))
-    assert [(each.since, each.until) for each in network.find_interruptions(record)] == found
+    assert [(interruption.since, interruption.until) for interruption in network.find_interruptions(record)] == found
 
 
 def test_states_of_routes_and_names():
     routes = tuple(facts.RouteSample(at, B, A, number) for at, number in enumerate((2, 1, 0)))
-    names = tuple(facts.DnsSample(0, B, A, *each) for each in (("NOERROR", 1), ("NXDOMAIN", 0), ("", 0)))
+    names = tuple(facts.DnsSample(0, B, A, *answer) for answer in (("NOERROR", 1), ("NXDOMAIN", 0), ("", 0)))
     samples = list(network.network_samples(replace(EMPTY, routes=routes, names=names)))
-    assert [each.state for each in samples] == ["up", "degraded", "down"] * 2
-    assert [each.detail for each in samples[4:]] == ["NXDOMAIN, 0 A records", "no response"]
+    assert [sample.state for sample in samples] == ["up", "degraded", "down"] * 2
+    assert [sample.detail for sample in samples[4:]] == ["NXDOMAIN, 0 A records", "no response"]
 
 
 @pytest.mark.parametrize(
@@ -137,8 +137,8 @@ def test_states_of_routes_and_names():
 )
 def test_client_with_a_usual_latency_of_one_second(text, down, slow):
     found = list(clients.measure_clients(PLAN, writes("1-2"), writes(text), Window(10, 20)))
-    assert [(each.seconds, each.streak) for each in found] == [down, slow]
-    assert [each.doubtful for each in found] == [0, 0]
+    assert [(interval.seconds, interval.streak) for interval in found] == [down, slow]
+    assert [interval.doubtful for interval in found] == [0, 0]
 
 
 def test_figures_of_a_slow_client():
@@ -287,7 +287,8 @@ def test_downtime_of_a_watched_path(failing, replaced, total):
 
 def test_time_in_which_the_server_refused_a_client():
     operations = [
-        replace(x, code="53300") if availability.is_error(x) else x for x in writes("1! 2 9! 12-13! 14-15 18!")
+        replace(write, code="53300") if availability.is_error(write) else write
+        for write in writes("1! 2 9! 12-13! 14-15 18!")
     ]
     assert availability.refused_time(operations, B, 10, 20) == 6
 
@@ -305,7 +306,7 @@ def test_downtime_of_a_canary(failing, lost, seconds, violations, gaps):
     database = replace(PLAN.database, canaries=(Canary("shop", "SELECT 1", "a"),), single_region=(lost,))
     plan = replace(PLAN, database=database)
     queries = writes(" ".join(f"{at}{'!' * (at in failing)}" for at in range(65)))
-    canaries = tuple(replace(each, key="canary a") for each in queries)
+    canaries = tuple(replace(query, key="canary a") for query in queries)
     found = impact.check_user_data(
         plan, [replace(EMPTY, canaries=canaries, impact=facts.Impact(((lost, ("1",)),), exempt=(lost,)))]
     )

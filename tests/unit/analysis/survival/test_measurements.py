@@ -77,7 +77,7 @@ def test_interruptions(silent, errors, expected):
 def test_intervals():
     assert [at for at in range(5) if is_within(at, [(1, 3)])] == [1, 2, 3]
     assert overlap((10, 20), [(18, 30), (1, 2), (5, 13), (11, 12), (12, 14)]) == 6
-    assert [Window(10, 20).seconds(each, [(12, 15)]) for each in ([], [(12, 13)], [(5, 14)])] == [0, 0, 2]
+    assert [Window(10, 20).seconds(intervals, [(12, 15)]) for intervals in ([], [(12, 13)], [(5, 14)])] == [0, 0, 2]
     samples = Samples(
         writes(BASELINE), [RangeSample(at, A, "1", 0) for at in BASELINE], [PodSample(at, A, ()) for at in BASELINE]
     )
@@ -138,7 +138,10 @@ def test_budget_of_each_region(mode, lost, budgets):
 def test_twice_the_usual_latency_and_a_second_is_slow_and_two_more_are_downtime(latency, down, slow):
     operations = [write(10, 11), write(20, 20 + latency), write(30, 30 + latency), write(40, 41)]
     indicators = measure_clients(PLAN, [write(1, 2)], operations, Window(10, 40))
-    assert [(each.seconds, each.streak, each.doubtful) for each in indicators] == [(*down, 0), (*slow, 0)]
+    assert [(indicator.seconds, indicator.streak, indicator.doubtful) for indicator in indicators] == [
+        (*down, 0),
+        (*slow, 0),
+    ]
 
 
 def test_performance():
@@ -198,9 +201,13 @@ def test_ranges_without_a_leader(leaders, quiescent, expected):
 )
 def test_range_symptoms_beyond_the_prediction(gauges, predicted, seconds):
     samples = [RangeSample(at, region, region, 0, 10, 10, 0, 0, 2) for at in (10, 20, 25, 30, 40) for region in (B, C)]
-    samples = [replace(each, **gauges) if each.region == B and 20 <= each.at <= 30 else each for each in samples]
+    samples = [
+        replace(sample, **gauges) if sample.region == B and 20 <= sample.at <= 30 else sample for sample in samples
+    ]
     indicators = measure_ranges(PLAN, [], samples, Window(10, 40, {A: (10, 40)}, Impact(ranges=predicted)))
-    assert [(each.seconds, each.unknown, each.worse) for each in indicators] == [(each, "", "") for each in seconds]
+    assert [(indicator.seconds, indicator.unknown, indicator.worse) for indicator in indicators] == [
+        (duration, "", "") for duration in seconds
+    ]
 
 
 @pytest.mark.parametrize(("times", "unknown"), [([], True), ([20, 80], False), ([20, 79], True), ([19, 80], True)])
@@ -232,7 +239,7 @@ def test_network_interruptions(failed, expected):
     routes = tuple(RouteSample(at, B, A, 1 if at in failed else 2) for at in range(65))
     names = tuple(DnsSample(at, B, A, "NOERROR", int(at not in failed)) for at in range(65))
     found = network.find_interruptions(replace(EMPTY, paths=paths(failed), routes=routes, names=names))
-    assert [(each.since, each.until) for each in found] == expected * 3
+    assert [(interval.since, interval.until) for interval in found] == expected * 3
 
 
 @pytest.mark.parametrize(
@@ -332,7 +339,7 @@ def test_no_recovery_is_a_violation_only_after_the_budget(ended, expected):
 )
 def test_evidence_that_clients_fail_over(acknowledged, failed, healing, expected):
     operations = writes(acknowledged, failed, A)
-    operations += tuple(replace(each, op_type=OperationType.READ) for each in operations)
+    operations += tuple(replace(operation, op_type=OperationType.READ) for operation in operations)
     record = moved(replace(EMPTY, operations=operations), Milestone.HEALING, healing)
     verdict = test_failover.test_clients_fail_over_to_remote_region(PLAN, [record])
     assert (counts(verdict), verdict.examined) == (expected, 2)
@@ -388,12 +395,12 @@ def test_a_final_read_shows_that_reads_have_resumed_but_not_writes():
         checked=CheckedHistory(),
     )
     findings = test_failover.test_regions_rejoin_automatically(PLAN, [record]).findings
-    assert [each.subject for each in findings] == [record.about(f"writes in {A}")]
+    assert [finding.subject for finding in findings] == [record.about(f"writes in {A}")]
 
 
 def test_unavailable_ranges_add_up_the_latest_count_of_each_node():
     samples = [(9, B, "1", 7), (10, B, "2", 1), (11, B, "3", 2), (12, A, "4", 7), (13, B, "2", None), (20, B, "2", 7)]
-    assert unavailable_ranges((RangeSample(*each) for each in samples), [B], 10, 20) == [(10, 1), (11, 3)]
+    assert unavailable_ranges((RangeSample(*sample) for sample in samples), [B], 10, 20) == [(10, 1), (11, 3)]
 
 
 @pytest.mark.parametrize(("acknowledged", "failed"), [(BASELINE, []), ([], [45])], ids=["idle", "no baseline"])

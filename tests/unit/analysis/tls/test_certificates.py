@@ -115,7 +115,7 @@ def test_a_dialled_name_is_missing(prefix, name):
 @pytest.mark.parametrize("name", sorted({*NODES[EAST].names, "127.0.0.1"} - {PLAN.database.pod_fqdn(EAST, "*")}))
 def test_a_usual_name_that_nothing_dials_is_a_remark(name):
     node = NODES[EAST]
-    names, addresses = (tuple(each for each in sans if str(each) != name) for sans in (node.names, node.addresses))
+    names, addresses = (tuple(san for san in sans if str(san) != name) for sans in (node.names, node.addresses))
     verdict = check_names(PLAN, serve(conforming_tls(), EAST, replace(node, names=names, addresses=addresses)))
     assert verdict.outcome is Outcome.MET
     assert f"{name} missing" in verdict.warnings[0]
@@ -128,7 +128,9 @@ def test_each_pod_may_have_its_own_certificate():
         return replace(handshake, pod=pod, name=name, chain=(leaf,))
 
     tls = conforming_tls()
-    presented = tuple(own(each, f"cockroachdb-{n}") for each in tls.presented if each.verified for n in range(3))
+    presented = tuple(
+        own(handshake, f"cockroachdb-{n}") for handshake in tls.presented if handshake.verified for n in range(3)
+    )
     verdict = check_names(PLAN, replace(tls, secrets=(), presented=presented, handshakes_only=True))
     assert verdict.outcome is Outcome.MET
     assert "an added pod would fail" in verdict.warnings[-1]
@@ -282,14 +284,14 @@ def test_root_key_without_root_certificate(path, outcome):
 @pytest.mark.parametrize(("secret", "advisory"), [("root", True), ("node", False)])
 def test_pods_start_without_the_root_client_secret(secret, advisory):
     tls = conforming_tls()
-    tls = replace(tls, secrets=tuple(each for each in tls.secrets if not each.secret.endswith(secret)))
-    assert {each.advisory for each in test_node_and_client_secrets_exist(PLAN, tls).violations} == {advisory}
+    tls = replace(tls, secrets=tuple(stored for stored in tls.secrets if not stored.secret.endswith(secret)))
+    assert {violation.advisory for violation in test_node_and_client_secrets_exist(PLAN, tls).violations} == {advisory}
 
 
 def test_pods_do_not_start_without_a_root_client_secret_that_they_mount():
     tls = without(conforming_tls(), "secrets", lambda entry: entry.secret == CLIENT_SECRET)
     tls = change(tls, "files", lambda file: file.private_key, path="/c/client.root.key", key=ROOT.key)
-    assert {each.advisory for each in test_node_and_client_secrets_exist(PLAN, tls).violations} == {False}
+    assert {violation.advisory for violation in test_node_and_client_secrets_exist(PLAN, tls).violations} == {False}
 
 
 def test_the_key_must_be_that_of_the_leaf():

@@ -50,7 +50,17 @@ def serving(**changes):
 def test_the_default_tier_tests_handshakes_logins_and_ingress():
     fleet = replace(FLEET, capabilities=FLEET.capabilities | {Capability.POLICY})
     tested = [row.requirement.id for row in predict_coverage(fleet).with_outcome(Outcome.MET) if not row.remarks]
-    assert [int(each[-3:]) for each in tested if each.startswith("SEC-TLS")] == [1, 2, 3, 4, 6, 12, 13, 14, 15]
+    assert [int(requirement[-3:]) for requirement in tested if requirement.startswith("SEC-TLS")] == [
+        1,
+        2,
+        3,
+        4,
+        6,
+        12,
+        13,
+        14,
+        15,
+    ]
     assert "NET-POL-011" in tested
 
 
@@ -72,7 +82,7 @@ def test_met_says_what_it_left_out(check):
     ],
 )
 def test_each_defect_violates_one_requirement(check, changes):
-    assert [each for each in ALL if each(PLAN, serving(**changes)).outcome is Outcome.VIOLATED] == [check]
+    assert [check for check in ALL if check(PLAN, serving(**changes)).outcome is Outcome.VIOLATED] == [check]
 
 
 def test_a_certificate_that_may_be_renewed_in_time_gets_a_remark():
@@ -104,7 +114,7 @@ def fake_tunnels(monkeypatch, users=(), error=""):
             raise DatabaseError("server closed the connection unexpectedly")
 
     tunnels = Mock(forward=lambda *_: ("127.0.0.1", 1), last_error=lambda *_: error)
-    query = Mock(side_effect=users) if isinstance(users, Exception) else lambda *_, **__: [(each,) for each in users]
+    query = Mock(side_effect=users) if isinstance(users, Exception) else lambda *_, **__: [(user,) for user in users]
     monkeypatch.setattr(authentication, "Tunnels", lambda *_: tunnels)
     monkeypatch.setattr(ControlClient, "_start_http2", Mock())
     monkeypatch.setattr(session, "open_connection", open_connection)
@@ -137,15 +147,17 @@ def outcomes(tls):
 def test_only_the_runner_uses_the_credentials(monkeypatch, tier):
     tls, sent, controls = observe(monkeypatch, tier=tier)
     assert not any("password" in target for targets in sent.values() for target in targets)
-    assert {each["sslkey"] for each in controls} == {"root.key"}, "the file does not exist, so nothing else read it"
+    assert {control["sslkey"] for control in controls} == {"root.key"}, (
+        "the file does not exist, so nothing else read it"
+    )
     assert outcomes(tls) == ["met"] * 4
 
 
 def test_each_pod_logs_four_failed_logins_and_each_region_sends_some(monkeypatch):
     tls, _, _ = observe(monkeypatch)
-    failed = [each for each in tls.logins if each.accepted is False and each.port is not DatabasePort.CONSOLE]
-    assert sorted(each.region for each in failed) == sorted(4 * policy_world.REGIONS)
-    assert {each.source for each in failed} == set(policy_world.REGIONS)
+    failed = [login for login in tls.logins if login.accepted is False and login.port is not DatabasePort.CONSOLE]
+    assert sorted(handshake.region for handshake in failed) == sorted(4 * policy_world.REGIONS)
+    assert {handshake.source for handshake in failed} == set(policy_world.REGIONS)
 
 
 def test_a_published_password_is_tried_only_for_a_user_that_exists(monkeypatch):
@@ -153,7 +165,7 @@ def test_a_published_password_is_tried_only_for_a_user_that_exists(monkeypatch):
         return {"outcome": "open", "ready": True} if target.get("password") else REJECTED
 
     tls, _, _ = observe(monkeypatch, answer=answer, users=["craig"])
-    assert {each.user for each in tls.logins if each.attempt is LoginKind.PUBLISHED_PASSWORD} == {"craig"}
+    assert {login.user for login in tls.logins if login.attempt is LoginKind.PUBLISHED_PASSWORD} == {"craig"}
     assert outcomes(tls) == ["met", "met", "violated", "met"]
 
 
@@ -186,7 +198,9 @@ def test_declared_ca_of_the_console(monkeypatch, tmp_path, declared, outcome):
         pem = cas["ui" if target["port"] == 8080 else "db"].issue("node").certificate
         return {"outcome": "open", "closed": True, "chain": ["".join(pem.splitlines()[1:-1])]}
 
-    monkeypatch.setattr(authentication, "run_operation", lambda *x, **_: {"targets": map(answer, x[2]["targets"])})
+    monkeypatch.setattr(
+        authentication, "run_operation", lambda *call, **_: {"targets": map(answer, call[2]["targets"])}
+    )
     fake_tunnels(monkeypatch)
     access = DatabaseAccess("root", str(tmp_path / "db"), console_ca_file=str(tmp_path / declared))
     regions, address = policy_world.REGIONS, IPv4Address("192.168.0.5")
@@ -206,9 +220,9 @@ def test_a_closed_rpc_port_and_the_login_database(monkeypatch):
     tls, sent, controls = observe(monkeypatch, plan)
     targets = [target for region in sent for target in sent[region]]
     assert {target["port"] for target in targets} == {26257}
-    assert {(each.source == each.region, each.port) for each in tls.logins} == {(True, DatabasePort.SQL)}
-    assert {each["startup"]["database"] for each in targets if "startup" in each} == {"shop"}
-    assert {each["dbname"] for each in controls} == {"shop"}
+    assert {(login.source == login.region, login.port) for login in tls.logins} == {(True, DatabasePort.SQL)}
+    assert {target["startup"]["database"] for target in targets if "startup" in target} == {"shop"}
+    assert {control["dbname"] for control in controls} == {"shop"}
     assert [check(plan, tls).outcome.value for check in LOGIN_CHECKS] == ["met", "met", "met", "not-tested"]
 
 
@@ -216,6 +230,6 @@ def test_a_closed_rpc_port_and_the_login_database(monkeypatch):
 def test_a_region_that_takes_no_clients_is_not_tested(check):
     others = tuple(region.name for region in PLAN.regions if region.name != EAST)
     plan = with_flows(with_documented_policy(PLAN), AllowedFlow(CLIENT, DATABASE, (26257, 8080), regions=others))
-    presented = tuple(each for each in SERVED.presented if each.region != EAST)
-    tls = replace(SERVED, presented=presented, logins=tuple(each for each in SERVED.logins if each.region != EAST))
+    presented = tuple(handshake for handshake in SERVED.presented if handshake.region != EAST)
+    tls = replace(SERVED, presented=presented, logins=tuple(login for login in SERVED.logins if login.region != EAST))
     assert check(plan, tls).outcome is Outcome.NOT_TESTED

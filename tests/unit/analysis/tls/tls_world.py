@@ -82,7 +82,9 @@ def without(tls, part, where):
 
 def serve(tls, region, served):
     """Replace a region's node certificate in its Secret and in all handshakes."""
-    tls = change(tls, "secrets", lambda e: (e.region, e.entry) == (region, "node.crt"), certificates=(served,))
+    tls = change(
+        tls, "secrets", lambda stored: (stored.region, stored.entry) == (region, "node.crt"), certificates=(served,)
+    )
     return change(tls, "presented", lambda handshake: handshake.region == region, chain=(served,))
 
 

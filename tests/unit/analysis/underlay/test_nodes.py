@@ -600,5 +600,5 @@ def test_the_cause_of_a_lost_ping_depends_on_its_phase(phase, cause):
 )
 def test_ports_of_clusters_with_one_node(cni, most_nodes, applies):
     plan = healthy_world().plan
-    regions = tuple(replace(each, node_count=1, max_node_count=most_nodes) for each in plan.regions)
+    regions = tuple(replace(region, node_count=1, max_node_count=most_nodes) for region in plan.regions)
     assert (skip_port_checks(vary(plan, cni=cni, regions=regions)) is None) is applies

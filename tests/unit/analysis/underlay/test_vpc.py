@@ -571,7 +571,9 @@ def test_forwarded_traffic_is_needed_only_without_encapsulation():
 )
 def test_forwarded_traffic_is_needed_only_for_addresses_outside_the_vnet(in_vnet, services_routed, needed):
     world = azure().edit("peerings", lambda end: replace(end, allows_forwarded=False))
-    regions = tuple(replace(each, pod_cidrs=each.node_cidrs) if in_vnet else each for each in world.plan.regions)
+    regions = tuple(
+        replace(region, pod_cidrs=region.node_cidrs) if in_vnet else region for region in world.plan.regions
+    )
     plan = vary(world.plan, encapsulation=Encapsulation.NONE, services_routed=services_routed, regions=regions)
     assert bool(JUDGES["NET-UNDR-003"](replace(world, plan=plan)).violations) is needed
 

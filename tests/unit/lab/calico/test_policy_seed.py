@@ -22,8 +22,8 @@ def test_policy_selects_database_pods_of_its_region():
 def test_network_sets_come_with_the_design_of_the_addon():
     lab = aws_calico("lab", nodes=3, policy_peers=PolicyPeers.NETWORK_SETS)
     _tier, *sets, policy = objects(lab, lab.regions[0])
-    labels = [read_network_set(each).labels for each in sets]
-    assert [each["geography"] for each in labels if each["app"] == "cockroachdb"] == [OHIO.name, WEST.name]
+    labels = [read_network_set(manifest).labels for manifest in sets]
+    assert [label["geography"] for label in labels if label["app"] == "cockroachdb"] == [OHIO.name, WEST.name]
     for namespace, selected in {EAST.name: True, "meshproof": False}.items():
         assert read_policy(policy).selects({"app": "cockroachdb", "projectcalico.org/namespace": namespace}) is selected
     assert ({len(region.reflectors) for region in lab.regions}, lab.plan.waivers) == ({RECOMMENDED_REFLECTORS}, ())

@@ -41,7 +41,11 @@ def _object(name, labels, namespace=None):
 
 
 def _cluster(world: PolicySnapshot, cluster: str):
-    pods = [_pod(item) for item in world.endpoints if item.kind is EndpointKind.POD and item.cluster == cluster]
+    pods = [
+        _pod(endpoint)
+        for endpoint in world.endpoints
+        if endpoint.kind is EndpointKind.POD and endpoint.cluster == cluster
+    ]
     namespaces = [_object(name, labels) for (owner, name), labels in world.namespaces.items() if owner == cluster]
     accounts = [
         _object(name, labels, namespace)
@@ -55,7 +59,7 @@ def _build_compiler(world: PolicySnapshot, cluster: str):
     local = list(pod_endpoints(*_cluster(world, cluster)))
     selectables = [item for _, item in local]
     if world.options.federation:
-        others = {item.cluster for item in world.endpoints} - {cluster, ""}
+        others = {endpoint.cluster for endpoint in world.endpoints} - {cluster, ""}
         selectables += [item for other in others for _, item in pod_endpoints(*_cluster(world, other))]
     namespace_labels = {
         item["metadata"]["name"]: inherited_labels(NAMESPACE_PREFIX, item) for item in _cluster(world, cluster)[1]
@@ -68,17 +72,17 @@ def _build_compiler(world: PolicySnapshot, cluster: str):
             owner = namespace_labels[item.namespace] | {NAMESPACE_LABEL: item.namespace} if item.namespace else {}
             selectables.append(selectable_set(network_set, owner))
     tiers = [
-        read_tier(_object(item.name, {}) | {"spec": {"order": item.order, "defaultAction": item.default_action}})
-        for item in world.tiers
-        if item.cluster == cluster
+        read_tier(_object(tier.name, {}) | {"spec": {"order": tier.order, "defaultAction": tier.default_action}})
+        for tier in world.tiers
+        if tier.cluster == cluster
     ]
     policies = [
-        KINDS[item.kind.value](_object(item.name, {}, item.namespace) | {"spec": dict(item.specs[0])})
-        for item in world.policies
-        if item.cluster == cluster and item.kind.value != "sgnp"
+        KINDS[policy.kind.value](_object(policy.name, {}, policy.namespace) | {"spec": dict(policy.specs[0])})
+        for policy in world.policies
+        if policy.cluster == cluster and policy.kind.value != "sgnp"
     ]
     compiler = PolicyCompiler(
-        builtin_tiers() | {tier.name: tier for tier in tiers}, [item for item in policies if item], selectables
+        builtin_tiers() | {tier.name: tier for tier in tiers}, [policy for policy in policies if policy], selectables
     )
     return compiler, {pod["metadata"]["name"]: item for pod, item in local}
 

@@ -153,7 +153,7 @@ def test_rejects_unknown_command():
 def connection_maps(state, **texts):
     texts = {name: run(line, state).out for name, line in CILIUM_COMMANDS.items()} | texts
     tables = cilium_tables(EAST, "node", {name: CliOutput(0, text, "") for name, text in texts.items()})
-    return [(each.name, each.entries, each.limit, each.timeout) for each in tables]
+    return [(table.name, table.entries, table.limit, table.timeout) for table in tables]
 
 
 def test_connection_maps_are_read():

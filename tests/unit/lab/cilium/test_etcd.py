@@ -93,8 +93,8 @@ class EtcdServer:
 
 def _free_ports() -> tuple[int, int]:
     with socket.socket() as first, socket.socket() as second:
-        for each in (first, second):
-            each.bind(("127.0.0.1", 0))
+        for listener in (first, second):
+            listener.bind(("127.0.0.1", 0))
         return first.getsockname()[1], second.getsockname()[1]
 
 

@@ -46,12 +46,12 @@ def test_seed_is_json_in_dependency_order(seeded):
 def test_clusters_have_unique_id_name_and_pool(seeded):
     settings = [of_kind(objects, "ConfigMap")["cilium-config"]["data"] for objects in seeded.values()]
     keys = ("cluster-id", "cluster-name", "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size")
-    assert [tuple(item[key] for key in keys) for item in settings] == [
+    assert [tuple(setting[key] for key in keys) for setting in settings] == [
         ("1", "crdb-cilium-eastus", "10.10.0.0/16", "24"),
         ("2", "crdb-cilium-westus", "10.11.0.0/16", "24"),
         ("3", "crdb-cilium-northeurope", "10.12.0.0/16", "24"),
     ]
-    assert all(isinstance(value, str) for item in settings for value in item.values())
+    assert all(isinstance(value, str) for setting in settings for value in setting.values())
 
 
 def test_nodes_have_pod_cidr_and_router_ip(seeded):
@@ -60,14 +60,14 @@ def test_nodes_have_pod_cidr_and_router_ip(seeded):
         assert nodes.keys() == {node.name for node in region.nodes}
         for node in region.nodes:
             spec = nodes[node.name]["spec"]
-            addresses = {item["type"]: item["ip"] for item in spec["addresses"]}
+            addresses = {address["type"]: address["ip"] for address in spec["addresses"]}
             assert spec["ipam"]["podCIDRs"] == [str(node.block)]
             assert addresses == {"InternalIP": str(node.address), "CiliumInternalIP": str(node.tunnel_address)}
 
 
 def test_host_aliases_map_kvstores_to_node_ips(seeded):
     aliases = of_kind(seeded["eastus"], "DaemonSet")["cilium"]["spec"]["template"]["spec"]["hostAliases"]
-    assert {(item["ip"], *item["hostnames"]) for item in aliases} == {
+    assert {(alias["ip"], *alias["hostnames"]) for alias in aliases} == {
         *((f"10.2.1.{host}", "crdb-cilium-westus.mesh.cilium.io") for host in (4, 5, 6)),
         *((f"10.3.1.{host}", "crdb-cilium-northeurope.mesh.cilium.io") for host in (4, 5, 6)),
     }
@@ -91,7 +91,7 @@ def test_dns_forwards_remote_zones_to_node_ports(seeded):
 def test_cluster_ips_are_unique_and_in_service_cidr(seeded):
     for objects in seeded.values():
         services = of_kind(objects, "Service").values()
-        addresses = [item["spec"]["clusterIP"] for item in services if item["spec"]["clusterIP"] != "None"]
+        addresses = [service["spec"]["clusterIP"] for service in services if service["spec"]["clusterIP"] != "None"]
         assert len(set(addresses)) == len(addresses)
         assert all(IPv4Network(address).subnet_of(IPv4Network("10.43.0.0/16")) for address in addresses)
 

@@ -36,7 +36,10 @@ def diagnose(violations: list[str]) -> Layer | None:
 def test_one_fault_has_one_cause(profile: str) -> None:
     # The file has no findings. MESH-CP-004 is linked by its finding, and NET-DNS-014 is inconclusive without DNS.
     unlinked = {"MESH-CP-004", "NET-DNS-014"}
-    found = {name: {x.requirement for x in causes(each)} - unlinked for name, each in VIOLATIONS[profile].items()}
+    found = {
+        name: {cause.requirement for cause in causes(violations)} - unlinked
+        for name, violations in VIOLATIONS[profile].items()
+    }
     assert {name: ids for name, ids in found.items() if len(ids) > 1} == {}
 
 

@@ -38,4 +38,7 @@ def test_seeds_are_reproducible_and_reach_every_place(profile):
 )
 def test_placement(named, placement):
     losses = (Loss(LossKind.DROPPED, tuple(map(Hop, hops.split())), reply=False) for hops in named)
-    assert judge_placement(["network"], (SimpleNamespace(flow=FLOW, loss=x, changes=()) for x in losses)) == placement
+    assert (
+        judge_placement(["network"], (SimpleNamespace(flow=FLOW, loss=loss, changes=()) for loss in losses))
+        == placement
+    )

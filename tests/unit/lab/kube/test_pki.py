@@ -40,6 +40,6 @@ def test_kubeconfig_has_a_context_for_each_cluster(pki, tmp_path):
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     document = json.loads(path.read_text())
     assert document["current-context"] == "east"
-    assert [each["name"] for each in document["contexts"]] == ["east", "west"]
+    assert [context["name"] for context in document["contexts"]] == ["east", "west"]
     assert document["clusters"][1]["cluster"]["server"] == "https://127.0.0.1:2"
     assert document["users"][0]["user"] == {"token": pki.token(VERIFIER)}

@@ -71,7 +71,7 @@ def test_add_on_stage_accepts_the_lab(directory, build):
     check_design(environment)
     assert selected_addons(environment) == ["cni", "cockroachdb", "policy"]
     assert len(settings.charts) == 2
-    kinds = [each["kind"] for each in workloads.objects(topology, topology.regions[0], [])]
+    kinds = [manifest["kind"] for manifest in workloads.objects(topology, topology.regions[0], [])]
     assert kinds.count("PersistentVolume") == topology.plan.database.replicas == 2
     assert not {"StatefulSet", "DaemonSet", "CustomResourceDefinition"} & set(kinds)
 

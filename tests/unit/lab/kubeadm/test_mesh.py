@@ -28,11 +28,15 @@ SERVER_DEFAULTS = {
 
 @pytest.mark.parametrize("kind", ["IPPool", "BGPConfiguration", "BGPPeer", "FelixConfiguration"])
 def test_objects_have_the_values_of_real_calico(kind):
-    real = [each["spec"] for each in captured_mesh.objects(kind)]
-    ours = [each["spec"] for each in mesh.objects(LAB, LAB.regions[0]) if each["kind"] == kind]
+    real = [manifest["spec"] for manifest in captured_mesh.objects(kind)]
+    ours = [manifest["spec"] for manifest in mesh.objects(LAB, LAB.regions[0]) if manifest["kind"] == kind]
     assert len(ours) == len(real)
     for spec in real:
-        assert [each for each in ours if all(each.get(key) == spec[key] for key in spec.keys() - SERVER_DEFAULTS)], spec
+        assert [
+            candidate
+            for candidate in ours
+            if all(candidate.get(key) == spec[key] for key in spec.keys() - SERVER_DEFAULTS)
+        ], spec
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ def test_workloads_use_bundled_images(tmp_path, build, count):
     topology = build("x", database=True)
     objects = workloads.objects(topology, topology.regions[0], [])
     kinds = ("Pod", "StatefulSet", "DaemonSet", "Deployment")
-    pods = [each["spec"].get("template", each)["spec"] for each in objects if each["kind"] in kinds]
+    pods = [item["spec"].get("template", item)["spec"] for item in objects if item["kind"] in kinds]
     assert len(pods) == count
-    containers = [each for pod in pods for each in (*pod["containers"], *pod.get("initContainers", ()))]
-    assert {each["image"] for each in containers} <= set(images.list_images(tmp_path))
+    containers = [container for pod in pods for container in (*pod["containers"], *pod.get("initContainers", ()))]
+    assert {container["image"] for container in containers} <= set(images.list_images(tmp_path))
 
 
 @pytest.mark.skipif(sys.byteorder != "little", reason="/proc/net/route is in host byte order")

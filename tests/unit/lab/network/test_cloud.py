@@ -191,7 +191,7 @@ def test_route_targets():
     ],
 )
 def test_peering_states(provider, flags, ends):
-    links = [link("westus", *flags) if each["ifname"] == "westus" else each for each in LINKS]
+    links = [link("westus", *flags) if device["ifname"] == "westus" else device for device in LINKS]
 
     assert [(end.state, end.active) for end in read_facts(provider=provider, links=links).peerings] == ends
 
@@ -213,7 +213,7 @@ def test_peering_settings_follow_first_matching_rule(rules, allowed):
 
 
 def test_gateway_without_carrier_is_detached():
-    links = [link("internet", "UP", "NO-CARRIER") if each["ifname"] == "internet" else each for each in LINKS]
+    links = [link("internet", "UP", "NO-CARRIER") if device["ifname"] == "internet" else device for device in LINKS]
     facts = read_facts(links=links)
 
     assert [gateway.network_attached for gateway in facts.gateways] == [False]

@@ -25,7 +25,7 @@ def root(tmp_path, monkeypatch):
 
 
 def test_v1_uses_caller_cgroup(tmp_path):
-    mounted = [tmp_path / each for each in ("cpu,cpuacct/ci", "cpuset", "memory", "pids", "systemd/ci")]
+    mounted = [tmp_path / group for group in ("cpu,cpuacct/ci", "cpuset", "memory", "pids", "systemd/ci")]
     for directory in mounted:
         directory.mkdir(parents=True)
     membership = "6:rdma:/\n5:cpu,cpuacct:/ci\n4:cpuset:/\n3:memory:/docker/1\n2:pids:/\n1:name=systemd:/ci\n0::/\n"

@@ -35,7 +35,7 @@ def ms(value):
     [([0.3] * 5, 1), ([1.2] * 5, 1), ([1, 1, 1, 9, 9], 1), ([2.3, 2.4, 2.4, 2.6, 1], 2.5), ([30] * 5, 4)],
 )
 def test_the_factor_is_the_median_within_limits(rounds, factor):
-    assert speed.slowdown_of([each * speed.REFERENCE_S for each in rounds]) == factor
+    assert speed.slowdown_of([factor * speed.REFERENCE_S for factor in rounds]) == factor
 
 
 def test_rounds_are_timed_by_the_wall_clock(fake_clock, monkeypatch):

@@ -7,4 +7,4 @@ def test_failure_is_final(tmp_path):
     file = tmp_path / "stages"
     for seconds, stage in enumerate((Stage.FABRIC, Stage.FAILED, Stage.API)):
         record(file, StageRecord(stage, seconds, ""))
-    assert [each.stage for each in milestones(file)] == [Stage.FABRIC, Stage.API, Stage.FAILED]
+    assert [milestone.stage for milestone in milestones(file)] == [Stage.FABRIC, Stage.API, Stage.FAILED]

@@ -62,7 +62,7 @@ def test_any_reply_answers_a_datagram(pod):
 
     with serving(socket.SOCK_DGRAM, serve) as port, bound(socket.SOCK_DGRAM) as silent:
         ports = (silent, port, free_port("udp"))
-        found = pod.probe("datagram", *(["127.0.0.1", each, ""] for each in ports), timeout=0.5)
+        found = pod.probe("datagram", *(["127.0.0.1", port, ""] for port in ports), timeout=0.5)
     assert [row["outcome"] for row in found] == ["dropped", "open", "refused"]
 
 
@@ -312,7 +312,7 @@ def test_dump_and_lookup_give_the_usable_next_hops(in_namespace, route, expected
     pod = in_namespace(*TWO_LINKS, f"ip -4 route add default {route}")
     tables, lookup = pod.run({"op": "kernel"}, {"op": "route_get", "lookups": [[None, "10.1.0.1", 80]]}).operations
     routes = parse_route_rows("east", "node", "\n".join(route_rows(tables, None)))
-    defaults = [each.gateways for each in routes if not each.prefix.prefixlen]
+    defaults = [route.gateways for route in routes if not route.prefix.prefixlen]
     dumped = [", ".join(f"via {gateway} dev {device}" for gateway, device in hops) for hops in defaults]
     assert (dumped or ["unreachable"]) == lookup["routes"] == [expected]
 
@@ -378,7 +378,9 @@ STANDARD_IN_3_8 = {
 
 
 @pytest.mark.parametrize(
-    "sources", [*(agent_modules(each).values() for each in (AGENT, RELAY)), [BOOT]], ids=["agent", "relay", "boot"]
+    "sources",
+    [*(agent_modules(program).values() for program in (AGENT, RELAY)), [BOOT]],
+    ids=["agent", "relay", "boot"],
 )
 def test_pod_code_needs_only_python_3_8_stdlib(sources):
     trees = [ast.parse(source, feature_version=(3, 8)) for source in sources]

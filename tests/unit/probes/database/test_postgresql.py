@@ -277,4 +277,4 @@ def test_the_manuals_policy_leaves_only_sql_within_each_region(monkeypatch):
     assert adapter.unhealthy_reason() == f"the standby {names[2]} accepts no session"
     del senders[names[2]]
     assert "us-west-1: 0 live nodes" in adapter.unhealthy_reason()
-    assert {call.args for call in dialer.forward.mock_calls} == {(each, host(each), 26257) for each in REGIONS}
+    assert {call.args for call in dialer.forward.mock_calls} == {(region, host(region), 26257) for region in REGIONS}

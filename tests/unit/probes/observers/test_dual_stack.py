@@ -38,14 +38,22 @@ from tests.unit.probes.conftest import ForkingPod
 UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
 # A dependency is probed in its real pods only.
 STORES = [
-    replace(each, kind=PeerKind.MEMBER, name="etcd-0", namespace=each.region, address=world.address(each.region, 72))
-    for each in world.PARTICIPANTS
-    if each.role == "store"
+    replace(
+        participant,
+        kind=PeerKind.MEMBER,
+        name="etcd-0",
+        namespace=participant.region,
+        address=world.address(participant.region, 72),
+    )
+    for participant in world.PARTICIPANTS
+    if participant.role == "store"
 ]
 PODS = {
-    ProbePod(each.region, each.node, each.namespace, f"p{index}", False, each.address, ipv6_address=ipv6_of(each)): each
-    for index, each in enumerate([*world.PARTICIPANTS, *STORES])
-    if each.name in ("database-10", "database-11", "etcd-0", "client-20", "no-role")
+    ProbePod(
+        party.region, party.node, party.namespace, f"p{index}", False, party.address, ipv6_address=ipv6_of(party)
+    ): party
+    for index, party in enumerate([*world.PARTICIPANTS, *STORES])
+    if party.name in ("database-10", "database-11", "etcd-0", "client-20", "no-role")
 }
 CLIENTS = [pod for pod, participant in PODS.items() if participant.role == "client"]
 ROUTER = """
@@ -113,7 +121,7 @@ def test_detects_ipv6_filter(mesh, router):
     set_rules(router, f"ip6 daddr {CLIENTS[0].ipv6_address} ct state new reject with icmpv6 admin-prohibited")
     verdict = reachability(mesh)["connectivity"]
     assert verdict.outcome is Outcome.VIOLATED
-    assert all(each.subject.endswith(f"{CLIENTS[0].ipv6_address}) (IPv6)") for each in verdict.findings)
+    assert all(finding.subject.endswith(f"{CLIENTS[0].ipv6_address}) (IPv6)") for finding in verdict.findings)
     assert f"{len(CLIENTS[1:]) * len(ProbeProtocol)} x prohibited" in verdict.observed
     assert "administratively prohibited from fd00::1" in verdict.observed
 
@@ -142,7 +150,7 @@ def enforcement(mesh, router, *extra_rules):
     """Return healthy IPv4 facts, and the results of probing a filter that implements the intent over IPv6."""
 
     def addresses(role, regions=world.REGIONS):
-        pods = (pod for pod, each in PODS.items() if each.role == role and pod.region in regions)
+        pods = (pod for pod, party in PODS.items() if party.role == role and pod.region in regions)
         return ", ".join(str(pod.ipv6_address) for pod in pods)
 
     database, clients = addresses("database"), addresses("client")
@@ -158,7 +166,9 @@ def enforcement(mesh, router, *extra_rules):
         ),
         *(f"ip6 {end} {{ {database} }} drop" for end in ("saddr", "daddr")),
     )
-    endpoints = (to_flow_endpoint(PolicyPod(pod, each.kind, each.role, each.listening)) for pod, each in PODS.items())
+    endpoints = (
+        to_flow_endpoint(PolicyPod(pod, party.kind, party.role, party.listening)) for pod, party in PODS.items()
+    )
     matrix = FlowMatrix(PLAN.policy, False, tuple(endpoints))
     return merge_families(
         world.enforcement(), probe_ipv6(mesh, matrix, POLICIES, ScanBudget(SweepWidth(mesh.port_scan_width)))
@@ -180,11 +190,11 @@ def test_policy_is_enforced_over_ipv6(mesh, router):
     for judge in (test_database_pods_reach_peers_and_dependencies, test_declared_clients_reach_sql, *denials):
         verdict = judge(PLAN, policies, facts)
         assert verdict.outcome is Outcome.MET, verdict.observed
-    assert {each.protocol for each in facts.sweeps if facts.participants[each.target].family == 6} == {"TCP", "UDP"}
+    assert {sweep.protocol for sweep in facts.sweeps if facts.participants[sweep.target].family == 6} == {"TCP", "UDP"}
     assert not find_disagreements(PLAN, policies, facts)
 
 
 def test_detects_port_that_is_open_over_ipv6_only(mesh, router):
     verdict = test_undeclared_ingress_is_denied(PLAN, POLICIES, enforcement(mesh, router, "tcp dport 26257 accept"))
     assert verdict.outcome is Outcome.VIOLATED
-    assert all(each.subject.endswith("(IPv6) (denied by the policy objects)") for each in verdict.findings)
+    assert all(finding.subject.endswith("(IPv6) (denied by the policy objects)") for finding in verdict.findings)

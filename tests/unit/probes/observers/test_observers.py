@@ -106,7 +106,7 @@ def test_inventory_survives_failed_list(make_mesh, make_cluster):
     facts = observe_inventory(make_mesh(good, bad), EMPTY)
     assert (facts.nodes[0].internal_ip, facts.nodes[0].ready) == (IPv4Address("10.0.1.10"), True)
     assert facts.nodes[0].label("route-reflector") == "true"
-    assert (facts.pods, [len(each.addresses) for each in facts.other_pods]) == ((), [1])
+    assert (facts.pods, [len(pod.addresses) for pod in facts.other_pods]) == ((), [1])
     assert [service.cluster_ip for service in facts.services] == [IPv4Address("172.20.0.10"), None]
     assert [(gap.region, gap.subject) for gap in facts.gaps] == [("us-east-2", "pods")]
 
@@ -166,7 +166,7 @@ def test_merges_blocks_and_affinities():
             affinity("192.168.2.0/26", "n3", deleted="true"),
         ],
     )
-    assert [(str(item.cidr), item.node, item.confirmed) for item in blocks] == [
+    assert [(str(block.cidr), block.node, block.confirmed) for block in blocks] == [
         ("192.168.0.64/26", "n1", True),
         ("192.168.0.128/26", "n2", False),
         ("192.168.0.192/26", None, True),
@@ -220,7 +220,9 @@ def test_configuration_reads_identity_overrides_and_peerings(make_mesh, make_clu
     assert (identity.as_number, identity.full_node_mesh) == (64513, False)
     assert identity.advertised_service_cidrs == (IPv4Network("172.21.0.0/16"),)
     assert identity.accepted_tunnel_sources == (IPv4Network("10.1.1.0/24"),)
-    assert [(item.node, item.reflector_cluster_id) for item in facts.node_overrides] == [("n1", "244.0.0.1")]
+    assert [(override.node, override.reflector_cluster_id) for override in facts.node_overrides] == [
+        ("n1", "244.0.0.1")
+    ]
     assert (facts.peerings[0].peer_ip, facts.peerings[0].as_number) == (IPv4Address("10.1.1.10"), 64513)
 
 
@@ -282,7 +284,7 @@ BIRD v0.3.3+birdv1.6.8 ready.
 
 
 def test_routing_records_gap_per_failed_node(make_mesh, make_cluster):
-    pods = {"/api/v1/pods": [calico_node(f"calico-node-{x}", f"n{x}") for x in (1, 2, 3, 4)]}
+    pods = {"/api/v1/pods": [calico_node(f"calico-node-{number}", f"n{number}") for number in (1, 2, 3, 4)]}
     output = {
         "calico-node-1": BIRD,
         "calico-node-2": ExecFailed("us-east-1/calico-node-2: the stream broke"),
@@ -462,8 +464,8 @@ def test_deleted_probe_pod_is_inconclusive(deployed):
 
 def probes_by_endpoints(facts):
     return [
-        (facts.endpoints[each.source], facts.endpoints[each.target], each.protocol, each.outcome)
-        for each in facts.probes
+        (facts.endpoints[probe.source], facts.endpoints[probe.target], probe.protocol, probe.outcome)
+        for probe in facts.probes
     ]
 
 
@@ -490,10 +492,10 @@ def test_change_in_a_third_region_repeats_no_probe(deployed, monkeypatch, observ
 
 def test_loss_counts_every_flow_and_packet(deployed):
     samples = observe_loss(*deployed).samples
-    assert [(each.delivered, each.lost_segments, each.datagrams, each.lost_datagrams) for each in samples] == [
-        (36, 0, 36, 0)
-    ] * 2
-    assert min(each.segments for each in samples) >= 4.6 / deployed[0].fleet.plan.budgets.loss
+    assert [
+        (sample.delivered, sample.lost_segments, sample.datagrams, sample.lost_datagrams) for sample in samples
+    ] == [(36, 0, 36, 0)] * 2
+    assert min(sample.segments for sample in samples) >= 4.6 / deployed[0].fleet.plan.budgets.loss
 
 
 @pytest.mark.parametrize("observe", [observe_loss, observe_performance])
@@ -513,7 +515,7 @@ def test_repeated_idle_check_gets_the_first_result(deployed):
         for pod in probe_set.pods:
             mesh.cluster(pod.region).local.run({"op": "stop", "name": f"{pod.name}-idle-0"})
     assert first == second
-    assert [(each.survived, each.control) for each in first.samples] == [(True, True)] * 4
+    assert [(sample.survived, sample.control) for sample in first.samples] == [(True, True)] * 4
 
 
 def test_performance_measures_pods_and_nodes(deployed):
@@ -550,12 +552,18 @@ def test_paths_probe_every_region_and_record_errors(deployed):
 
 def test_mtu_measures_paths_and_transfers(deployed):
     facts = observe_mtu(*deployed)
-    assert {(item.source.node, item.target.node, item.source.on_host) for item in facts.paths} == {
+    assert {(path.source.node, path.target.node, path.source.on_host) for path in facts.paths} == {
         (source, target, on_host) for source, target in (("n1", "n2"), ("n2", "n1")) for on_host in (False, True)
     }
-    assert {(item.largest, item.interface_mtu) for item in facts.paths} == {(65535, 65536)}  # loopback's
-    assert [(item.source.node, item.target.node) for item in facts.transfers] == [("n1", "n2"), ("n2", "n1")]
-    assert all(item.sent == item.requested and item.longest_stall < item.seconds + 1 for item in facts.transfers)
+    assert {(path.largest, path.interface_mtu) for path in facts.paths} == {(65535, 65536)}  # loopback's
+    assert [(transfer.source.node, transfer.target.node) for transfer in facts.transfers] == [
+        ("n1", "n2"),
+        ("n2", "n1"),
+    ]
+    assert all(
+        transfer.sent == transfer.requested and transfer.longest_stall < transfer.seconds + 1
+        for transfer in facts.transfers
+    )
 
 
 @pytest.mark.parametrize("observe", [observe_mtu, observe_paths])
@@ -574,9 +582,9 @@ def test_mtu_records_deleted_probe_pod(deployed):
     deleted = probe_set.pods[0]
     mesh.cluster("us-east-1").exec_outputs[deleted.name] = PodGone("pod not found")
     facts = observe_mtu(mesh, probe_set)
-    assert deleted.endpoint not in {item.source for item in facts.paths}
+    assert deleted.endpoint not in {path.source for path in facts.paths}
     assert [(gap.region, gap.error) for gap in facts.gaps] == [("us-east-1", "pod not found")]
-    (lost,) = [item for item in facts.transfers if item.source == deleted.endpoint]
+    (lost,) = [transfer for transfer in facts.transfers if transfer.source == deleted.endpoint]
     assert (lost.seconds, lost.detail) == (0.0, "pod not found")
 
 
@@ -679,7 +687,7 @@ def test_reads_the_bgp_filters_in_use_if_it_can(served, make_mesh, make_cluster)
     if served:
         api[f"{CRD}/bgpfilters"] = [named("edge", {"importV4": [{"action": "Reject"}]}), named("unused", {})]
     facts = observe_configuration(make_mesh(make_cluster("us-east-1", api)), EMPTY)
-    assert ([each.name for each in facts.filters], facts.gaps) == (["edge"] * served, ())
+    assert ([rule.name for rule in facts.filters], facts.gaps) == (["edge"] * served, ())
 
 
 @pytest.mark.parametrize(
@@ -702,7 +710,7 @@ def test_a_degraded_database_is_spared_bulk_transfers(deployed, monkeypatch, exp
     monkeypatch.setattr(deployed[0], "database_condition", lambda: condition)
     mtu, performance = observe_mtu(*deployed), observe_performance(*deployed)
     assert bool(mtu.transfers) == bool(performance.transfers) == (not explained)
-    assert all(each.sent == each.requested <= SHORT_TRANSFER_BYTES for each in mtu.transfers)
+    assert all(transfer.sent == transfer.requested <= SHORT_TRANSFER_BYTES for transfer in mtu.transfers)
     gaps = (*mtu.gaps_naming("transfers"), *performance.gaps_naming("throughput ratio"))
     assert [gap.reason for gap in gaps] == [GapReason.WITHHELD] * 2
     assert mtu.paths

@@ -26,7 +26,7 @@ def test_typing_is_used_only_in_annotations():
     for name, source in MODULES.items():
         tree = ast.parse(source)
         annotations = (getattr(node, key, None) for node in ast.walk(tree) for key in ("annotation", "returns"))
-        annotated = {node for each in annotations if each for node in ast.walk(each)}
+        annotated = {node for annotation in annotations if annotation for node in ast.walk(annotation)}
         evaluated = {node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and node not in annotated}
         assert not evaluated & {
             "Any",

@@ -83,7 +83,7 @@ def test_unready_node_gets_no_pod(mesh, cluster):
     cluster.collections["/api/v1/nodes"].append(node("east-3", ready="Unknown"))
     probe_set = deploy.create_probe_pods(mesh)
     assert {pod.node for pod in probe_set.pods} == {"east-1", "east-2"}
-    assert ([each.name for each in probe_set.unprobed], probe_set.gaps) == (["east-3"], ())
+    assert ([node.name for node in probe_set.unprobed], probe_set.gaps) == (["east-3"], ())
 
 
 def test_rejected_host_probe_is_a_gap(mesh, cluster, monkeypatch):
@@ -167,7 +167,7 @@ def test_pull_failure_ends_the_wait_unless_transient(mesh, cluster, errors, fina
     probe_set = deploy.create_probe_pods(mesh)
     pod = cluster.collections[PODS][0]
     statuses = [{"containerStatuses": [{"state": {"waiting": {"reason": r, "message": m}}}]} for r, m in errors]
-    cluster.watch = lambda *_, **__: (("MODIFIED", pod | {"status": each}) for each in (*statuses, pod["status"]))
+    cluster.watch = lambda *_, **__: (("MODIFIED", pod | {"status": status}) for status in (*statuses, pod["status"]))
     [(_, result)] = deploy.start_when_ready(cluster, probe_set.pods[:1], "", timedelta(), lambda *_: "started")
     assert ("probes.pull_secret to a Secret in namespace meshproof" if final else "started") in str(result)
 

@@ -62,4 +62,7 @@ def test_only_the_observer_gets_kept_results_and_it_can_be_cancelled():
         measure(clusters.measurements, "passed")
         clusters.measurements.prepare_repetition([])
     shared.cancel()
-    assert [(measure(each.measurements, "sent"), each.cancelled) for each in both] == [("sent", True), ("passed", True)]
+    assert [(measure(clusters.measurements, "sent"), clusters.cancelled) for clusters in both] == [
+        ("sent", True),
+        ("passed", True),
+    ]

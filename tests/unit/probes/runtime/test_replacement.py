@@ -129,7 +129,7 @@ def test_node_that_starts_no_pod_leaves_no_gap(mesh, cluster, status, event, sta
     cluster.watch = Mock(wraps=cluster.watch)
     probe_set = deploy_with(status, mesh, cluster, "east-2", event=event)
     assert ({pod.node for pod in probe_set.pods}, probe_set.gaps) == ({"east-1"}, ())
-    assert [(each.name, each.problem.state) for each in probe_set.unprobed] == [("east-2", state)]
+    assert [(node.name, node.problem.state) for node in probe_set.unprobed] == [("east-2", state)]
     assert sum(call.kwargs["within"].seconds for call in cluster.watch.call_args_list) == watched_s
     assert replace_lost_pods(mesh, probe_set, redeploy=True) == probe_set
 
@@ -266,8 +266,8 @@ def test_interruption_ends_the_wait_for_an_eviction(mesh, cluster, monkeypatch):
     ids=["skipped", "it has a database pod", "there is no other"],
 )
 def test_node_that_is_cordoned_before_the_run(mesh, cluster, cordoned, database, probed):
-    for each in cluster.collections[NODES][:cordoned]:
-        each["spec"] = CORDONS["kubectl"]
+    for cordoned_node in cluster.collections[NODES][:cordoned]:
+        cordoned_node["spec"] = CORDONS["kubectl"]
     member = {"metadata": {"name": "cockroachdb-0", "namespace": "us-east-1"}, "spec": {"nodeName": database}}
     cluster.collections["/api/v1/pods"] = [member]
     assert {pod.node for pod in deploy.deploy(mesh).pods} == probed
@@ -278,7 +278,7 @@ def test_pods_have_a_controller_that_expires(mesh, cluster):
     job, template, *pods = (body for _, body in cluster.created)
     expiry = {"parallelism": 0, "activeDeadlineSeconds": probe_set.ttl.total_seconds(), "ttlSecondsAfterFinished": 0}
     assert job["spec"].items() >= expiry.items()
-    assert [each["uid"] for each in template["metadata"]["ownerReferences"]] == [job["metadata"]["uid"]]
+    assert [reference["uid"] for reference in template["metadata"]["ownerReferences"]] == [job["metadata"]["uid"]]
     for metadata in (pod["metadata"] for pod in pods):
         (owner,) = metadata["ownerReferences"]
         assert (owner["uid"], owner["controller"]) == (template["metadata"]["uid"], True)

@@ -18,8 +18,8 @@ REGION = "us-east-1"
 
 
 def cordon(*nodes):
-    for each in nodes:
-        each["spec"] = {"unschedulable": True}
+    for manifest in nodes:
+        manifest["spec"] = {"unschedulable": True}
 
 
 @pytest.mark.parametrize(

@@ -105,7 +105,7 @@ def test_bird_routes_are_unchanged(make_mesh, make_cluster, install, listing):
 def test_bird_is_down_if_birdcl_times_out(make_mesh, make_cluster, install, code, down):
     install("timeout", f"exit {code}")
     facts = observe_routing(make_mesh(make_cluster("us-east-1", {"/api/v1/pods": [pod(0)]})), None)
-    assert ([each.node for each in facts.down], len(facts.gaps)) == (down, 1)
+    assert ([workload.node for workload in facts.down], len(facts.gaps)) == (down, 1)
 
 
 def by_prefix(routes):

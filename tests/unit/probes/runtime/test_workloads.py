@@ -82,7 +82,7 @@ def real_pods(make_cluster, fleet, *pods):
     endpoints, _ = _in_cluster(
         Clusters(fleet, "run"), fleet.plan.policy, ProbeSet("run", "meshproof", "", (host,)), cluster
     )
-    return {(each.participant.role, each.participant.name, bool(each.pod)) for each in endpoints}
+    return {(endpoint.participant.role, endpoint.participant.name, bool(endpoint.pod)) for endpoint in endpoints}
 
 
 def test_database_pod_does_not_represent_the_role_of_its_namespace(make_cluster):

@@ -56,8 +56,8 @@ def region_responses(region, other):
     vpc, group = f"vpc-{region.name}", f"sg-{region.name}"
     remote_nodes = [other.plan.node_cidr]
     info = [
-        {"VpcId": f"vpc-{each.name}", "CidrBlock": str(each.plan.network), "Region": each.name, **OWNER}
-        for each in LAB.regions
+        {"VpcId": f"vpc-{region.name}", "CidrBlock": str(region.plan.network), "Region": region.name, **OWNER}
+        for region in LAB.regions
     ]
     return {
         "Vpcs": [

@@ -56,13 +56,13 @@ def create_vpc(ec2, n, transit):
     routes["0.0.0.0/0"] = {"NatGatewayId": nat["NatGatewayId"]}
     private = [subnet(f"10.{n}.{index}.0/24", zone, routes) for index, zone in enumerate("abc")]
     group = ec2.create_security_group(GroupName="nodes", Description="nodes", VpcId=vpc)["GroupId"]
-    sql = {"IpProtocol": "tcp", "FromPort": 26257, "ToPort": 26257, "IpRanges": [{"CidrIp": each} for each in remote]}
+    sql = {"IpProtocol": "tcp", "FromPort": 26257, "ToPort": 26257, "IpRanges": [{"CidrIp": cidr} for cidr in remote]}
     own = {"IpProtocol": "-1", "UserIdGroupPairs": [{"GroupId": group}]}
     ec2.authorize_security_group_ingress(GroupId=group, IpPermissions=[own, sql])
     one = {"ImageId": "ami-12c6146b", "MinCount": 1, "MaxCount": 1}
     ec2.run_instances(SubnetId=public, **one)
-    for index, each in enumerate(private):
-        ec2.run_instances(SubnetId=each, PrivateIpAddress=f"10.{n}.{index}.10", SecurityGroupIds=[group], **one)
+    for index, subnet_id in enumerate(private):
+        ec2.run_instances(SubnetId=subnet_id, PrivateIpAddress=f"10.{n}.{index}.10", SecurityGroupIds=[group], **one)
     attached = ec2.create_transit_gateway_vpc_attachment(TransitGatewayId=transit, VpcId=vpc, SubnetIds=private)
     return attached["TransitGatewayVpcAttachment"]["TransitGatewayAttachmentId"]
 
@@ -75,8 +75,8 @@ def responses():
             patch.delenv(name, raising=False)
         clients = [boto3.client("ec2", region_name=name) for name in NAMES]
         gateways = [ec2.create_transit_gateway()["TransitGateway"] for ec2 in clients]
-        ids = [each["TransitGatewayId"] for each in gateways]
-        tables = [each["Options"]["AssociationDefaultRouteTableId"] for each in gateways]
+        ids = [gateway["TransitGatewayId"] for gateway in gateways]
+        tables = [gateway["Options"]["AssociationDefaultRouteTableId"] for gateway in gateways]
         peering = clients[0].create_transit_gateway_peering_attachment(
             TransitGatewayId=ids[0], PeerTransitGatewayId=ids[1], PeerRegion=WEST, PeerAccountId="123456789012"
         )["TransitGatewayPeeringAttachment"]["TransitGatewayAttachmentId"]

@@ -51,7 +51,7 @@ def test_aws_sample_matches_reference_design() -> None:
     assert plan.cni is Cni.CALICO_BGP
     assert plan.encapsulation is Encapsulation.IPIP
     assert plan.services_routed
-    assert plan.regions == tuple(replace(each, max_node_count=None) for each in published.regions)
+    assert plan.regions == tuple(replace(region, max_node_count=None) for region in published.regions)
     # The lab has its own budgets: its DNS TTLs and BGP timers are short and its database is small.
     overrides = {
         name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "rtt", "rtt_spread", "stall")
@@ -276,7 +276,7 @@ def test_plan_round_trip(tmp_path: Path) -> None:
 @pytest.mark.parametrize("written", [{}, {"jitter": "10ms"}, {"jitter": "7ms"}])
 def test_a_written_budget_stays_declared(written) -> None:
     environment = Environment.parse(lab_environment("aws-calico").dump() | {"budgets": written})
-    stored = (from_json(type(each), to_json(each)) for each in (environment, environment.plan()))
+    stored = (from_json(type(model), to_json(model)) for model in (environment, environment.plan()))
     for plan in (environment, Environment.parse(environment.dump()), *stored):
         assert (plan.budgets.declares("jitter"), plan.budgets.declares("rtt")) == (bool(written), False)
 

@@ -27,7 +27,7 @@ class Aws:
         self.account, self.denied, self.token, self.changes = "1", "", None, []
         self.state = {"Name": "running"}
         common = {"InstanceType": "m5", "SubnetId": "a", "State": self.state}
-        self.nodes = [{"InstanceId": each, "PrivateIpAddress": each, **common} for each in ADDRESSES]
+        self.nodes = [{"InstanceId": address, "PrivateIpAddress": address, **common} for address in ADDRESSES]
         self.type = {"InstanceStorageSupported": False}
         self.acl = {"NetworkAclId": "acl", "Associations": [{"SubnetId": "a"}], "Entries": []}
         patch.setattr(ec2.Ec2, "_send", self.send)
@@ -51,7 +51,9 @@ class Aws:
             case "create_network_acl_entry":
                 self.acl["Entries"].append(parameters)
             case "delete_network_acl_entry":
-                self.acl["Entries"] = [each for each in self.acl["Entries"] if not parameters.items() <= each.items()]
+                self.acl["Entries"] = [
+                    entry for entry in self.acl["Entries"] if not parameters.items() <= entry.items()
+                ]
         described = {
             "Reservations": [{"Instances": self.nodes}],
             "InstanceTypes": [self.type],
@@ -69,7 +71,8 @@ class Azure:
         self.denied, self.expires, self.changes = [], time.time() + 3600, []
         tags = {"tags": {OUTAGES_TAG: PLAN.name}}
         self.nodes = [
-            {"id": x, "location": LOST, "powerState": "VM running", "privateIps": x, **tags} for x in ADDRESSES
+            {"id": address, "location": LOST, "powerState": "VM running", "privateIps": address, **tags}
+            for address in ADDRESSES
         ]
         self.vnets = []
         for region, peer in ((OTHER, LOST), (LOST, OTHER)):
@@ -83,7 +86,7 @@ class Azure:
             case ["vm", "list"]:
                 return self.nodes
             case ["vm", "show", *_, name]:
-                return next(each for each in self.nodes if each["id"] == name)
+                return next(node for node in self.nodes if node["id"] == name)
             case ["network", "vnet", "list"]:
                 return self.vnets
             case ["rest", *_]:
@@ -185,7 +188,7 @@ def test_only_a_broken_peering_is_recreated(cloud, state, changes):
     (rollback,) = verified(cloud, ISOLATION).rollbacks
     cloud.end["peeringState"] = state
     rollback.apply()
-    assert [each for each in cloud.changes if "tags" not in each] == changes
+    assert [change for change in cloud.changes if "tags" not in change] == changes
 
 
 @pytest.mark.parametrize("cloud", [Azure], indirect=True)

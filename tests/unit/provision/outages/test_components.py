@@ -107,8 +107,8 @@ def test_journals_are_private_and_found_by_name(fleet, tmp_path, managed):
     name = fleet.plan.name
     fleet = replace(fleet, state_dir=str(tmp_path / "environments" / name) if managed else None)
     of_outage, of_run = journal.journal_of(fleet), journal.run_journal(fleet, "run")
-    for each in (of_outage, of_run):
-        each.write(name, "outage", ())
-        assert [path.stat().st_mode & 0o777 for path in (each.path, each.path.parent)] == [0o600, 0o700]
+    for used in (of_outage, of_run):
+        used.write(name, "outage", ())
+        assert [path.stat().st_mode & 0o777 for path in (used.path, used.path.parent)] == [0o600, 0o700]
     assert (journal.journals_of(name), journal.run_journals_of(name)) == ((of_outage,), [of_run])
     assert journal.known_environments() == {name}

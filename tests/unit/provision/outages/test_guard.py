@@ -73,7 +73,7 @@ def test_of_two_runs_that_saw_no_lease_only_one_gets_it(servers, monkeypatch):
     monkeypatch.setattr(lease, "wait_for_expiry", lambda _handle: {})
     with pytest.raises(lease.LeaseHeldError), exclusive_disruption(servers.fleet("b"), "b"):
         pytest.fail("the block must not run")
-    assert [each["spec"]["holderIdentity"] for each in servers.leases.values()] == ["first"] * 3
+    assert [lease["spec"]["holderIdentity"] for lease in servers.leases.values()] == ["first"] * 3
 
 
 @pytest.mark.usefixtures("outage")

@@ -76,7 +76,7 @@ class Recording(dict):
 
 def recording(value, path, paths):
     if isinstance(value, list):
-        return [recording(each, (*path, index), paths) for index, each in enumerate(value)]
+        return [recording(element, (*path, index), paths) for index, element in enumerate(value)]
     return Recording(value, path, paths) if isinstance(value, dict) else value
 
 
@@ -100,7 +100,7 @@ class NineNodes:
         self.page = lambda region, text: text
         patch.setattr(CockroachDB, "_session", lambda *_, **__: self._session())
         patch.setattr(console, "https_get", self._get)
-        patch.setattr(console, "map_concurrently", lambda function, items: [(x, function(x)) for x in items])
+        patch.setattr(console, "map_concurrently", lambda function, items: [(item, function(item)) for item in items])
         patch.setattr(rebalancing, "REBALANCE_TIMEOUT", timedelta(0))
 
     def _session(self):
@@ -126,7 +126,9 @@ class NineNodes:
             require_survival,
             PLAN,
             CockroachDB(fleet, None, MemberCache(PLAN)),
-            lambda: [pod for each in fleet.clusters for pod in read_pods(Client(self.servers, each), PLAN.database)],
+            lambda: [
+                pod for cluster in fleet.clusters for pod in read_pods(Client(self.servers, cluster), PLAN.database)
+            ],
             mode=request.mode,
             regions=request.regions,
             accepted=(),

@@ -24,7 +24,7 @@ class FakeApi:
     region = EAST
 
     def __init__(self, selector, namespace, *, label_also_in=()):
-        self.others = [{"metadata": {"namespace": each}, "spec": {}} for each in label_also_in]
+        self.others = [{"metadata": {"namespace": namespace}, "spec": {}} for namespace in label_also_in]
         self.selector, self.namespace, self.deleted = selector, namespace, []
         self.labels = {"node-1": "route-reflector=true", "node-2": "", "node-3": ""}
         self.owners = [{"kind": "DaemonSet", "name": "calico-node", "controller": True}]
@@ -69,7 +69,7 @@ def restart(fleet, connect):
     def restart(api, cni=Cni.CALICO_BGP, *, namespace=None, **region):
         for module in (kubernetes, pods):
             connect(module, api)
-        regions = tuple(replace(each, **region) for each in fleet.plan.regions)
+        regions = tuple(replace(planned, **region) for planned in fleet.plan.regions)
         plan = vary(fleet.plan, cni=cni, regions=regions)
         plan = replace(plan, cni_settings=replace(plan.cni_settings, namespace=namespace))
         capable = replace(

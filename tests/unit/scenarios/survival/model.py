@@ -150,7 +150,7 @@ class Model(CockroachDB):
 
     def has_quorum(self, node, owner="system"):
         voters = self.voters[owner]
-        return node not in self.dead and 2 * sum(self.reaches(NODES[node], each) for each in voters) > len(voters)
+        return node not in self.dead and 2 * sum(self.reaches(NODES[node], voter) for voter in voters) > len(voters)
 
     def serves(self, node, owner):
         """Return whether a gateway can run a statement on a range now."""
@@ -430,7 +430,11 @@ class ModelMonitor:
     def sample_pods(self, regions):
         with suppress(ProbeError):
             pods = self.pods()
-            return [PodSample.of(self._model.clock.now, x, pods) for x in regions if x not in self._model.unpowered]
+            return [
+                PodSample.of(self._model.clock.now, region, pods)
+                for region in regions
+                if region not in self._model.unpowered
+            ]
         return []
 
     def logs(self):

@@ -60,10 +60,10 @@ def run(tmp_path_factory):
             "DB-SURV-005": test_failover.test_no_acknowledged_write_is_lost(plan, outages),
             "DB-SURV-012": test_placement.test_survival_goals(plan, facts),
         }
-        rows = tuple(row(each, verdicts.get(each.id)) for each in CATALOGUE.requirements)
+        rows = tuple(row(requirement, verdicts.get(requirement.id)) for requirement in CATALOGUE.requirements)
         results = RunResults(rows, questions=CATALOGUE.questions)
-        entries = [OutageEntry(**_outage_data(plan, each, folder)) for each in outages]
-        answers = {each.question: each for each in answer_questions(results, plan, outages=entries)}
+        entries = [OutageEntry(**_outage_data(plan, outage, folder)) for outage in outages]
+        answers = {question.question: question for question in answer_questions(results, plan, outages=entries)}
         return answers["survival"], Gate(results, "must", GateScope(), (), date(2026, 1, 1)).exit_code
 
     return answer

@@ -24,7 +24,7 @@ from meshproof.scenarios.survival.experiments import (
 from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
 
-DEFAULT, ALL = (plan_experiments(PLAN, OutageMode, all_outages=each) for each in (False, True))
+DEFAULT, ALL = (plan_experiments(PLAN, OutageMode, all_outages=flag) for flag in (False, True))
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
 
 
@@ -44,22 +44,22 @@ def test_every_requirement_has_an_experiment(number):
     ],
 )
 def test_default_is_a_partition_and_the_loss_of_the_primary_region(modes, names):
-    assert [item.name for item in plan_experiments(PLAN, modes, all_outages=False)] == names
+    assert [experiment.name for experiment in plan_experiments(PLAN, modes, all_outages=False)] == names
 
 
 def test_regions_fail_in_turn():
     names = [f"{mode}-{region}" for mode in ("pods", "power") for region in REGIONS]
-    assert [item.name for item in experiments_for("DB-SURV-001", ALL)] == names
+    assert [experiment.name for experiment in experiments_for("DB-SURV-001", ALL)] == names
 
 
 def test_names_are_unique():
-    names = [item.name for item in plan_experiments(PLAN, OutageMode, all_outages=True)]
+    names = [experiment.name for experiment in plan_experiments(PLAN, OutageMode, all_outages=True)]
     assert len(set(names)) == len(names)
 
 
 def test_omits_unsupported_modes():
     possible = plan_experiments(PLAN, {OutageMode.PODS}, all_outages=True)
-    assert {item.mode for item in possible} == {OutageMode.PODS}
+    assert {experiment.mode for experiment in possible} == {OutageMode.PODS}
     assert experiments_for("DB-SURV-002", possible) == ()
 
 
@@ -68,7 +68,7 @@ def test_quorum_loss_by_pods_is_opt_in():
         plan_experiments(PLAN, {OutageMode.PODS}, all_outages=everything) for everything in (False, True)
     )
     assert experiments_for("DB-SURV-006", default) == ()
-    assert [item.name for item in experiments_for("DB-SURV-006", extended)] == ["pods-two-regions"]
+    assert [experiment.name for experiment in experiments_for("DB-SURV-006", extended)] == ["pods-two-regions"]
 
 
 def test_targets_depend_on_primary():
@@ -109,7 +109,7 @@ def test_first_read_runs_all_experiments(tmp_path):
     cache = experiments(tmp_path, run, ALL[:3])
     assert cache.read(ALL[2]).name == ALL[2].name
     assert cache.read(ALL[1]).name == ALL[1].name
-    assert executed == [item.name for item in ALL[:3]]
+    assert executed == [experiment.name for experiment in ALL[:3]]
 
 
 def test_failure_is_not_retried(tmp_path):
@@ -158,7 +158,7 @@ FLEET = Fleet(PLAN, "attach", (), frozenset(), outage_modes=frozenset({OutageMod
     ],
 )
 def test_one_outage_or_region_runs_alone(selection, names):
-    assert [each.name for each in selection.experiments(FLEET)] == names
+    assert [experiment.name for experiment in selection.experiments(FLEET)] == names
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ def test_a_closed_path_is_neither_tested_nor_waited_for(tmp_path, monkeypatch, m
     assert met(plan, [outage]).outcome is Outcome.MET
     assert failover.test_regions_rejoin_automatically(plan, [outage]).outcome is Outcome.MET
     assert untested(plan, [outage]).outcome is Outcome.NOT_TESTED
-    assert all(each.node_region in (each.region, "", None) for each in outage.operations)
+    assert all(operation.node_region in (operation.region, "", None) for operation in outage.operations)
     effective, healing = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
     durations = FaultDurations.of(plan, experiment)
     assert healing - effective < (durations.hold + durations.timeout).total_seconds(), "in virtual time"

@@ -82,7 +82,9 @@ def test_is_deterministic(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "order", list(permutations((ISOLATION, PODS_EAST, PODS_WEST))), ids=lambda o: "+".join(e.name for e in o)
+    "order",
+    list(permutations((ISOLATION, PODS_EAST, PODS_WEST))),
+    ids=lambda o: "+".join(experiment.name for experiment in o),
 )
 @pytest.mark.parametrize(
     ("defect", "judge", "text"),
@@ -121,7 +123,7 @@ def test_a_blocked_table_does_not_accuse_the_others(tmp_path):
 
 def test_holds_for_a_minute_unless_the_budget_is_exceeded(tmp_path):
     (healthy,), (stalled,) = (
-        record(tmp_path, [PODS_WEST], *each, plan=DEFAULTS) for each in ((), ("stall after 6 s",))
+        record(tmp_path, [PODS_WEST], *faults, plan=DEFAULTS) for faults in ((), ("stall after 6 s",))
     )
     assert duration(healthy) >= 60
     assert duration(stalled) < 45

@@ -47,7 +47,7 @@ def test_only_a_kill_of_several_pods_has_a_trial(mode):
 
 
 def test_each_kill_follows_a_trial_and_own_restarts_refuse_none(context):
-    run_series(context, KILL, *(Experiment(x, OutageMode.PODS, region=x) for x in (EAST, CENTRE)))
+    run_series(context, KILL, *(Experiment(region, OutageMode.PODS, region=region) for region in (EAST, CENTRE)))
     assert context.outages.trials == [WEST, EAST, CENTRE]
     context.stop.assert_not_called()
 
@@ -274,7 +274,7 @@ def test_a_survivor_that_crashes_stays_a_violation(context, experiment):
 
     Thread(model.clock, crash).start()
     outages = run_series(replace(context, accepted=frozenset({"all"})), experiment)
-    (check,) = (each.function for each in all_checks() if each.requirement == "DB-SURV-010")
+    (check,) = (check.function for check in all_checks() if check.requirement == "DB-SURV-010")
     assert call_check(check, {"plan": PLAN, "outages": outages}.get).outcome is Outcome.VIOLATED
 
 

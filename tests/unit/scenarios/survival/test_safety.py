@@ -74,7 +74,7 @@ class Simulation:
         if replicas:
             self.model.restore(region)
             return
-        shares = [sum(NODES[node] == region for node in each) / len(each) for each in self.model.voters.values()]
+        shares = [sum(NODES[node] == region for node in voter) / len(voter) for voter in self.model.voters.values()]
         dangers = {
             "a node is down": self.model.dead | self.model.unready,
             "a range loses quorum": max(shares) >= 0.5,
@@ -131,7 +131,7 @@ def simulate(folder, runners, incidents):
         patch.setattr(context.database, "clear", lambda: None)  # the runs share the model's tables
         servers = ApiServers(PLAN, folder, patch)
         world = Simulation(context, servers)
-        threads = [world.after(each.at, world.happen, each) for each in incidents]
+        threads = [world.after(incident.at, world.happen, incident) for incident in incidents]
         for name, runner in zip("ab", runners, strict=False):
             threads.append(world.after(runner.starts, world.run, name, runner))
             if runner.dies is not None:  # no later request of its machine arrives

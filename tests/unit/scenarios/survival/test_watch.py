@@ -60,7 +60,9 @@ class World:
         finally:
             running.stop()
         self.verdicts = watch_verdicts(fleet, self.result, expect)
-        return {key: each.outcome.value for key, each in self.verdicts.items() if each.outcome is not Outcome.MET}
+        return {
+            key: verdict.outcome.value for key, verdict in self.verdicts.items() if verdict.outcome is not Outcome.MET
+        }
 
 
 @pytest.fixture
@@ -84,7 +86,7 @@ def test_expected_loss_is_measured(world, mode):
     summary = world.verdicts["DB-SURV-002" if mode is OutageMode.ISOLATION else "DB-SURV-001"].observed
     assert 6 <= float(summary.split()[1]) <= 10
     assert "RPO 0: none" in summary
-    assert {"lost", "SQL up, TCP up, DNS up"} <= {each[EAST] for each in world.states}
+    assert {"lost", "SQL up, TCP up, DNS up"} <= {state[EAST] for state in world.states}
 
 
 @pytest.mark.parametrize(
@@ -121,25 +123,33 @@ def alter_samples(monkeypatch, alter):
     take = watcher._take
 
     def altered(items):
-        return tuple(filter(None, (alter(x) if 1020 < getattr(x, "at", 0) < 1034 else x for x in take(items))))
+        return tuple(
+            filter(
+                None, (alter(sample) if 1020 < getattr(sample, "at", 0) < 1034 else sample for sample in take(items))
+            )
+        )
 
     monkeypatch.setattr(watcher, "_take", altered)
 
 
 @pytest.mark.parametrize(("replaced", "unmet"), [(EAST, {LOSS: "inconclusive"}), (WEST, {})])
 def test_an_evicted_probe_pod_is_neither_downtime_nor_a_loss(world, monkeypatch, replaced, unmet):
-    alter_samples(monkeypatch, lambda x: replace(x, answered=False) if vars(x).get("target") == EAST else x)
+    alter_samples(
+        monkeypatch, lambda sample: replace(sample, answered=False) if vars(sample).get("target") == EAST else sample
+    )
     world.monitor.replacements[replaced].append((1020, 1034))
     assert world.watch(expect=EAST, fleet=NETWORK_ONLY) == unmet
 
 
 def test_lost_access_is_neither_downtime_nor_a_loss(world, monkeypatch):
-    alter_samples(monkeypatch, lambda x: None if vars(x).get("source") == CENTRE else x)
+    alter_samples(monkeypatch, lambda sample: None if vars(sample).get("source") == CENTRE else sample)
     assert world.watch(expect=CENTRE, fleet=NETWORK_ONLY) == dict.fromkeys((TCP, DNS, LOSS), "inconclusive")
 
 
 def test_nxdomain_for_a_running_database_is_downtime(world, monkeypatch):
-    alter_samples(monkeypatch, lambda x: replace(x, code="NXDOMAIN", addresses=0) if hasattr(x, "code") else x)
+    alter_samples(
+        monkeypatch, lambda sample: replace(sample, code="NXDOMAIN", addresses=0) if hasattr(sample, "code") else sample
+    )
     assert world.watch(fleet=replace(NETWORK_ONLY, plan=PLAN)) == {DNS: "violated"}
 
 
@@ -307,12 +317,14 @@ def test_the_command_does_not_start_on_an_unhealthy_database(world, cli, capsys)
     ("silent", "options", "code"), [(("DNS",), [], 1), ((), [], 11), ((), ["--expect-loss=us-west-1"], 4)]
 )
 def test_an_unreachable_cluster_fails_the_watch(cli, monkeypatch, silent, options, code):
-    fleet = replace(FLEET, clusters=tuple(ClusterHandle(each.name, "", "") for each in FLEET.plan.regions))
+    fleet = replace(FLEET, clusters=tuple(ClusterHandle(region.name, "", "") for region in FLEET.plan.regions))
     fleet = replace(fleet, unreachable=(UnreachableCluster(EAST, silent=silent),))
     monkeypatch.setattr(command, "connect_reachable", lambda _: fleet)
     monkeypatch.setattr(command, "open_database", lambda *_: pytest.fail("nothing may be written"))
     take = watcher._take  # unlike the real monitor, the model samples all regions
-    monkeypatch.setattr(watcher, "_take", lambda items: tuple(x for x in take(items) if EAST not in repr(x)))
+    monkeypatch.setattr(
+        watcher, "_take", lambda items: tuple(sample for sample in take(items) if EAST not in repr(sample))
+    )
     assert cli("--for=1s", *options) == code
 
 

@@ -77,7 +77,7 @@ class Clock:
         for action in (Thread.start, Thread.join):
             for thread in threads:
                 action(thread)
-        for error in (each for each in results.values() if isinstance(each, Exception)):
+        for error in (result for result in results.values() if isinstance(result, Exception)):
             if not isinstance(error, catch):
                 raise error
         return [(item, results[index]) for index, item in enumerate(items)]

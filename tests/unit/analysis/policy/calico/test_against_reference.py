@@ -52,7 +52,7 @@ ENDPOINTS = (
     Endpoint("out", EndpointKind.EXTERNAL, IPv4Address("192.0.2.1")),
 )
 SETS = (NetworkSet("a", "offices", ("192.0.2.0/24", "10.1.0.0/16"), {"p": "1"}),)
-TIERS = tuple(each for cluster in "ab" for each in (Tier(cluster, "early", 10), Tier(cluster, "soft", 20, "Pass")))
+TIERS = tuple(tier for cluster in "ab" for tier in (Tier(cluster, "early", 10), Tier(cluster, "soft", 20, "Pass")))
 
 # Hand-written predicates keep the reference independent of the parser.
 SELECTORS: dict[str, Any] = {
@@ -82,11 +82,20 @@ def labels_of(resource: Endpoint | NetworkSet) -> dict[str, str]:
 
 def resources_at(address: IPv4Address, cluster: str, federated: bool) -> list[Endpoint | NetworkSet]:
     pods = [
-        each
-        for each in ENDPOINTS
-        if each.kind is EndpointKind.POD and each.address == address and (federated or each.cluster == cluster)
+        endpoint
+        for endpoint in ENDPOINTS
+        if endpoint.kind is EndpointKind.POD
+        and endpoint.address == address
+        and (federated or endpoint.cluster == cluster)
     ]
-    return [*pods, *(each for each in SETS if cluster == "a" and any(address in ip_network(net) for net in each.nets))]
+    return [
+        *pods,
+        *(
+            network_set
+            for network_set in SETS
+            if cluster == "a" and any(address in ip_network(net) for net in network_set.nets)
+        ),
+    ]
 
 
 def entity_matches(
@@ -123,7 +132,7 @@ def entity_matches(
         return False
     if "ports" not in entity:
         return True
-    return any(port_matches(each, port, protocol, resources) for each in entity["ports"])
+    return any(port_matches(entry, port, protocol, resources) for entry in entity["ports"])
 
 
 def port_matches(entry: int | str, port: int, protocol: str, resources: list) -> bool:
@@ -153,7 +162,7 @@ def reference_decision(world: PolicySnapshot, flow: Flow, direction: str) -> tup
         applicable = []
         for policy in world.policies:
             spec = policy.specs[0]
-            types = [each.lower() for each in spec["types"]]
+            types = [direction.lower() for direction in spec["types"]]
             if (
                 policy.cluster == pod.cluster
                 and spec.get("tier", "default") == tier
@@ -265,7 +274,7 @@ def test_engine_agrees_with_reference(world):
 @settings(max_examples=40, deadline=None)
 @given(worlds())
 def test_dead_rules_decide_no_flow(world):
-    dead = {(each.cluster, each.rule) for each in find_dead_calico_rules(world)}
+    dead = {(rule.cluster, rule.rule) for rule in find_dead_calico_rules(world)}
     for flow in FLOWS:
         for direction, cluster in (("egress", flow.source.cluster), ("ingress", flow.target.cluster)):
             decider = reference_decision(world, flow, direction)[1]

@@ -60,17 +60,17 @@ def selected_pod_names(world: PolicySnapshot) -> Iterator[str]:
         for tier in view.tiers:
             for policy in tier.policies:
                 resources = (view.resources[number] for number in bit_positions(view.selected(policy)))
-                yield from (each.name for each in resources if isinstance(each, Endpoint))
+                yield from (resource.name for resource in resources if isinstance(resource, Endpoint))
 
 
 @pytest.mark.parametrize("vector", list(dead_rule_vectors(Engine.CALICO)), ids=lambda vector: vector.id)
 def test_dead_rule_vectors(vector):
     expected = vector.fields["expect"]
     dead = find_dead_calico_rules(vector.world)
-    assert [(each.rule, each.reason, each.by) for each in dead] == [
-        (each["rule"], each["reason"], each.get("by", "")) for each in expected["dead"]
+    assert [(found.rule, found.reason, found.by) for found in dead] == [
+        (wanted["rule"], wanted["reason"], wanted.get("by", "")) for wanted in expected["dead"]
     ]
-    assert all(each.explanation and each.cluster == "a" for each in dead)
+    assert all(found.explanation and found.cluster == "a" for found in dead)
     assert set(selected_pod_names(vector.world)) == set(expected["selected"])
 
 
@@ -105,7 +105,7 @@ def test_passed_packets_reach_next_tier():
     dead = find_dead(
         first, gnp("p", ingress=[east, west]), tiers=(Tier("a", "sec", 1),), options=EngineOptions(federation=True)
     )
-    assert {rule: each.by for rule, each in dead.items()} == {"gnp/p/ingress/1": "tier/sec/end"}
+    assert {rule: found.by for rule, found in dead.items()} == {"gnp/p/ingress/1": "tier/sec/end"}
 
 
 def test_the_end_of_a_tier_denies_only_in_the_direction_of_its_policies():
@@ -131,7 +131,7 @@ def test_a_rule_is_shadowed_only_in_all_of_its_families(ipv6, deny, allow, dead)
     world = PolicySnapshot(
         Engine.CALICO, (replace(PODS[0], ipv6_address=ipv6),), (policy,), namespaces={("a", "db"): {}}
     )
-    assert [each.rule for each in find_dead_calico_rules(world)] == ["gnp/p/ingress/1"] * dead
+    assert [rule.rule for rule in find_dead_calico_rules(world)] == ["gnp/p/ingress/1"] * dead
 
 
 def test_rule_shadowed_on_some_endpoints_is_not_dead():

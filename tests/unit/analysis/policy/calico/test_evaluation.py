@@ -48,7 +48,9 @@ def ingress(world: PolicySnapshot, port: int = 80, protocol: Protocol = Protocol
 @pytest.mark.parametrize("vector", list(flow_vectors(Engine.CALICO)), ids=lambda vector: vector.id)
 def test_flow_vectors(vector):
     engine = CalicoEngine(vector.world)
-    egress, ingress = (engine.decide_direction(vector.flow, each) for each in (Direction.EGRESS, Direction.INGRESS))
+    egress, ingress = (
+        engine.decide_direction(vector.flow, direction) for direction in (Direction.EGRESS, Direction.INGRESS)
+    )
     assert (egress.decider, ingress.decider) == (vector.egress, vector.ingress)
     assert (egress.allowed and ingress.allowed) is vector.allowed
 

@@ -70,9 +70,7 @@ PARTICIPANTS = tuple(_participants())
 def find(region, party, role="", index=0):
     """Return the index of a participant."""
     return [
-        number
-        for number, each in enumerate(PARTICIPANTS)
-        if (each.region, each.kind, each.role) == (region, party, role)
+        number for number, pod in enumerate(PARTICIPANTS) if (pod.region, pod.kind, pod.role) == (region, party, role)
     ][index]
 
 
@@ -227,7 +225,7 @@ def policies():
             for name in (region, "web", "kube-system", PROBES)
         ),
         (),
-        tuple(Admission(each.region, each.kind, each.namespace, each.name, True) for each in objects),
+        tuple(Admission(item.region, item.kind, item.namespace, item.name, True) for item in objects),
         tuple(
             RemoteEndpoints(
                 source,

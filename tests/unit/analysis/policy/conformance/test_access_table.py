@@ -31,8 +31,11 @@ def test_consistent_results_give_one_table():
 
 def test_clusters_may_share_dns_address():
     participants = enforcement().participants
-    shared = next(each.address for each in participants if each.kind is PeerKind.DNS)
-    same = tuple(replace(each, address=shared) if each.kind is PeerKind.DNS else each for each in participants)
+    shared = next(participant.address for participant in participants if participant.kind is PeerKind.DNS)
+    same = tuple(
+        replace(participant, address=shared) if participant.kind is PeerKind.DNS else participant
+        for participant in participants
+    )
     policy_facts = replace(
         policies(), objects=tuple(policy_object(region, with_local_dns(region)) for region in REGIONS)
     )

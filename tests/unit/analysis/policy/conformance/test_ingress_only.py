@@ -21,7 +21,9 @@ from tests.unit.analysis.policy.conformance import policy_world as world
 )
 def test_policy_in_one_direction(declared, direction, outcomes):
     plan = replace(world.PLAN, policy=replace(world.INTENT, ingress_only=declared))
-    objects = (world.policy_object(each, world.policy_spec(each) | {"types": [direction]}) for each in world.REGIONS)
+    objects = (
+        world.policy_object(region, world.policy_spec(region) | {"types": [direction]}) for region in world.REGIONS
+    )
     policies = replace(world.policies(), objects=tuple(objects))
     probes = world.with_passed(world.enforcement(), world.role(world.EAST), world.no_role(world.WEST))
     verdicts = (
@@ -30,7 +32,7 @@ def test_policy_in_one_direction(declared, direction, outcomes):
         denied.test_undeclared_egress_is_denied(plan, policies, probes),
         coverage.test_every_cluster_has_its_policy(plan, policies),
     )
-    assert [each.outcome.value for each in verdicts] == outcomes.split()
+    assert [verdict.outcome.value for verdict in verdicts] == outcomes.split()
 
 
 def test_only_undeclared_egress_becomes_unspecified():

@@ -37,7 +37,9 @@ def facts(copied_to=TESTS, app="cockroachdb"):
         )
 
     originals = {policy(pod.region, pod.namespace, "cockroachdb") for pod in members}
-    return replace(base, objects=(*originals, *(policy(each, copied_to, app) for each in world.REGIONS)), remotes=())
+    return replace(
+        base, objects=(*originals, *(policy(region, copied_to, app) for region in world.REGIONS)), remotes=()
+    )
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,9 @@ from tests.unit.analysis.policy import test_remainder as remainder
 from tests.unit.analysis.policy.conformance import policy_world as world
 
 CIDRS = {name: IPv6Network(f"fd00:{number}::/64") for number, name in enumerate(world.REGIONS, 1)}
-PLAN = replace(world.PLAN, regions=tuple(replace(each, ipv6_pod_cidr=CIDRS[each.name]) for each in world.PLAN.regions))
+PLAN = replace(
+    world.PLAN, regions=tuple(replace(region, ipv6_pod_cidr=CIDRS[region.name]) for region in world.PLAN.regions)
+)
 
 
 def ipv6_of(pod):
@@ -23,7 +25,8 @@ def ipv6_of(pod):
 
 
 POLICIES = replace(
-    world.policies(), endpoints=tuple(replace(each, ipv6_address=ipv6_of(each)) for each in world.policies().endpoints)
+    world.policies(),
+    endpoints=tuple(replace(endpoint, ipv6_address=ipv6_of(endpoint)) for endpoint in world.policies().endpoints),
 )
 
 
@@ -47,7 +50,7 @@ def test_remainder_knows_the_owner_of_an_address(cidr, peer):
     policies = replace(POLICIES, objects=(world.policy_object(world.EAST, spec), *POLICIES.objects[1:]))
     facts = replace(world.enforcement(), ipv6=world.REGIONS)
     violations, gaps = remainder_findings(PLAN, policies, facts, Direction.INGRESS)
-    assert [peer in each.observed for each in violations] == ([True] if peer else [])
+    assert [peer in violation.observed for violation in violations] == ([True] if peer else [])
     assert not gaps
 
 
@@ -60,4 +63,4 @@ def test_ipv4_probes_do_not_verify_dual_stack(judge):
 
 def test_a_rule_with_only_ipv4_cidrs_denies_a_dependency():
     verdict = test_database_pods_reach_peers_and_dependencies(PLAN, POLICIES, world.enforcement())
-    assert {each.subject.endswith("(IPv6)") for each in verdict.violations} == {True}
+    assert {violation.subject.endswith("(IPv6)") for violation in verdict.violations} == {True}

@@ -128,7 +128,9 @@ def test_passed_undeclared_flow_is_violated(name):
     verdict = run_judge(judge, with_passed(enforcement(), *flow))
     assert verdict.outcome is Outcome.VIOLATED
     assert EAST in verdict.findings[0].subject
-    others = {each for each in JUDGES if run_judge(each, with_passed(enforcement(), *flow)).outcome is Outcome.VIOLATED}
+    others = {
+        judge for judge in JUDGES if run_judge(judge, with_passed(enforcement(), *flow)).outcome is Outcome.VIOLATED
+    }
     assert others == {judge}
 
 
@@ -136,7 +138,7 @@ def test_passed_undeclared_flow_is_violated(name):
 def test_blocked_declared_flow_is_violated(name):
     judge, flow = DECLARED[name]
     facts = with_dropped(enforcement(), *flow)
-    assert {each for each in JUDGES if run_judge(each, facts).outcome is Outcome.VIOLATED} == {judge}
+    assert {judge for judge in JUDGES if run_judge(judge, facts).outcome is Outcome.VIOLATED} == {judge}
 
 
 @pytest.mark.parametrize("name", UNDECLARED)
@@ -151,7 +153,7 @@ def test_denial_needs_positive_control(name, weakness):
 
 @pytest.mark.parametrize("judge", DENY_JUDGES)
 def test_unhealthy_target_is_inconclusive(judge):
-    unhealthy = tuple(replace(each, healthy=False) for each in PARTICIPANTS)
+    unhealthy = tuple(replace(participant, healthy=False) for participant in PARTICIPANTS)
     assert run_judge(judge, replace(enforcement(), participants=unhealthy)).outcome is Outcome.INCONCLUSIVE
 
 
@@ -163,7 +165,7 @@ def test_listener_query_failure_is_inconclusive(judge):
 
 def test_udp_timeout_without_listener_is_inconclusive():
     facts = enforcement()
-    no_listeners = tuple(replace(each, listening=()) for each in PARTICIPANTS)
+    no_listeners = tuple(replace(participant, listening=()) for participant in PARTICIPANTS)
     facts = change(facts, "trials", lambda trial: trial.received is False, received=None)
     assert run_judge(check_undeclared_ports, replace(facts, participants=no_listeners)).outcome is Outcome.INCONCLUSIVE
 
@@ -226,7 +228,7 @@ def test_reset_from_target_counts_as_passed():
 
 def partitioned(source, target):
     """Drop all probes from one region to another."""
-    regions = [each.region for each in PARTICIPANTS]
+    regions = [participant.region for participant in PARTICIPANTS]
     return change(
         enforcement(),
         "trials",
@@ -299,7 +301,7 @@ def test_missing_sctp_only_warns():
 def test_local_node_is_always_allowed():
     source = find(EAST, PeerKind.NODE)
     target = replace(PARTICIPANTS[role(EAST)], node=PARTICIPANTS[source].name)
-    participants = tuple(target if number == role(EAST) else each for number, each in enumerate(PARTICIPANTS))
+    participants = tuple(target if number == role(EAST) else pod for number, pod in enumerate(PARTICIPANTS))
     trial = replace(enforcement().trials[0], source=source, target=role(EAST), mode=ProbeMode.NODE)
     facts = replace(enforcement(), participants=participants)
     assert (
@@ -391,7 +393,7 @@ def test_policy_must_end_with_the_labels(control, outcome):
 )
 def test_access_must_end_with_the_labels(relabelled, neighbour, control, outcome):
     trials = relabelled(role(EAST), role(MIDDLE), SQL), neighbour(role(EAST), no_role(MIDDLE), SQL)
-    added = (replace(each, mode=ProbeMode.LABELLED_LATER, before_labelling=True, control=control) for each in trials)
+    added = (replace(trial, mode=ProbeMode.LABELLED_LATER, before_labelling=True, control=control) for trial in trials)
     facts = replace(enforcement(), trials=(*enforcement().trials, *added))
     assert run_judge(test_policy_applies_to_changed_pods, facts).outcome is outcome
 
@@ -437,7 +439,7 @@ def unrestricted_test_pods():
         outcome=ProbeOutcome.OPEN,
         received=True,
     )
-    return replace(facts, sweeps=tuple(replace(each, reached=(22, CONSOLE, SQL)) for each in facts.sweeps))
+    return replace(facts, sweeps=tuple(replace(sweep, reached=(22, CONSOLE, SQL)) for sweep in facts.sweeps))
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)
@@ -518,5 +520,5 @@ def test_egress_to_a_declared_cidr_is_permitted(port, intended):
 @pytest.mark.parametrize("end", [role(EAST), role(WEST)], ids=["source", "target"])
 def test_a_declared_flow_with_an_unhealthy_end_is_not_blocked(end):
     facts = with_dropped(enforcement(), role(EAST), role(WEST), SQL)
-    facts = change(facts, "participants", lambda each: each is PARTICIPANTS[end], healthy=False)
+    facts = change(facts, "participants", lambda pod: pod is PARTICIPANTS[end], healthy=False)
     assert run_judge(test_database_pods_reach_peers_and_dependencies, facts).outcome is Outcome.INCONCLUSIVE

@@ -243,7 +243,7 @@ class TestCoverage:
         assert verdict.outcome is Outcome.VIOLATED
         assert "egress" in verdict.observed
         ports = check_undeclared_ports(PLAN, replace(policies(), objects=objects), enforcement())
-        assert [{each.refutes for each in found.violations} for found in (verdict, ports)] == [{()}, {()}]
+        assert [{violation.refutes for violation in found.violations} for found in (verdict, ports)] == [{()}, {()}]
 
 
 def edited(change_spec):
@@ -326,7 +326,9 @@ def without_key(key):
     def edit(region, document):
         for rule in document["spec"]["ingress"]:
             for peer in rule["fromEndpoints"]:
-                peer["matchExpressions"] = [each for each in peer["matchExpressions"] if not each["key"].endswith(key)]
+                peer["matchExpressions"] = [
+                    expression for expression in peer["matchExpressions"] if not expression["key"].endswith(key)
+                ]
 
     return edit
 

@@ -119,7 +119,7 @@ def test_blocked_port_names_both_pods():
 
 def test_pod_that_was_deleted_while_it_sent_is_not_a_violation():
     facts = change(real_pods(), "trials", between(member(EAST), member(WEST), CONSOLE), outcome=ProbeOutcome.DROPPED)
-    facts = change(facts, "participants", lambda each: each == PARTICIPANTS[member(EAST)], healthy=False)
+    facts = change(facts, "participants", lambda pod: pod == PARTICIPANTS[member(EAST)], healthy=False)
     assert test_database_pods_reach_peers_and_dependencies(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
 
 

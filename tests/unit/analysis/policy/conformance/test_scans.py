@@ -45,7 +45,7 @@ def test_states_the_coverage(facts, coverage, remark):
     verdict = ingress(facts)
     assert verdict.outcome is Outcome.MET
     assert coverage in verdict.observed
-    assert [remark in each for each in verdict.warnings] == ([True] if remark else [])
+    assert [remark in warning for warning in verdict.warnings] == ([True] if remark else [])
 
 
 def test_ports_that_the_scanning_pod_may_not_use_are_not_covered():

@@ -16,17 +16,17 @@ LABELS = st.dictionaries(st.sampled_from("ab"), st.sampled_from("xyz"))
 
 @given(st.lists(SELECTORS, min_size=1, max_size=6), SELECTORS, LABELS)
 def test_overlapping_selectors_are_candidates(texts: list[str], text: str, labels: dict[str, str]) -> None:
-    selector, others = parse_selector(text), [parse_selector(each) for each in texts]
+    selector, others = parse_selector(text), [parse_selector(text) for text in texts]
     candidates = set(
-        bit_positions(OverlapIndex([required_labels(each) for each in others]).candidates(required_labels(selector)))
+        bit_positions(OverlapIndex([required_labels(other) for other in others]).candidates(required_labels(selector)))
     )
     if selector.matches(labels):
-        assert {number for number, each in enumerate(others) if each.matches(labels)} <= candidates
+        assert {number for number, other in enumerate(others) if other.matches(labels)} <= candidates
 
 
 def test_excludes_conflicting_values() -> None:
     texts = ['app == "a"', 'app in {"b", "c"}', 'tier == "x"', 'app == "b" && tier == "x"', "all()"]
-    overlaps = OverlapIndex([required_labels(parse_selector(each)) for each in texts])
+    overlaps = OverlapIndex([required_labels(parse_selector(text)) for text in texts])
     assert list(bit_positions(overlaps.candidates({"app": frozenset("a")}))) == [0, 2, 4]
     assert list(bit_positions(overlaps.candidates({"app": frozenset("b"), "tier": frozenset("y")}))) == [1, 4]
 

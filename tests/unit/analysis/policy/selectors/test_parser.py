@@ -52,11 +52,11 @@ def test_syntax_error_quotes_selector(text):
     assert repr(text) in str(caught.value)
 
 
-VALID = [each for each in selector_vectors() if each["valid"]]
-INVALID = [each for each in selector_vectors() if not each["valid"]]
+VALID = [vector for vector in selector_vectors() if vector["valid"]]
+INVALID = [vector for vector in selector_vectors() if not vector["valid"]]
 
 
-@pytest.mark.parametrize("vector", VALID, ids=lambda each: each["id"])
+@pytest.mark.parametrize("vector", VALID, ids=lambda vector: vector["id"])
 def test_valid_vectors(vector):
     selector = parse_selector(vector["selector"])
     assert selector.canonical == vector["canonical"]
@@ -64,7 +64,7 @@ def test_valid_vectors(vector):
         assert selector.matches(case["labels"]) is case["match"], case["labels"]
 
 
-@pytest.mark.parametrize("vector", INVALID, ids=lambda each: each["id"])
+@pytest.mark.parametrize("vector", INVALID, ids=lambda vector: vector["id"])
 def test_rejects_invalid_vectors(vector):
     with pytest.raises(SelectorError):
         parse_selector(vector["selector"])

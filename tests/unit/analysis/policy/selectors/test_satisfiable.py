@@ -141,4 +141,4 @@ def test_canonical_form_round_trips(selector):
     reparsed = parse_selector(selector.canonical)
     assert implies(selector, reparsed) is implies(reparsed, selector) is True
     labels = [{}, {"a": ""}, {"a": "x"}, {"a": "xy", "b": "y"}, {"b": "xx"}]
-    assert [selector.matches(each) for each in labels] == [reparsed.matches(each) for each in labels]
+    assert [selector.matches(label) for label in labels] == [reparsed.matches(label) for label in labels]

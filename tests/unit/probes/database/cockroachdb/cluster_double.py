@@ -195,7 +195,7 @@ class ClusterDouble:
                 counter.unavailable += 2 * len(voters) <= len(unit.voters)
                 counter.underreplicated += len(voters) < len(unit.voters)
             for candidate in voters:
-                votes = [x for x in voters if self.cuts.isdisjoint({(candidate, x), (x, candidate)})]
+                votes = [voter for voter in voters if self.cuts.isdisjoint({(candidate, voter), (voter, candidate)})]
                 if 2 * len(votes) > len(unit.voters):
                     live[candidate].leaders += 1
                     break
@@ -253,7 +253,10 @@ class ClusterDouble:
         text = re.sub(r" DEFAULT gen_random_uuid\(\)", "", text).replace("$", "?")
         text = text.replace("id uuid PRIMARY KEY, name", "id INTEGER PRIMARY KEY, name")
         text = re.sub(r", INDEX \(.*?\)", "", text)
-        values = [int(each) if each is not None and re.fullmatch(r"-?\d+", each) else each for each in arguments]
+        values = [
+            int(argument) if argument is not None and re.fullmatch(r"-?\d+", argument) else argument
+            for argument in arguments
+        ]
         try:
             cursor = client.rows.execute(text, values)
             rows = cursor.fetchall()
@@ -262,7 +265,9 @@ class ClusterDouble:
         word = text.split()[0].upper()
         if cursor.description:
             texts = [isinstance(value, str) for value in rows[0]] if rows else [False] * len(cursor.description)
-            columns = [(each[0], TEXT if text else INT8) for each, text in zip(cursor.description, texts, strict=True)]
+            columns = [
+                (column[0], TEXT if text else INT8) for column, text in zip(cursor.description, texts, strict=True)
+            ]
             return Table(columns, rows, tag="INSERT 0" if word == "INSERT" else word)
         return Table((), tag=f"INSERT 0 {cursor.rowcount}" if word == "INSERT" else f"{word} {cursor.rowcount}")
 
@@ -294,7 +299,7 @@ class ClusterDouble:
 
     def _known_regions(self) -> tuple[str, ...]:
         tiers = (dict(part.partition("=")[::2] for part in node.locality.split(",")) for node in self.nodes)
-        return tuple(dict.fromkeys(each["region"] for each in tiers if "region" in each))
+        return tuple(dict.fromkeys(tier["region"] for tier in tiers if "region" in tier))
 
     def _databases(self, region, client, text):
         columns = [("database_name", TEXT), ("owner", TEXT), ("primary_region", TEXT)]
@@ -311,7 +316,7 @@ class ClusterDouble:
         return Table([("count", INT8)], [(len(self.databases),)])
 
     def _zones(self, region, client, text):
-        constraints = ", ".join(f"+region={each}: 1" for each in REGIONS)
+        constraints = ", ".join(f"+region={region}: 1" for region in REGIONS)
         statement = f"ALTER DATABASE shop CONFIGURE ZONE USING num_replicas = 5, constraints = '{{{constraints}}}'"
         return Table(
             [("target", TEXT), ("raw_config_sql", TEXT)],
@@ -369,16 +374,16 @@ class ClusterDouble:
         if self.release >= (23, 2):
             raise SqlError("42703", 'column "database_name" does not exist')
         columns = [("range_id", INT8), ("start_key", TEXT), ("database_name", TEXT), ("table_name", TEXT)]
-        return Table([*columns, *_REPLICAS], [self._row(each)[:4] + self._replicas(each) for each in self.ranges])
+        return Table([*columns, *_REPLICAS], [self._row(unit)[:4] + self._replicas(unit) for unit in self.ranges])
 
     def _ranges(self, region, client, text):
         if self.release < (23, 2):
             raise SqlError("42601", 'at or near "ranges": syntax error')
         columns = [("range_id", INT8), ("start_key", TEXT), ("database_name", TEXT), ("table_name", TEXT), *_REPLICAS]
         rows = []
-        for each in self.ranges:
-            row = self._row(each)[:4] + self._replicas(each)
-            if self.virtual and each.number > 10:
+        for unit in self.ranges:
+            row = self._row(unit)[:4] + self._replicas(unit)
+            if self.virtual and unit.number > 10:
                 names = (None, None) if client.options or self.logs_in_to_system else row[2:4]
                 row = (row[0], f"/Tenant/3{row[1]}", *names, *row[4:])
             elif self.virtual and not (client.options or self.logs_in_to_system):
@@ -400,15 +405,15 @@ class ClusterDouble:
     def _leases(self, region, client, text):
         if "WITH" in text and self.release < (23, 2):
             raise SqlError("42601", 'at or near "with": syntax error')
-        own = [each for each in self.ranges if each.database in text.split()]
+        own = [unit for unit in self.ranges if unit.database in text.split()]
         own = own * max(1, len(self.split_tables))
         if "WITH" not in text and self.release >= (23, 2):
-            rows = [(100 + n, each.start, *self._replicas(each)) for n, each in enumerate(own)]
+            rows = [(100 + n, unit.start, *self._replicas(unit)) for n, unit in enumerate(own)]
             return Table([("range_id", INT8), ("start_key", TEXT), *_REPLICAS], rows)
         if not self.leaseholders_available:
             raise SqlError("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum")
         localities = {node.number: node.locality for node in self.nodes}
-        rows = [(100 + n, localities[each.leaseholder], *self._replicas(each)[:2]) for n, each in enumerate(own)]
+        rows = [(100 + n, localities[unit.leaseholder], *self._replicas(unit)[:2]) for n, unit in enumerate(own)]
         return Table([("range_id", INT8), ("lease_holder_locality", TEXT), *_REPLICAS[:2]], rows)
 
     def _split(self, region, client, text):
@@ -474,17 +479,17 @@ class ClusterDouble:
     def _store(self, number: int) -> int:
         return self.nodes[number - 1].store
 
-    def _row(self, each: Range) -> tuple:
-        return (each.number, each.start, each.database, each.table)
+    def _row(self, unit: Range) -> tuple:
+        return (unit.number, unit.start, unit.database, unit.table)
 
-    def _replicas(self, each: Range) -> tuple:
-        stores = sorted(self._store(number) for number in (*each.voters, *each.others))
+    def _replicas(self, unit: Range) -> tuple:
+        stores = sorted(self._store(number) for number in (*unit.voters, *unit.others))
         localities = {node.store: None if node.number in self.out_of_gossip else node.locality for node in self.nodes}
         return (
             stores,
             [localities[store] for store in stores],
-            [self._store(number) for number in each.voters],
-            [self._store(number) for number in each.learners],
+            [self._store(number) for number in unit.voters],
+            [self._store(number) for number in unit.learners],
         )
 
     # --- HTTPS ------------------------------------------------------------------------------------------------------
@@ -495,7 +500,7 @@ class ClusterDouble:
         path = path.removesuffix("?visibility=all")
         if self.console_down or (self.metrics_down and path == "/_status/vars"):
             return 503, "no healthy upstream"
-        node = [each for each in self.nodes if each.region == region][ordinal]
+        node = [node for node in self.nodes if node.region == region][ordinal]
         if not node.running:
             raise ConnectionRefusedError("connection refused")
         if path == "/health":
@@ -511,12 +516,14 @@ class ClusterDouble:
                 if self.release >= (23, 2)
                 else f'{{store="{node.store}"}}'
             )
-            stores = "".join(f"{name.replace('.', '_')}{labels} {x}\n" for name, x in node.store_metrics.items())
+            stores = "".join(
+                f"{name.replace('.', '_')}{labels} {value}\n" for name, value in node.store_metrics.items()
+            )
             page = (
                 "# HELP ranges_unavailable Number of ranges with fewer live replicas than needed for quorum\n"
                 "# TYPE ranges_unavailable gauge\n"
                 f"{stores}"
-                f"liveness_livenodes {sum(each.live for each in self.nodes) if node.live else 0}\n"
+                f"liveness_livenodes {sum(node.live for node in self.nodes) if node.live else 0}\n"
                 f"rpc_connection_unhealthy {node.broken_links}\n"
                 f"node_id {node.number}\n"
                 f"clock_offset_meannanos {node.offset_ns:.6g}\n"
@@ -571,12 +578,14 @@ def select_from(source: Table, query: str) -> Table:
         engine.create_function("regexp_replace", 3, lambda text, old, new: re.sub(old, new, text, count=1))
         engine.create_function("array_to_string", 2, lambda array, comma: comma.join(map(str, json.loads(array))))
         engine.execute(f"CREATE TABLE source ({', '.join(dict(source.columns))})")
-        encoded = ([_json(each) if isinstance(each, list) else each for each in row] for row in source.rows)
+        encoded = ([_json(cell) if isinstance(cell, list) else cell for cell in row] for row in source.rows)
         engine.executemany(f"INSERT INTO source VALUES ({','.join('?' * len(source.columns))})", encoded)
         cursor = engine.execute(query.replace("array_agg", "json_group_array"))
         columns = [(name, types.get(name, TEXT)) for name, *_ in cursor.description]
         arrays = [kind in (INT8S, TEXTS) for _, kind in columns]
-        rows = [[json.loads(x) if array else x for x, array in zip(row, arrays, strict=True)] for row in cursor]
+        rows = [
+            [json.loads(cell) if array else cell for cell, array in zip(row, arrays, strict=True)] for row in cursor
+        ]
     return Table(columns, rows)
 
 

@@ -154,7 +154,7 @@ def database(plan, servers, certificates):
 
 
 def adapter(plan, ports, certificates, user="root"):
-    access = next(each for each in certificates[1:] if each.user == user)
+    access = next(certificate for certificate in certificates[1:] if certificate.user == user)
     return CockroachDB(
         Fleet(plan, "attach", (), frozenset({Capability.DATABASE}), database=access),
         LocalDialer(ports),

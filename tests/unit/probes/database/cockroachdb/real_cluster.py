@@ -62,9 +62,9 @@ def real_cluster(program, plan, folder):
         assert not started.returncode, f"{started.stderr} (see {folder})"
         with closing(adapter(plan, ports, certificates)) as database:
             for statements in (SETUP, ()):
-                assert not (reason := poll(database.unhealthy_reason, until=lambda x: not x, within=START_TIMEOUT)), (
-                    reason
-                )
+                assert not (
+                    reason := poll(database.unhealthy_reason, until=lambda text: not text, within=START_TIMEOUT)
+                ), reason
                 for statement in statements:
                     assert not (result := run("sql", f"--execute={statement}")).returncode, result.stderr
         yield ports, certificates

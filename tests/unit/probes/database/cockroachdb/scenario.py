@@ -86,7 +86,7 @@ class Scenario:
         self.cluster.refusals[name] = error
 
     def list_pods(self):
-        regions = tuple(region for region in REGIONS if region not in {x.region for x in self.unreachable})
+        regions = tuple(region for region in REGIONS if region not in {cluster.region for cluster in self.unreachable})
         pods = tuple(pod for pod in self.pods.values() if pod.region in regions)
         return PodListing(pods, regions, tuple(self.unreachable))
 

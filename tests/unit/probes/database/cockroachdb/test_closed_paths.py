@@ -46,7 +46,7 @@ def test_the_example_of_the_manual(plan, servers, certificates, tried):
         assert database.unhealthy_reason() == ""
         assert len(database.read_load()) == len(database.sample_ranges(WEST)) == 9
         assert not database.sample_readiness(WEST)
-        assert not [each for each in database.try_reads()[0] if each.error]
+        assert not [read for read in database.try_reads()[0] if read.error]
         del servers[f"cockroachdb-public.{WEST}.svc.cluster.local", 26257]
         with pytest.raises(SessionError):
             database.connect(WEST, within=TIMEOUT)

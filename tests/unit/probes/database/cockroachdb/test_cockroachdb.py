@@ -398,7 +398,9 @@ def test_randomly_named_pods_without_login(cluster, tls_servers, certificates, p
     monkeypatch.setattr(observer, "member_cache", lambda *_: MemberCache(plan, lambda _: pods))
     for outcome in (Outcome.MET, Outcome.VIOLATED):
         facts = observer.observe_without_login(SimpleNamespace(fleet=SimpleNamespace(plan=plan)), dialer)
-        decided = {name: each for name, each in outcomes(plan, facts).items() if each is not Outcome.INCONCLUSIVE}
+        decided = {
+            name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.INCONCLUSIVE
+        }
         assert decided == {"DB-FORM-013": outcome, "DB-FORM-004": outcome}
         not_ready(cluster)
         under_replicated(cluster)
@@ -458,7 +460,7 @@ class TestAnswersOfTheServer:
     def test_warns_before_a_licence_throttles(self, cluster, database, plan):
         cluster.notice = "No license is installed. Throttling will begin after 2027-01-02"
         verdict = JUDGES["DB-FORM-011"](plan, database.observe())
-        assert (verdict.outcome, [cluster.notice in each for each in verdict.warnings]) == (Outcome.MET, [True])
+        assert (verdict.outcome, [cluster.notice in warning for warning in verdict.warnings]) == (Outcome.MET, [True])
 
     @pytest.mark.parametrize(
         ("days", "text"), [(0, "no licence is set"), (20, "expires in 20.0 days"), (-3, "expired 3.0 days ago")]
@@ -466,7 +468,7 @@ class TestAnswersOfTheServer:
     def test_reads_the_expiry_of_the_licence(self, cluster, database, plan, days, text):
         cluster.licence_s = days * 86400
         verdict = JUDGES["DB-FORM-011"](plan, database.observe())
-        assert (verdict.outcome, [text in each for each in verdict.warnings]) == (Outcome.MET, [True])
+        assert (verdict.outcome, [text in warning for warning in verdict.warnings]) == (Outcome.MET, [True])
 
     def test_refused_split_is_a_remark(self, cluster, database):
         cluster.errors["ALTER TABLE"] = ("42501", "operation is disabled within a virtual cluster")
@@ -498,7 +500,7 @@ class TestRangeListings:
         impact, facts = lost_with(plan, database, "us-east-1"), database.observe()
         assert refusal_remedy(impact, {"shop"}) == f"to accept that, pass --accept-quorum-loss {option}"
         assert refusal_remedy(impact, shlex.split(option)) == ""
-        assert [x.database for x in placement.survival_table(plan, facts) if x.survives is False] == [name]
+        assert [row.database for row in placement.survival_table(plan, facts) if row.survives is False] == [name]
         for declared in (name, f"{name}.orders.old"):
             single = replace(plan, database=replace(plan.database, single_region=(declared,)))
             assert test_placement.test_replicas_are_spread_over_the_regions(single, facts).outcome is Outcome.MET
@@ -508,7 +510,11 @@ class TestRangeListings:
         database = adapter(plan, servers, certificates, VERIFIER)
         facts = database.observe()
         assert outcomes(plan, facts)["DB-FORM-014"] is Outcome.INCONCLUSIVE
-        assert [x.survives for x in placement.survival_table(plan, facts) if x.database == "shop"] == [None, True, True]
+        assert [row.survives for row in placement.survival_table(plan, facts) if row.database == "shop"] == [
+            None,
+            True,
+            True,
+        ]
         assert lost_with(plan, database, "us-east-1").databases == ("unknown",)
 
     def test_virtual_cluster_reads_status_from_the_system_one(self, cluster, database, plan):

@@ -118,4 +118,4 @@ def test_the_server_groups_ranges_and_lists_one_table(database):
 
 def test_every_read_works(database):
     attempts, _ = database.try_reads()
-    assert [each for each in attempts if each.error] == []
+    assert [attempt for attempt in attempts if attempt.error] == []

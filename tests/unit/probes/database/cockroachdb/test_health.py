@@ -157,7 +157,7 @@ def test_a_run_tries_the_canaries(cluster, servers, certificates, plan, error, f
 def test_a_tripped_breaker_fails_a_run_only_with_a_second_symptom(cluster, database, plan, second, advisory):
     cluster.nodes[0].tripped = 1
     vars(cluster.nodes[1]).update(second)
-    assert {bool(each.advisory) for each in check_ranges(plan, database.observe()).violations} == {advisory}
+    assert {bool(violation.advisory) for violation in check_ranges(plan, database.observe()).violations} == {advisory}
 
 
 DEGRADED = DatabaseCondition("a node is dead", degraded=True, explained=True)

@@ -28,7 +28,7 @@ def test_localities_need_only_differ_by_region(cluster, database, plan, locality
     facts = database.observe()
     assert facts.nodes[4].pod == ("us-east-2", "cockroachdb-1")
     assert unmet(plan, facts) == {"DB-FORM-003": "violated", "DB-FORM-008": "inconclusive"}
-    assert [bool(each.advisory) for each in JUDGES["DB-FORM-003"](plan, facts).findings] == [advisory]
+    assert [bool(finding.advisory) for finding in JUDGES["DB-FORM-003"](plan, facts).findings] == [advisory]
 
 
 def test_the_placement_decides(cluster, database, plan):
@@ -42,7 +42,7 @@ def test_an_outage_knows_the_regions_of_load_leases_and_sessions(cluster, databa
     cluster.databases["shop"] = (None, (), None)
     cluster.licensed = False
     assert database.unhealthy_reason() == ""
-    assert [each.region for each in database.read_load()] == [node.region for node in cluster.nodes]
+    assert [load.region for load in database.read_load()] == [node.region for node in cluster.nodes]
     database.prepare()
     cluster.console_down = True
     assert database.primary_region() == "us-east-1"

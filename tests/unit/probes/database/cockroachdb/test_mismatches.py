@@ -51,7 +51,7 @@ def cluster(tmp_path):
 
 
 def unmet(plan, database):
-    return {name: each for name, each in outcomes(plan, database.observe()).items() if each is not Outcome.MET}
+    return {name: outcome for name, outcome in outcomes(plan, database.observe()).items() if outcome is not Outcome.MET}
 
 
 @pytest.mark.parametrize("is_roots", [True, False])
@@ -112,7 +112,7 @@ def test_rejected_health_request(cluster, database, plan, status):
     ],
 )
 def test_cost_of_each_statement(cluster, database, plan, part, changes, lost):
-    expected = {f"DB-FORM-{each}" if each.isdigit() else each: Outcome.INCONCLUSIVE for each in lost.split()}
+    expected = {f"DB-FORM-{suffix}" if suffix.isdigit() else suffix: Outcome.INCONCLUSIVE for suffix in lost.split()}
     for change in changes:
         cluster.part, cluster.change = part, change
         assert unmet(plan, database) == expected, change

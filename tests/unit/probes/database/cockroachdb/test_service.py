@@ -14,7 +14,7 @@ from tests.unit.probes.database.cockroachdb.conftest import adapter, served
 
 def moved_to(at, samples):
     operations = [replace(op, invoked=at, completed=at) for op in samples.operations]
-    return Poll(Samples(operations, [replace(each, at=at) for each in samples.ranges]))
+    return Poll(Samples(operations, [replace(sample, at=at) for sample in samples.ranges]))
 
 
 @pytest.mark.parametrize("trusted", [True, False])

@@ -295,7 +295,10 @@ def _text(value: Any) -> bytes | None:
     if isinstance(value, bool):
         return b"t" if value else b"f"
     if isinstance(value, list | tuple):
-        inner = ",".join(f'"{x}"' if isinstance(x, str) else "NULL" if x is None else str(x) for x in value)
+        inner = ",".join(
+            f'"{element}"' if isinstance(element, str) else "NULL" if element is None else str(element)
+            for element in value
+        )
         return f"{{{inner}}}".encode()
     return str(value).encode()
 

@@ -16,7 +16,7 @@ from tests.paths import ROOT
 from tests.unit.probes.observers.test_observers import calico_node, named
 
 STATUS = json.loads((ROOT / "tests/cases/real_calico/node-status.json").read_text())["status"]
-STORED, SERVED = (f"/apis/{each}/caliconodestatuses" for each in ("crd.projectcalico.org/v1", "projectcalico.org/v3"))
+STORED, SERVED = (f"/apis/{group}/caliconodestatuses" for group in ("crd.projectcalico.org/v1", "projectcalico.org/v3"))
 REGION = "us-east-1"
 
 

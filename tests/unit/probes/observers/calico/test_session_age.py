@@ -42,8 +42,8 @@ def test_counts_restarts(established, peer_starts, restarts, watched, make_mesh,
     def birdcl(_cluster, pod, *_):
         calls.append(pod)
         now = sum(slept)
-        started = max(x for x in peer_starts if x <= now) if pod["metadata"]["name"] == "b" else LONG_AGO
-        text = BIRD.replace("09:14:09", f"{at(max(x for x in established if x <= now)):%T}")
+        started = max(start for start in peer_starts if start <= now) if pod["metadata"]["name"] == "b" else LONG_AGO
+        text = BIRD.replace("09:14:09", f"{at(max(start for start in established if start <= now)):%T}")
         return text.replace(routing.SEPARATOR, f"{routing.STATUS_SEPARATOR}\n{status(now, started)}{routing.SEPARATOR}")
 
     monkeypatch.setattr(routing, "_run_birdcl", birdcl)

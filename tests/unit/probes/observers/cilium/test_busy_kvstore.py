@@ -11,7 +11,7 @@ from meshproof.probes.observers.cilium import kvstore
 
 def access(*, read, write):
     results = {AccessKind.READ: read, AccessKind.WRITE: write}
-    trials = (AccessTrial("west", "east", CredentialKind.REMOTE, *each) for each in results.items())
+    trials = (AccessTrial("west", "east", CredentialKind.REMOTE, *result) for result in results.items())
     return kvstore.KvstoreFacts(trials=tuple(trials))
 
 

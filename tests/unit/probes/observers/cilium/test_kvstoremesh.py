@@ -142,11 +142,11 @@ def test_uses_kvstoremesh_endpoints(make_cached_mesh):
     (setting,) = facts.settings
     assert (setting.remote, setting.host, setting.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
     assert (setting.addresses, setting.credentials) == (ADDRESSES, ("ca", "certificate", "key"))
-    assert [(item.node, item.remote, item.cached) for item in facts.remotes] == [
+    assert [(remote.node, remote.remote, remote.cached) for remote in facts.remotes] == [
         ("e1", "mesh-west", True),
         (None, "mesh-west", False),
     ]
-    assert [(item.region, item.access, item.allowed) for item in facts.trials] == [
+    assert [(trial.region, trial.access, trial.allowed) for trial in facts.trials] == [
         (WEST, AccessKind.READ, True),
         (WEST, AccessKind.WRITE, False),
     ]
@@ -250,5 +250,7 @@ def test_read_timeout_is_repeated_until_each_kvstore_has_a_result(fake_clock, at
             text += f'Cluster "{name}":\n⚙️ Etcd client:\n' + (error and f"   ❌ {error}\n")
         return CliOutput(0, text, "")
 
-    assert [each.error for each in troubleshoot(SimpleNamespace(cancelled=cancelled), run, names).values()] == errors
+    assert [
+        diagnostic.error for diagnostic in troubleshoot(SimpleNamespace(cancelled=cancelled), run, names).values()
+    ] == errors
     assert not remaining

@@ -262,7 +262,10 @@ def test_reports_configured_and_running_identity(cilium_mesh, make_cluster):
         EAST, collections, exec_outputs={"cilium-e1": framed(status=command_output(json.dumps(STATUS)))}
     )
     facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
-    assert [(item.cluster_id, item.cluster_name) for item in facts.identities] == [(1, "mesh-east"), (2, "mesh-east")]
+    assert [(identity.cluster_id, identity.cluster_name) for identity in facts.identities] == [
+        (1, "mesh-east"),
+        (2, "mesh-east"),
+    ]
 
 
 def test_falls_back_to_next_agent(cilium_mesh, make_cluster):
@@ -273,7 +276,7 @@ def test_falls_back_to_next_agent(cilium_mesh, make_cluster):
             EAST, collections, exec_outputs={"cilium-e1": PodGone("pod deleted"), "cilium-e2": others}
         )
         facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
-        assert [item.cluster_id for item in facts.identities] == ids
+        assert [identity.cluster_id for identity in facts.identities] == ids
 
 
 def test_missing_workload_and_unhealthy_agent(cilium_mesh, make_cluster):
@@ -295,7 +298,9 @@ def test_missing_workload_and_unhealthy_agent(cilium_mesh, make_cluster):
     cluster = make_cluster(
         EAST, collections, exec_outputs={"cilium-e1": framed(status=command_output(json.dumps(failure)))}
     )
-    facts = {item.name: item for item in observe("components", cilium_mesh(cluster), NO_PROBES).components}
+    facts = {
+        component.name: component for component in observe("components", cilium_mesh(cluster), NO_PROBES).components
+    }
     assert (facts["cilium"].healthy, facts["cilium"].desired) == (False, 0)
     assert (facts["clustermesh-apiserver"].desired, facts["clustermesh-apiserver"].ready) == (2, 1)
     assert facts["clustermesh-apiserver"].version == "v1.16.5"
@@ -492,13 +497,17 @@ def test_kvstore_access_with_agent_credentials(cilium_mesh, make_cluster):
     facts = observe_federation(mesh, NO_PROBES)
     (remote,) = facts.remotes
     assert (remote.remote, remote.ready, remote.synced, remote.cluster_id) == ("mesh-west", True, False, 2)
-    assert [(item.region, item.tried_from, item.credential, item.access, item.allowed) for item in facts.trials] == [
+    assert [
+        (trial.region, trial.tried_from, trial.credential, trial.access, trial.allowed) for trial in facts.trials
+    ] == [
         (WEST, EAST, CredentialKind.REMOTE, AccessKind.READ, True),
         (WEST, EAST, CredentialKind.REMOTE, AccessKind.WRITE, False),
     ]
     (content,) = facts.contents
     assert (content.region, content.owner, content.kind, content.entries) == (WEST, "mesh-west", "nodes", 1)
-    assert [(item.cluster, item.identities, item.out_of_range) for item in facts.identities] == [("mesh-west", 1, 0)]
+    assert [(identity.cluster, identity.identities, identity.out_of_range) for identity in facts.identities] == [
+        ("mesh-west", 1, 0)
+    ]
     assert [gap.subject for gap in facts.gaps] == ["node e1: node health", "connections from its nodes"]
     assert facts.balance == ()
 
@@ -556,7 +565,7 @@ def test_lists_local_service_that_is_global_elsewhere(cilium_mesh, make_cluster)
 
     mesh = cilium_mesh(cluster(EAST, {"service.cilium.io/global": "True"}), cluster(WEST, {}))
     services, gaps = observe_services(mesh, {EAST: agent(), WEST: replace(agent(), region=WEST)}, ())
-    assert [(each.region, each.namespace, each.annotated) for each in services] == [
+    assert [(service.region, service.namespace, service.annotated) for service in services] == [
         (EAST, "kube-system", True),
         (WEST, "kube-system", False),
     ]

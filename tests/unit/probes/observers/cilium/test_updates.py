@@ -93,7 +93,7 @@ def test_the_dates_of_served_certificates(make_cluster, make_mesh, monkeypatch, 
     dialled = []
 
     def handshakes(_cluster, _pod, targets):
-        dialled.extend(f"{each.address}:{each.port}" for each in targets)
+        dialled.extend(f"{target.address}:{target.port}" for target in targets)
         return {"targets": [{"chain": [certificate(*days)]} if days else {"outcome": "dropped"} for _ in targets]}
 
     monkeypatch.setattr(updates, "_service_spec", lambda _: spec)

@@ -147,7 +147,7 @@ def test_lists_dns_objects(topology):
         "cockroachdb": True,
         "cockroachdb-public": False,
     }
-    cluster_ips = {(e.address, e.port) for e in listed.frontends if e.internal}
+    cluster_ips = {(frontend.address, frontend.port) for frontend in listed.frontends if frontend.internal}
     assert (region.plan.dns_address, 53) in cluster_ips
 
 
@@ -159,13 +159,15 @@ def test_servers_that_are_down_are_asked_once_and_not_sampled(make_mesh, monkeyp
     for pod in api.items("/api/v1/pods"):
         pod["status"]["conditions"] = [{"type": "Ready", "status": str(ready)}]
     dropped = {"outcome": "dropped", "seconds": 6, "detail": ""}
-    send = Mock(side_effect=lambda _, pod, queries: [resolution.read_dns_response(pod, x, dropped) for x in queries])
+    send = Mock(
+        side_effect=lambda _, pod, queries: [resolution.read_dns_response(pod, query, dropped) for query in queries]
+    )
     monkeypatch.setattr(resolution, "send_queries", send)
     monkeypatch.setattr(resolution, "sample_services", lambda _mesh, _pods, paths: (tuple(paths), []))
     monkeypatch.setattr(resolution, "follow_in_regions", lambda *_: ([], []))
     probe = ProbePod(region.name, region.nodes[0].name, "meshproof", "probe", False, IPv4Address("10.10.0.9"))
     dns = resolution.observe_dns(make_mesh(api), ProbeSet("run", "meshproof", "", (probe,)))
-    assert {bool(each.repetition) for each in dns.responses if not each.direct} == {ready}
+    assert {bool(response.repetition) for response in dns.responses if not response.direct} == {ready}
     assert (bool(dns.samples), bool(dns.gaps_naming("samples"))) == (ready, not ready)
 
 
@@ -196,7 +198,11 @@ def test_detects_k3s_ownership(cilium):
 
 def test_node_port_frontends(cilium):
     region = cilium.regions[0]
-    frontends = [e for e in list_dns(FakeDnsCluster(cilium, region), cilium.plan).frontends if not e.internal]
+    frontends = [
+        frontend
+        for frontend in list_dns(FakeDnsCluster(cilium, region), cilium.plan).frontends
+        if not frontend.internal
+    ]
     assert {frontend.address for frontend in frontends} == {node.address for node in region.nodes}
     assert {frontend.port for frontend in frontends} == {region.dns_port}
     assert {frontend.protocol for frontend in frontends} == {ProbeProtocol.UDP, ProbeProtocol.TCP}
@@ -204,13 +210,13 @@ def test_node_port_frontends(cilium):
 
 def test_ignores_unrelated_services(cilium):
     frontends = list_dns(FakeDnsCluster(cilium, cilium.regions[0]), cilium.plan).frontends
-    assert {each.service for each in frontends} == {"kube-dns", "kube-dns-lb"}
+    assert {frontend.service for frontend in frontends} == {"kube-dns", "kube-dns-lb"}
 
 
 def list_with_load_balancer(lab, **ingress):
     """List a cluster whose DNS is exposed through a load balancer."""
     api = FakeDnsCluster(lab, lab.regions[0])
-    (service,) = [each for each in api.items("/api/v1/services") if each["metadata"]["name"] == "kube-dns-lb"]
+    (service,) = [service for service in api.items("/api/v1/services") if service["metadata"]["name"] == "kube-dns-lb"]
     service["status"] = {"loadBalancer": {"ingress": [ingress]}}
     return list_dns(api, lab.plan)
 
@@ -218,7 +224,7 @@ def list_with_load_balancer(lab, **ingress):
 @pytest.mark.parametrize("ingress", [{"ip": "127.0.0.1"}, {"hostname": "localhost"}])
 def test_load_balancer_frontends(cilium, ingress):
     listed = list_with_load_balancer(cilium, **ingress)
-    (frontends,) = {(str(e.address), e.port) for e in listed.frontends if e.balancer}
+    (frontends,) = {(str(frontend.address), frontend.port) for frontend in listed.frontends if frontend.balancer}
     assert frontends == ("127.0.0.1", 53)
     assert not listed.gaps
 
@@ -251,7 +257,7 @@ def test_queries_cover_all_names_and_upstreams(cilium):
     listed = {region.name: list_dns(FakeDnsCluster(cilium, region), cilium.plan) for region in cilium.regions}
     queries = list(build_queries(cilium.plan, "eastus", listed, databases=True))
     for protocol in ProbeProtocol.UDP, ProbeProtocol.TCP:
-        names = [each.name for each in queries if each.protocol is protocol and "database" in each.purpose.value]
+        names = [query.name for query in queries if query.protocol is protocol and "database" in query.purpose.value]
         assert len(names) == len(set(names)) == 3 * (3 + 3)
         assert "cockroachdb-public.westus.svc.cluster.local" in names
     targets = {(query.server, query.port) for query in queries if query.direct}
@@ -322,7 +328,7 @@ def test_late_response_is_taken_again_until_it_is_undisturbed(rounds, seconds, d
 
     def send(queries):
         latency = next(latencies)
-        return [DnsResponse(*[None] * 9, ProbeOutcome.OPEN, "NXDOMAIN", seconds=latency[each]) for each in queries]
+        return [DnsResponse(*[None] * 9, ProbeOutcome.OPEN, "NXDOMAIN", seconds=latency[query]) for query in queries]
 
     response = query_with_retry(send, lambda: [0, 1], 1.0)[1]
     assert (response.seconds, bool(response.repetition.control_failure)) == (seconds, disturbed)
@@ -331,7 +337,7 @@ def test_late_response_is_taken_again_until_it_is_undisturbed(rounds, seconds, d
 
 def test_queries_include_those_of_a_real_lookup(cilium):
     listed = {region.name: list_dns(FakeDnsCluster(cilium, region), cilium.plan) for region in cilium.regions}
-    questions = {(each.name, each.kind) for each in build_queries(cilium.plan, "eastus", listed, databases=True)}
+    questions = {(query.name, query.kind) for query in build_queries(cilium.plan, "eastus", listed, databases=True)}
     assert questions >= {
         ("cockroachdb-2.cockroachdb.westus.svc.cluster.local", "AAAA"),
         ("cockroachdb-public.westus.svc.cluster.local", "AAAA"),
@@ -346,4 +352,4 @@ def test_completed_pod_owns_its_address(cilium, namespace, owners):
     api._objects.append(
         {"kind": "Pod", "metadata": {"name": "init", "namespace": namespace}, "spec": {}, "status": status}
     )
-    assert [(each.pod, each.state) for each in list_dns(api, cilium.plan).owners] == owners
+    assert [(owner.pod, owner.state) for owner in list_dns(api, cilium.plan).owners] == owners

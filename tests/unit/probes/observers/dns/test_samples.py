@@ -39,7 +39,7 @@ def test_covers_every_node_server_and_upstream():
     by_region = {
         region.name: replace(
             list_dns(FakeDnsCluster(LAB, region), LAB.plan),
-            servers=tuple(x for x in servers if x.region == region.name),
+            servers=tuple(server for server in servers if server.region == region.name),
         )
         for region in LAB.regions
     }
@@ -49,8 +49,12 @@ def test_covers_every_node_server_and_upstream():
         own = [path.sample for path in paths if path.address == server.address and path.batch == "dns-udp"]
         over_tcp = [path.sample.source for path in paths if path.address == server.address and path.batch == "dns-tcp"]
         assert over_tcp == [node for node in NODES if node[0] == server.region][:2]
-        assert (len({each.source for each in own}), len({each.zone for each in own})) == (2, 3)
-        upstreams = [x for x in paths if x.sample.kind is UPSTREAM and x.sample.source == (server.region, server.node)]
+        assert (len({sample.source for sample in own}), len({sample.zone for sample in own})) == (2, 3)
+        upstreams = [
+            path
+            for path in paths
+            if path.sample.kind is UPSTREAM and path.sample.source == (server.region, server.node)
+        ]
         assert len({path.sample.zone for path in upstreams}) == 2
 
 
@@ -81,14 +85,16 @@ def test_agent_counts_lost_and_failed_queries(pod, monkeypatch):
             for node, handler in handlers.items()
         ]
         samples = sample_paths(lambda operation: pod.run(operation).operations[0], paths)
-    assert [each.error for each in samples] == ["", "dropped", "SERVFAIL"]
+    assert [sample.error for sample in samples] == ["", "dropped", "SERVFAIL"]
     assert samples[0].rounds == CLEAN
     assert len(set(names)) == len(names), "no query is answered from a cache"
-    assert [each.subject for each in check_samples(LAB.plan, samples)[0]] == [f"{HERE}/lossy", f"{HERE}/failing"]
+    assert [finding.subject for finding in check_samples(LAB.plan, samples)[0]] == [f"{HERE}/lossy", f"{HERE}/failing"]
 
 
 def samples_of(kind, target, *rounds, zone=""):
-    return [ServiceSample((HERE, f"n{n}"), kind, target, zone, each, "dropped") for n, each in enumerate(rounds)]
+    return [
+        ServiceSample((HERE, f"n{n}"), kind, target, zone, outcomes, "dropped") for n, outcomes in enumerate(rounds)
+    ]
 
 
 @pytest.mark.parametrize(
@@ -116,7 +122,7 @@ def samples_of(kind, target, *rounds, zone=""):
 )
 def test_names_the_node_or_the_replica(judge, samples, subjects):
     verdict = judge(LAB.plan, replace(perfect_dns(LAB), samples=tuple(samples)))
-    assert (verdict.outcome, [each.subject for each in verdict.findings]) == (Outcome.VIOLATED, subjects)
+    assert (verdict.outcome, [finding.subject for finding in verdict.findings]) == (Outcome.VIOLATED, subjects)
 
 
 @pytest.mark.parametrize(
@@ -157,23 +163,23 @@ def test_sample_names_the_form_of_query_that_fails(pod, refuses, form):
 
 
 def test_lost_syns_on_every_node_need_no_other_control():
-    samples = [replace(each, delayed=48) for each in samples_of(SampleKind.DATABASE, "sql", DEAD, DEAD)]
-    assert [each.subject for each in check_samples(LAB.plan, samples)[0]] == [f"{HERE}: sql"]
+    samples = [replace(sample, delayed=48) for sample in samples_of(SampleKind.DATABASE, "sql", DEAD, DEAD)]
+    assert [finding.subject for finding in check_samples(LAB.plan, samples)[0]] == [f"{HERE}: sql"]
 
 
 def test_only_samples_that_may_take_a_dead_path_are_left_out():
     by_region = {region.name: list_dns(FakeDnsCluster(LAB, region), LAB.plan) for region in LAB.regions}
     by_region = {
-        name: replace(each, servers=tuple(x for x in perfect_dns(LAB).servers if x.region == name))
-        for name, each in by_region.items()
+        name: replace(facts, servers=tuple(server for server in perfect_dns(LAB).servers if server.region == name))
+        for name, facts in by_region.items()
     }
     here, there = ((name, by_region[name].servers[0].node) for name in (HERE, THERE))
     clusters = Mock(measurements=MeasurementCache(), dead_paths={(here, there)}, each_client=lambda *_: [])
     paths = list(service_paths(LAB.plan, by_region, NODES))
     left_out = [path.sample for path in paths if (here, there) in path.node_paths]
-    assert {(each.source[0], each.kind, each.zone) for each in left_out} == {
+    assert {(sample.source[0], sample.kind, sample.zone) for sample in left_out} == {
         (HERE, SERVER, THERE),
         (HERE, UPSTREAM, THERE),
     }
     _, gaps = service_samples.sample_services(clusters, (), paths)
-    assert {(gap.region, gap.node) for gap in gaps} == {each.source for each in left_out}
+    assert {(gap.region, gap.node) for gap in gaps} == {sample.source for sample in left_out}

@@ -196,7 +196,7 @@ def test_budget_selector(cluster, selector, covers):
     budget = {"metadata": {"name": "b", "namespace": A}, "spec": spec}
     pods = [pod("cockroachdb-0"), pod("cockroachdb-1", {"app": "cockroachdb", "tier": "x"}), pod("client")]
     facts = read_budgets(cluster(budgets=[budget], own_pods=pods), PLAN)
-    assert [replace(each, others=(), unmanaged=0) for each in facts.budgets] == [
+    assert [replace(budget, others=(), unmanaged=0) for budget in facts.budgets] == [
         DisruptionBudget(A, A, "b", "1", "", covers)
     ]
 

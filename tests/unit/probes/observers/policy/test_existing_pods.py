@@ -88,7 +88,7 @@ def test_each_database_pod_is_scanned_by_the_probe_pod_of_its_node(use):
 
 def test_a_probe_pod_that_only_scans_adds_no_flow(use):
     matrix = use().matrix
-    (added,) = (index for index, each in enumerate(matrix.endpoints) if each.scan_only)
+    (added,) = (index for index, endpoint in enumerate(matrix.endpoints) if endpoint.scan_only)
     assert not [flow for flow in matrix.flows() if added in (flow.source, flow.target)]
 
 

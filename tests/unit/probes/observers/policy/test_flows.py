@@ -93,7 +93,10 @@ def test_retry_reports_a_listener_that_is_still_unread(monkeypatch):
 
 def on_nodes(source_kind=PeerKind.ROLE, target_kind=PeerKind.MEMBER):
     ends = (("east", source_kind, "a"), ("west", target_kind, "b"))
-    return [FlowEndpoint(Participant(region, kind, "pod", IPv4Address("10.0.0.1"), node=x)) for region, kind, x in ends]
+    return [
+        FlowEndpoint(Participant(region, kind, "pod", IPv4Address("10.0.0.1"), node=node))
+        for region, kind, node in ends
+    ]
 
 
 CUT = Mock(dead_paths={(("east", "a"), ("west", "b"))})

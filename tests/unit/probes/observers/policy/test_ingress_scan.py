@@ -46,7 +46,9 @@ def scan(monkeypatch):
             measurements.prepare_repetition([change_in("east")])
 
         def probe_flows(_clusters, endpoints, flows):
-            assert not any(each.listener_name for each in endpoints), "this would reset the counters of other probes"
+            assert not any(endpoint.listener_name for endpoint in endpoints), (
+                "this would reset the counters of other probes"
+            )
             return SimpleNamespace(trials=[SimpleNamespace(outcome=next(outcomes, ProbeOutcome.OPEN))] * len(flows))
 
         monkeypatch.setattr(ingress_scan, "run_operation", Mock(side_effect=chain(results, repeat(scan_result()))))
@@ -69,12 +71,12 @@ def scan(monkeypatch):
     ],
 )
 def test_sources_and_widths(scan, width, expected):
-    assert [(each.source, each.target, len(each.ports) or each.last) for each in scan(width)] == expected
+    assert [(sweep.source, sweep.target, len(sweep.ports) or sweep.last) for sweep in scan(width)] == expected
 
 
 @pytest.mark.parametrize("controls", [[ProbeOutcome.DROPPED], [ProbeOutcome.OPEN, ProbeOutcome.DROPPED]])
 def test_controls_must_pass_before_and_after(scan, controls):
-    assert [each.control for each in scan(SweepWidth.INGRESS, controls)] == [False, True, True]
+    assert [sweep.control for sweep in scan(SweepWidth.INGRESS, controls)] == [False, True, True]
 
 
 def test_each_node_is_scanned_as_its_data_plane_allows(scan):
@@ -114,6 +116,6 @@ def test_a_scan_that_loses_controls_is_repeated(scan, losses, lossy):
 )
 def test_only_a_scan_that_did_not_pass_is_repeated_after_a_change(scan, first, full_scans):
     scan(SweepWidth.INGRESS, **first)
-    assert sorted(each.target for each in scan(SweepWidth.INGRESS, repeated=True)) == [3, 4, 5]
+    assert sorted(sweep.target for sweep in scan(SweepWidth.INGRESS, repeated=True)) == [3, 4, 5]
     sent = sum(count_probes(call.args[2]) for call in ingress_scan.run_operation.call_args_list)
     assert sent == 65535 * full_scans

@@ -80,8 +80,8 @@ def test_flows_are_unique_and_denials_have_controls(matrix):
 
 def test_behind_a_firewall_only_declared_flows_are_controls_between_regions(matrix):
     flows = replace(matrix, firewalled_ports=frozenset({8080})).flows()
-    required = [each for flow in flows for each in (flow, *flow.controls) if each.must_pass]
-    assert {each.port for each in required if matrix.region(each.source) != matrix.region(each.target)} == {26257}
+    required = [attempt for flow in flows for attempt in (flow, *flow.controls) if attempt.must_pass]
+    assert {flow.port for flow in required if matrix.region(flow.source) != matrix.region(flow.target)} == {26257}
     assert all(flow.must_pass != bool(flow.controls) for flow in flows)
     for control in {control for flow in flows for control in flow.controls}:
         assert control.must_pass or matrix.region(control.target) in ("", matrix.region(control.source))
@@ -138,7 +138,7 @@ def test_dependencies_get_only_connects_on_their_ports(matrix):
 @pytest.fixture
 def real(matrix):
     """Each region has three real database pods that can send, and no database test pod."""
-    others = [each for each in matrix.endpoints if each.participant.role != "database"]
+    others = [endpoint for endpoint in matrix.endpoints if endpoint.participant.role != "database"]
     pods = [
         make_endpoint(region, PeerKind.MEMBER, "database", node, (("UDP", 26257),))
         for region, node in product(("east", "west"), ("n1", "n2", "n3"))
@@ -205,7 +205,7 @@ def test_probes_adjacent_and_well_known_ports():
 
 def test_probes_from_remote_node_of_the_same_name(matrix):
     targets = [matrix.endpoints[flow.target].participant for flow in matrix.flows() if flow.mode is ProbeMode.NODE]
-    assert {each.node for each in targets} == {"n1", "n2"}
+    assert {target.node for target in targets} == {"n1", "n2"}
 
 
 def test_undeclared_port_avoids_the_intent():
@@ -216,7 +216,11 @@ def test_undeclared_port_avoids_the_intent():
 
 def test_denial_needs_an_allowed_flow_to_the_target(matrix):
     """Without `probes.workload_access`, a policy in the database's namespace leaves only clients to send."""
-    rest = [each for each in matrix.endpoints if (each.participant.kind, each.participant.role) != DATABASE_TEST_POD]
+    rest = [
+        endpoint
+        for endpoint in matrix.endpoints
+        if (endpoint.participant.kind, endpoint.participant.role) != DATABASE_TEST_POD
+    ]
     local = replace(POLICY, all_flows=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
     for policy, has_control in ((local, True), (replace(POLICY, all_flows=POLICY.allow[:1]), False)):
         sparse = FlowMatrix(policy, services_routed=True, endpoints=tuple(rest))

@@ -117,7 +117,7 @@ def test_closed_node_port_needs_healthy_source(matrix, monkeypatch, outcome, unh
 )
 def test_refused_node_ports_are_probed_again(matrix, monkeypatch, rounds):
     def batch(outcomes):
-        return TrialBatch(tuple(FlowTrial(1, 0, "TCP", SQL, ProbeOutcome(each)) for each in outcomes))
+        return TrialBatch(tuple(FlowTrial(1, 0, "TCP", SQL, ProbeOutcome(outcome)) for outcome in outcomes))
 
     mesh, module = mesh_with_budget(), probe_node_ports.__module__
     monkeypatch.setattr(f"{module}.quick_probe", lambda _mesh, _ends, controls, **_: batch(["open"] * len(controls)))

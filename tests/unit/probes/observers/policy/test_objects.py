@@ -317,9 +317,9 @@ def test_new_pod_serves_the_matrix_even_if_relabelling_is_refused(loopback_mesh)
         return {facts.participants[trial.target] for trial in facts.trials if trial.mode is mode}
 
     assert [gap.region for gap in facts.gaps_naming("changes")] == ["us-east-1"]
-    probed = sorted((each.region, each.role) for each in targets(ProbeMode.LABELLED_LATER))
+    probed = sorted((target.region, target.role) for target in targets(ProbeMode.LABELLED_LATER))
     assert probed == [("us-east-2", ""), ("us-east-2", "database")]
-    assert {each.region for each in targets(ProbeMode.NEW_POD) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
+    assert {target.region for target in targets(ProbeMode.NEW_POD) & targets(ProbeMode.DIRECT)} == set(mesh.regions)
 
 
 def test_labels_are_removed_and_restored_after_all_other_probes(loopback_mesh, monkeypatch):
@@ -358,7 +358,7 @@ def test_no_database_test_pod_is_started_where_policy_would_ignore_it(loopback_m
     mesh, probe_set = loopback_mesh
     monkeypatch.setattr(ProbeTraffic, "test_pod_differences", lambda _self: {"us-east-2": "a namespaced policy"})
     facts = observe_enforcement(mesh, probe_set)
-    created = [(each["kind"], each["metadata"]["labels"].get("app")) for _, each in mesh.cluster("us-east-2").created]
+    created = [(item["kind"], item["metadata"]["labels"].get("app")) for _, item in mesh.cluster("us-east-2").created]
     assert created == [("Job", None), ("PodTemplate", None), ("Pod", None)]
     assert [(gap.region, gap.error) for gap in unused_test_pods(facts)] == [("us-east-2", "a namespaced policy")]
 
@@ -366,7 +366,7 @@ def test_no_database_test_pod_is_started_where_policy_would_ignore_it(loopback_m
 def test_probes_all_roles_and_deletes_pods(loopback_mesh):
     mesh, probe_set = loopback_mesh
     facts = observe_enforcement(mesh, probe_set)
-    kinds = {(item.kind, item.role) for item in facts.participants}
+    kinds = {(participant.kind, participant.role) for participant in facts.participants}
     assert {(PeerKind.ROLE, "database"), (PeerKind.ROLE, "client"), (PeerKind.NO_ROLE, ""), (PeerKind.DNS, "")} <= kinds
     direct = [trial for trial in facts.trials if trial.mode is ProbeMode.DIRECT and trial.protocol in ("TCP", "UDP")]
     to_listeners = [trial for trial in direct if facts.participants[trial.target].listening]
@@ -379,7 +379,7 @@ def test_probes_all_roles_and_deletes_pods(loopback_mesh):
     assert {
         (region, mode) for region in mesh.regions for mode in (ProbeMode.LABELLED_LATER, ProbeMode.NEW_POD)
     } <= changed
-    assert all(item.healthy for item in facts.participants)
+    assert all(participant.healthy for participant in facts.participants)
     cluster = mesh.cluster("us-east-1")
     label_sets = [manifest["metadata"]["labels"] for _, manifest in cluster.created]
     assert {"app": "cockroachdb", "geography": "us-east-1"}.items() <= label_sets[0].items()

@@ -36,19 +36,19 @@ def mesh(make_mesh, make_cluster):
 )
 def test_every_node_to_scan_has_one_pod_without_a_role(mesh, to_scan, expected):
     planned = pods.plan_test_pods(mesh.fleet, probes(), REGION, pods.RegionNeeds((), to_scan))
-    assert [(each.pod.node, each.scan_only) for each in planned if not each.role] == expected
+    assert [(test_pod.pod.node, test_pod.scan_only) for test_pod in planned if not test_pod.role] == expected
 
 
 @pytest.mark.parametrize("to_scan", [(), {"n1"}, {"n2"}, {"n2", "n3"}, {"n3"}])
 def test_the_node_port_target_shares_a_node_with_its_source_but_not_with_its_peer(mesh, to_scan):
     planned = pods.plan_test_pods(mesh.fleet, probes(), REGION, pods.RegionNeeds(["database"], to_scan))
-    nodes = {(each.role, each.relabelled): each.pod.node for each in planned if not each.scan_only}
+    nodes = {(test_pod.role, test_pod.relabelled): test_pod.pod.node for test_pod in planned if not test_pod.scan_only}
     assert nodes["", False] == nodes["database", True] != nodes["database", False]
 
 
 def test_two_test_pods_are_always_needed(mesh):
     planned = pods.plan_test_pods(mesh.fleet, probes(), REGION, pods.RegionNeeds(()))
-    assert [each.role for each in planned] == ["", "database"]
+    assert [test_pod.role for test_pod in planned] == ["", "database"]
 
 
 @pytest.mark.parametrize(("node", "locked"), [("n2", False), ("n3", True)])

@@ -63,7 +63,7 @@ def scan(monkeypatch):
 @pytest.mark.parametrize("listeners", [ProbeError("the exec broke"), ()])
 def test_udp_listener_failure_does_not_stop_tcp_sweep(scan, listeners):
     result = scan(listeners, "dropped")
-    assert [each.protocol for each in result.sweeps] == ["TCP", "TCP"]
+    assert [sweep.protocol for sweep in result.sweeps] == ["TCP", "TCP"]
     assert {(gap.region, gap.parts) for gap in result.gaps} == {("east", ("sweeps",)), ("west", ("sweeps",))}
 
 
@@ -72,7 +72,7 @@ def test_udp_listener_failure_does_not_stop_tcp_sweep(scan, listeners):
 )
 def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
     result = scan((7,), outcome)
-    assert {(each.reached, each.undecided) for each in result.sweeps if each.protocol == "UDP"} == {
+    assert {(sweep.reached, sweep.undecided) for sweep in result.sweeps if sweep.protocol == "UDP"} == {
         (reached, undecided)
     }
     assert not result.gaps
@@ -83,8 +83,8 @@ def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
 )
 def test_only_a_scan_that_passed_is_kept_after_a_change(scan, listeners, outcome, port):
     scan(listeners, outcome)
-    assert [each.ports for each in scan((9,), "dropped").sweeps if each.protocol == "UDP"] == [(port,)] * 2
+    assert [sweep.ports for sweep in scan((9,), "dropped").sweeps if sweep.protocol == "UDP"] == [(port,)] * 2
 
 
 def test_a_full_scan_between_regions_needs_known_room(scan):
-    assert all(each.ports and each.limited_by for each in scan((7,), "dropped", SweepWidth.ALL).sweeps)
+    assert all(sweep.ports and sweep.limited_by for sweep in scan((7,), "dropped", SweepWidth.ALL).sweeps)

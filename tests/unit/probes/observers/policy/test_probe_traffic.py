@@ -76,9 +76,9 @@ def stored(*documents):
     """The facts of clusters that each have these objects."""
     objects = []
     for region in REGIONS:
-        for each in documents:
-            names = each["metadata"]["namespace"], each["metadata"]["name"]
-            objects.append(PolicyObject(region, each["kind"], each["apiVersion"], *names, json.dumps(each)))
+        for item in documents:
+            names = item["metadata"]["namespace"], item["metadata"]["name"]
+            objects.append(PolicyObject(region, item["kind"], item["apiVersion"], *names, json.dumps(item)))
     return replace(world.policies(), objects=tuple(objects))
 
 
@@ -97,11 +97,13 @@ def manifest(cni):
 )
 def test_a_default_deny_is_named_and_the_manifest_admits_the_probes(cni, policy):
     obstacles = ProbeTraffic(fleet_of(cni), stored(policy)).obstacles(EAST)
-    assert {("lockdown" in each.problem, each.fatal, each.owner_action) for each in obstacles} == {(True, True, "")}
+    assert {("lockdown" in obstacle.problem, obstacle.fatal, obstacle.owner_action) for obstacle in obstacles} == {
+        (True, True, "")
+    }
 
     admitted = ProbeTraffic(fleet_of(cni), stored(policy, *manifest(cni)))
     assert admitted.obstacles(EAST) == []
-    assert admitted.restricted(EAST) == {(PROBES, each) for each in Direction}
+    assert admitted.restricted(EAST) == {(PROBES, direction) for direction in Direction}
 
 
 @pytest.mark.parametrize("cni", Cni)
@@ -109,7 +111,7 @@ def test_only_restricted_directions_get_a_policy(cni):
     def needed(*policies):
         only = ProbeTraffic(fleet_of(cni), stored(*policies, *manifest(cni))).restricted(EAST)
         return [
-            each["spec"].keys() & {"ingress", "egress"} for each in network_policies(fleet_of(cni), EAST, only=only)
+            policy["spec"].keys() & {"ingress", "egress"} for policy in network_policies(fleet_of(cni), EAST, only=only)
         ]
 
     assert needed(kubernetes("of-another-team", "web")) == []
@@ -141,11 +143,11 @@ FROM_DATABASE = [{"from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io
 def test_the_owner_of_an_overriding_policy_is_told_what_to_add(cni, policies, action):
     obstacles = ProbeTraffic(fleet_of(cni), stored(*policies)).obstacles(EAST)
     assert obstacles
-    for each in obstacles:
-        assert each.fatal
-        assert "lockdown" in each.problem
-        assert action in each.owner_action
-        assert f"{OWNED}=true in namespace {PROBES}" in each.owner_action
+    for obstacle in obstacles:
+        assert obstacle.fatal
+        assert "lockdown" in obstacle.problem
+        assert action in obstacle.owner_action
+        assert f"{OWNED}=true in namespace {PROBES}" in obstacle.owner_action
 
 
 def test_only_a_certain_denial_of_the_probes_stops_a_run(monkeypatch):
@@ -178,7 +180,7 @@ def test_the_manifest_admits_only_our_pods_and_only_to_the_mesh(cni, namespace, 
     internet = Endpoint("internet", EndpointKind.EXTERNAL, IPv4Address("203.0.113.9"))
     evaluator = Evaluator(replace(snapshot, endpoints=(*snapshot.endpoints, pod)))
 
-    assert not any(find_validation_error(snapshot, each) for each in snapshot.policies)
+    assert not any(find_validation_error(snapshot, policy) for policy in snapshot.policies)
     for peer, expected in ((snapshot.endpoints[0], admitted), (snapshot.endpoints[-1], admitted), (internet, False)):
         assert evaluator.decide(Flow(pod, peer, Protocol.TCP, 443)).egress.allowed is expected
         assert evaluator.decide(Flow(peer, pod, Protocol.UDP, 41234)).ingress.allowed is expected
@@ -187,8 +189,8 @@ def test_the_manifest_admits_only_our_pods_and_only_to_the_mesh(cni, namespace, 
 def database_policies(*, ingress=(), egress=()):
     """NetworkPolicies for the database's pods and test pods that allow nothing but these rules."""
     policies = [kubernetes("database", name, ingress=ingress, egress=egress) for name in (*REGIONS, PROBES)]
-    for each in policies:
-        each["spec"]["podSelector"] = {"matchLabels": {"app": "cockroachdb"}}
+    for policy in policies:
+        policy["spec"]["podSelector"] = {"matchLabels": {"app": "cockroachdb"}}
     return policies
 
 
@@ -197,7 +199,7 @@ def probed(plan, enforced):
     facts = world.change(
         world.enforcement(),
         "participants",
-        lambda each: each.kind in (PeerKind.ROLE, PeerKind.NO_ROLE),
+        lambda pod: pod.kind in (PeerKind.ROLE, PeerKind.NO_ROLE),
         labels=tuple(OURS.items()),
     )
     predictor = PolicyPredictor(plan, enforced, facts.participants)
@@ -245,7 +247,7 @@ OPEN_EGRESS = database_policies(egress=[{}])
 def test_the_manifest_changes_no_verdict_about_the_database(cni, written, enforced, violated):
     for others in ([], manifest(cni), [DEFAULT_DENY[cni], *manifest(cni)]):
         found = verdicts(cni, others, written=written, enforced=enforced)
-        unmet = {name: each.outcome for name, each in found.items() if each.outcome is not Outcome.MET}
+        unmet = {name: verdict.outcome for name, verdict in found.items() if verdict.outcome is not Outcome.MET}
         assert unmet == dict.fromkeys(violated, Outcome.VIOLATED)
 
 
@@ -298,7 +300,7 @@ def test_a_policy_that_appears_during_a_run_is_named_from_then_on(monkeypatch):
 def test_a_default_deny_is_found_before_the_probe_namespace_exists():
     policy = calico("lockdown")
     policy["spec"]["namespaceSelector"] = f"kubernetes.io/metadata.name == '{PROBES}'"
-    facts = world.without(stored(policy), "namespaces", lambda each: each.name == PROBES)
+    facts = world.without(stored(policy), "namespaces", lambda namespace: namespace.name == PROBES)
     assert ProbeTraffic(fleet_of(CALICO), restrict_policies(facts, fleet_of(CALICO))).obstacles(EAST)
 
 
@@ -348,7 +350,7 @@ def test_each_deny_that_the_manifest_would_override_is_named(cni, policies, by_d
 def test_an_explicit_deny_keeps_the_probes_out_until_the_user_consents():
     fleet, policy = fleet_of(CALICO), calico("lockdown", order=1000, ingress=DENY, egress=DENY)
     obstacles = ProbeTraffic(fleet, stored(policy, *manifest(CALICO))).obstacles(EAST)
-    assert {(each.fatal, "--override-deny" in each.owner_action) for each in obstacles} == {(True, True)}
+    assert {(obstacle.fatal, "--override-deny" in obstacle.owner_action) for obstacle in obstacles} == {(True, True)}
     assert not ProbeTraffic(fleet, stored(policy, *network_policies(fleet, EAST, overriding=True))).obstacles(EAST)
 
 

@@ -28,7 +28,10 @@ def default_objection(make_mesh):
     def read(containers, felix, policies=()):
         def items(path):
             if path.endswith("/pods"):
-                return [{"spec": {"hostNetwork": True, "nodeName": "n1", "containers": [each]}} for each in containers]
+                return [
+                    {"spec": {"hostNetwork": True, "nodeName": "n1", "containers": [container]}}
+                    for container in containers
+                ]
             if felix is None:
                 raise ApiError(NODE[0], path, 403, "forbidden")
             return [{"metadata": {"name": name}, "spec": spec} for name, spec in felix.items()]

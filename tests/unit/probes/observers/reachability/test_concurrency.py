@@ -70,9 +70,9 @@ def test_traffic_within_a_region_and_the_opposite_direction_do_not_wait(monkeypa
 )
 def test_groups_of_sources_follow_the_links(nodes, has_room, sizes):
     groups, taken = SourceGroups(pairs_of(nodes, nodes)), []
-    for each in has_room:
+    for room in has_room:
         taken.append(len({pair.source for pair in groups.take() if pair.source[0] == "a"}))
-        groups.grow() if each else groups.shrink()
+        groups.grow() if room else groups.shrink()
     assert taken == sizes
 
 
@@ -131,7 +131,9 @@ def measure(mesh, is_slow):
         return {"rounds": [transfer_round(operation["bytes"], bandwidth)] * min(2, operation["rounds"])}
 
     mesh.respond = lambda pod, operations: (
-        [transfer(pod, each) for each in operations] if operations[0]["op"] == "transfer" else respond(pod, operations)
+        [transfer(pod, operation) for operation in operations]
+        if operations[0]["op"] == "transfer"
+        else respond(pod, operations)
     )
     return performance.observe_performance(mesh, mesh.probe_set), sizes
 
@@ -142,14 +144,14 @@ def test_one_slow_node_stands_out_among_concurrent_transfers():
     facts, _ = measure(mesh, lambda target, _nth: target == slow.identity)
     verdict = checks.test_throughput_of_every_node(mesh.fleet.plan, facts)
     assert verdict.outcome is Outcome.VIOLATED
-    assert [str(each.subject) for each in verdict.findings] == [f"any node -> {slow.node}"]
+    assert [str(finding.subject) for finding in verdict.findings] == [f"any node -> {slow.node}"]
 
 
 def test_repeated_transfers_are_taken_from_their_share_of_the_traffic(monkeypatch):
     mesh, spent = HealthyMesh(20), Counter()
     monkeypatch.setattr(performance.PairProber, "spend", lambda _, purpose, size: spent.update({purpose: size}))
     facts, _ = measure(mesh, lambda target, _nth: target == mesh.probe_set.pods[27].identity)
-    repeated = sum(each.transfers * each.size for each in facts.transfers if each.transfers > 1)
+    repeated = sum(transfer.transfers * transfer.size for transfer in facts.transfers if transfer.transfers > 1)
     assert spent["throughput repeats"] >= repeated > 0
 
 

@@ -12,7 +12,7 @@ from meshproof.probes.observers.reachability.database import confirm_delays
 
 pytestmark = pytest.mark.usefixtures("fake_clock")
 
-PAIRS = [each for each in plan_pairs((region, node) for region in "ab" for node in "12") if each.regions == ("a", "b")]
+PAIRS = [pair for pair in plan_pairs((region, node) for region in "ab" for node in "12") if pair.regions == ("a", "b")]
 HOSTS = [replace(pair, on_host=True) for pair in PAIRS]
 
 
@@ -31,13 +31,13 @@ def test_database_ports(first_ms, later_ms, rounds, final_ms):
 
     def time_again(pending):
         sizes.append(len(pending))
-        return dict.fromkeys(pending, tuple(1000 * each for each in later_ms))
+        return dict.fromkeys(pending, tuple(1000 * delay for delay in later_ms))
 
     exchanges = [
         PayloadExchange(pair, "db-0", 26257, (PayloadAttempt("answered", sent=64, rtt_us=1000 * rtt),))
         for pair, rtt in zip(PAIRS, first_ms, strict=True)
     ]
-    assert [each.rtt_us / 1000 for each in confirm_delays(Budgets(), exchanges, time_again)] == final_ms
+    assert [delay.rtt_us / 1000 for delay in confirm_delays(Budgets(), exchanges, time_again)] == final_ms
     assert sizes == rounds
 
 

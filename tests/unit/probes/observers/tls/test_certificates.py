@@ -28,7 +28,8 @@ def intermediate(signer=ROOT, *, ca=True, days=1):
 )
 def test_verifies_intermediate(presented, verified):
     chain = [
-        each.public_bytes(Encoding.DER) for each in (*load_certificates(ISSUER.issue("a").certificate), *presented)
+        certificate.public_bytes(Encoding.DER)
+        for certificate in (*load_certificates(ISSUER.issue("a").certificate), *presented)
     ]
     assert verify_certificate(chain[0], "localhost", [ROOT.certificate], chain).verified is verified
 

@@ -250,5 +250,5 @@ def test_inter_node_control_presents_the_certificate_on_the_rpc_port(monkeypatch
         pool.submit(serve)
         dialer = Mock(forward=Mock(return_value=listener.getsockname()), last_error=lambda *_: "")
         logins = ControlClient(dialer, DatabasePlan(ports=(1, 2, 3)), access).log_in([("west", MEMBER)])
-    assert [each.accepted for each in logins["west", MEMBER]] == [True, accepted]
+    assert [login.accepted for login in logins["west", MEMBER]] == [True, accepted]
     dialer.forward.assert_called_with("west", "192.168.0.5", 3)

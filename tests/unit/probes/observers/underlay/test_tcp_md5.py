@@ -38,7 +38,7 @@ def test_a_syn_that_is_not_counted_is_undelivered(monkeypatch, blocked, unread, 
     monkeypatch.setattr(tcp_md5, "_repeat", repeat)
     monkeypatch.setattr(tcp_md5, "_read_counters", read)
     probes = [UnderlayPortProbe(*ends, PortRole.BGP, 179, outcome) for ends in permutations(NODES, 2)]
-    assert {path(each) for each in tcp_md5.mark_undelivered(None, NODES, probes) if each.undelivered} == expected
+    assert {path(probe) for probe in tcp_md5.mark_undelivered(None, NODES, probes) if probe.undelivered} == expected
 
 
 @pytest.mark.parametrize(
