@@ -40,15 +40,6 @@ def write_design(machines):
         "ssh": {"user": USER, "identity_file": f"{folder}/client.key", "known_hosts": f"{folder}/known_hosts"},
         "cni": {"kind": "native"},
         "regions": regions,
-        "waivers": [
-            {
-                "requirement": "NET-DNS-014",
-                "object": "*",
-                "reason": "one node",
-                "owner": "tests",
-                "expiry": "2100-01-01",
-            }
-        ],
     }
     Path("mesh.yaml").write_text(yaml.safe_dump(design))
 
