@@ -50,12 +50,15 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: objec
 
 def _catalogue_pages(catalogue: Catalogue, docs: Path) -> Iterator[tuple[str, str]]:
     index = ["# Requirements", "", "| Area | Prefix | Requirements |", "| --- | --- | --- |"]
-    for suite, group in groupby(catalogue.requirements, key=lambda item: item.suite):
+    for suite, group in groupby(catalogue.requirements, key=lambda requirement: requirement.suite):
         items = list(group)
         index.append(f"| [{items[0].area_name}]({suite}.md) | {items[0].area} | {len(items)} |")
         yield suite, "\n".join(_area_index(items, docs))
-        for item in items:
-            yield item.id, f"{requirement_page(item)}\n[All {item.area} requirements]({suite}.md)\n"
+        for requirement in items:
+            yield (
+                requirement.id,
+                f"{requirement_page(requirement)}\n[All {requirement.area} requirements]({suite}.md)\n",
+            )
     index += ["", "[Failure modes](failure-modes.md) link causes to their symptoms."]
     yield "index", "\n".join(index)
     yield "failure-modes", "\n".join(_failure_modes(catalogue))
@@ -67,8 +70,8 @@ def _area_index(items: Sequence[Requirement], docs: Path) -> Iterator[str]:
         title = page.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
         yield f"See also [{title}](../areas/{page.name}).\n"
     yield "| Requirement | Title | Level | Severity |\n| --- | --- | --- | --- |"
-    for item in items:
-        yield f"| `{item.id}` | {item.title} | {item.level.name} | {item.severity.value} |"
+    for requirement in items:
+        yield f"| `{requirement.id}` | {requirement.title} | {requirement.level.name} | {requirement.severity.value} |"
 
 
 def _failure_modes(catalogue: Catalogue) -> Iterator[str]:
@@ -76,18 +79,22 @@ def _failure_modes(catalogue: Catalogue) -> Iterator[str]:
     for name, mode in sorted(catalogue.failure_modes.items()):
         yield f"\n## {name}\n\n{mode.description}\n"
         for label, names in {
-            "Causes": [item.id for item in catalogue.requirements if name in (*item.causes, *item.explains)],
+            "Causes": [
+                requirement.id
+                for requirement in catalogue.requirements
+                if name in (*requirement.causes, *requirement.explains)
+            ],
             "Implied by": [other for other, wider in catalogue.failure_modes.items() if name in wider.implies],
-            "Symptoms": [item.id for item in catalogue.requirements if name in item.symptom_of],
+            "Symptoms": [requirement.id for requirement in catalogue.requirements if name in requirement.symptom_of],
             "Implies": mode.implies,
         }.items():
             if names:
-                yield f"- **{label}:** " + ", ".join(f"`{each}`" for each in names)
+                yield f"- **{label}:** " + ", ".join(f"`{name}`" for name in names)
 
 
 def _link_names(text: str, catalogue: Catalogue) -> str:
     """Turn requirement ids and failure modes in backticks into links."""
-    targets = {item.id: f"{item.id}.md" for item in catalogue.requirements}
+    targets = {requirement.id: f"{requirement.id}.md" for requirement in catalogue.requirements}
     targets |= {name: f"failure-modes.md#{name}" for name in catalogue.failure_modes}
     return re.sub(
         r"`([\w-]+)`", lambda code: f"[{code[1]}]({targets[code[1]]})" if code[1] in targets else code[0], text

@@ -89,7 +89,7 @@ def launch(
     _write_credentials(folder, topology)
     with ExitStack() as descriptors:
         listeners = {region.name: descriptors.enter_context(_listen()) for region in topology.regions}
-        api = {region: f"https://{_LOOPBACK}:{each.getsockname()[1]}" for region, each in listeners.items()}
+        api = {region: f"https://{_LOOPBACK}:{listener.getsockname()[1]}" for region, listener in listeners.items()}
         write_kubeconfig(folder.admin_kubeconfig, folder.pki, api, ADMIN)
         write_kubeconfig(folder.verifier_kubeconfig, folder.pki, api, VERIFIER)
         groups, reaper = cgroups.create(len(topology.nodes))
@@ -97,7 +97,9 @@ def launch(
         settings = KubeadmSettings(str(root), str(directory or ""), list(map(str, groups)), until)
         settings.write(folder)
         progress.stage("networks")
-        process = _start_container(folder, tuple(each.fileno() for each in listeners.values()), launched_at, reaper)
+        process = _start_container(
+            folder, tuple(listener.fileno() for listener in listeners.values()), launched_at, reaper
+        )
     state = LabState(
         name=topology.name,
         profile=topology.profile,

@@ -142,12 +142,14 @@ class LabOutages:
             self._run("", power_off(machines))
             return ()
 
-        boot = (self._rollback("", power_on(each.nodes), f"{each.name}: powered on", each.name) for each in regions)
+        boot = (
+            self._rollback("", power_on(region.nodes), f"{region.name}: powered on", region.name) for region in regions
+        )
         links = (
             self._rollback(
-                each.router, f"{_set_links(each, 'up')}{_DELETE_TABLE}", f"{each.name}: all links up", each.name
+                region.router, f"{_set_links(region, 'up')}{_DELETE_TABLE}", f"{region.name}: all links up", region.name
             )
-            for each in regions
+            for region in regions
         )
         return OutageSteps((*boot, *links), inject)
 
@@ -223,7 +225,7 @@ class LabOutages:
         """Verify that the outage's rules drop a cross-region ping, while a ping within the region succeeds."""
         first = region.nodes[0].address
         # Prefer a surviving region: an isolated one would drop the ping at its own router.
-        other = min((each for each in self._topology.regions if each is not region), key=lost.__contains__)
+        other = min((other for other in self._topology.regions if other is not region), key=lost.__contains__)
         self._run(other.nodes[0].netns, f"! ping -q -c 1 -W 1 {first} > /dev/null")
         self._run(region.nodes[-1].netns, f"ping -q -c 1 -W 2 {first} > /dev/null")
         self._run(region.router, _counter_check(directions[0]))

@@ -173,7 +173,7 @@ def stop(lab: Lab) -> None:
     # leave PID 1 to be reaped by the host's init.
     inner = children_of(outer) if lab.state.api else ()
     targets = [process for process in (*inner, outer) if process.pid != os.getpid()]
-    groups = [Path(each) for each in lab.state.cgroups]
+    groups = [Path(cgroup) for cgroup in lab.state.cgroups]
     if not all([_kill(process, groups) for process in targets]):  # noqa: C419 - a failure must not skip the others
         raise ProvisionError(
             "the lab's processes did not exit",

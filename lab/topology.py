@@ -405,7 +405,9 @@ class LabTopology:
             budgets=self.budgets,
             database=DatabasePlan(
                 engine=cast(Engine, self.engine),
-                namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),
+                namespaces=tuple(
+                    (region.name, OPERATOR_NAMESPACE if operator else region.name) for region in self.regions
+                ),
                 operator=operator,
                 replicas=replicas,
                 cpu=_DATABASE_CPU // (self.database_pods or 1),  # they may share one worker

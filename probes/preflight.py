@@ -112,7 +112,9 @@ def require_probe_traffic(clusters: Clusters) -> None:
     problems: list[str] = []
     for region in clusters.regions:
         command = grant_command(region, "FILE")
-        problems += (f"{region}: {each.describe(command)}" for each in traffic.obstacles(region) if each.fatal)
+        problems += (
+            f"{region}: {obstacle.describe(command)}" for obstacle in traffic.obstacles(region) if obstacle.fatal
+        )
     if problems:
         raise ProbeError("\n".join(problems))
 
@@ -151,7 +153,7 @@ def permission_remedy(fleet: Fleet, region: str, file: str) -> str:
     """Return the commands that give a run its permissions."""
     if Capability.DISRUPTION not in fleet.capabilities:
         return grant_command(region, file)
-    outages = "".join(f" --outage {each.name}" for each in fleet.chosen_outages)
+    outages = "".join(f" --outage {outage.name}" for outage in fleet.chosen_outages)
     return (
         f"meshproof rbac {file} --region {region} --disruption{outages} --apply, "
         f"and use the token of meshproof kubeconfig {file} --disruption"
@@ -212,7 +214,8 @@ def _missing_permissions(clusters: Clusters, cluster: Cluster) -> list[RbacRule]
     required = _rules(roles(clusters.fleet, cluster.region, cni_namespace, names), optional=False)
     unused, reviewed = _unused_groups(cluster, cni), set(map(str, BASE_RULES))
     missing += denied_permissions(
-        cluster, (each for each in required if str(each) not in reviewed and each.group not in unused)
+        cluster,
+        (permission for permission in required if str(permission) not in reviewed and permission.group not in unused),
     )
     creates_pods = Capability.PROBE_PODS in clusters.fleet.effective_capabilities
     if creates_pods and all(rule.resource != "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
@@ -269,7 +272,9 @@ def _allowed(cluster: Cluster, rule: RbacRule) -> bool:
 def identify_clusters(clusters: Clusters) -> tuple[ClusterIdentity, ...]:
     """Return one identity per region. A failed request leaves its value unset."""
     results = clusters.each_region(_identify)
-    return tuple(each if isinstance(each, ClusterIdentity) else ClusterIdentity(region) for region, each in results)
+    return tuple(
+        result if isinstance(result, ClusterIdentity) else ClusterIdentity(region) for region, result in results
+    )
 
 
 def _identify(cluster: Cluster) -> ClusterIdentity:

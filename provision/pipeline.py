@@ -77,7 +77,9 @@ class Pipeline:
                 remedy=f"run `down` with the previous file, or delete {self.state.path} if its resources are gone",
             )
         require_tools(self.infrastructure.tools)
-        return [each for each in self.infrastructure.resources() if each.environment == self.environment.name]
+        return [
+            resource for resource in self.infrastructure.resources() if resource.environment == self.environment.name
+        ]
 
     def begin(self, *, keep: bool, until: str = ADDONS) -> ProvisioningRun:
         """Return the run that exists, or pass the preflight checks and record a new one. Creates no resource.
@@ -90,7 +92,7 @@ class Pipeline:
         if until == ADDONS:
             check_design(self.environment)
         run, existing = self.state.read_run(), self.resources()
-        if others := {each.run for each in existing} - {run.id if run else ""}:
+        if others := {resource.run for resource in existing} - {run.id if run else ""}:
             raise ProvisionError(
                 f"this environment exists (run {', '.join(sorted(others))}), but its keys are not in {self.state.path}",
                 where=self.environment.name,
@@ -139,7 +141,9 @@ class Pipeline:
         """Delete one run, or all runs of this environment, then the local state. Return the deleted resources."""
         found, errors = _partial_list(self.resources)
         existing = [
-            each for each in found if each.environment == self.plan.name and (only is None or each.run == only.id)
+            resource
+            for resource in found
+            if resource.environment == self.plan.name and (only is None or resource.run == only.id)
         ]
         if run := self.state.read_run():
             self.state.write_run(replace(run, ready=False))
@@ -156,12 +160,12 @@ class Pipeline:
         require_tools(self.infrastructure.tools)
         # `up` gives all regions the same expiry, so an unavailable one need not keep the others running.
         existing, errors = _partial_list(self.infrastructure.resources)
-        current = {each.run for each in existing if not each.expired(now)}
-        expired = [each for each in existing if each.run not in current]
+        current = {resource.run for resource in existing if not resource.expired(now)}
+        expired = [resource for resource in existing if resource.run not in current]
         if not dry_run:
             self._delete(expired, errors, "reap")
         elif errors:
-            runs = sorted({f"{each.environment} (run {each.run})" for each in expired})
+            runs = sorted({f"{resource.environment} (run {resource.run})" for resource in expired})
             raise CompoundError(f"would delete {', '.join(runs) or 'nothing'}", errors)
         return expired
 
@@ -172,7 +176,9 @@ class Pipeline:
             account = CloudOutageSettings(getattr(settings, "account", None), getattr(settings, "subscription", None))
             underlay = replace(environment.underlay, cloud_facts=settings.kind)
             environment = replace(environment, underlay=underlay, outages=replace(environment.outages, cloud=account))
-        regions = tuple(replace(each, kubeconfig=self.state.kubeconfig(each.name)) for each in environment.regions)
+        regions = tuple(
+            replace(region, kubeconfig=self.state.kubeconfig(region.name)) for region in environment.regions
+        )
         outages = replace(environment.outages, shared=environment.shared_disruption)
         return replace(environment, provider=AttachSettings(), regions=regions, outages=outages, ssh=None)
 
@@ -193,7 +199,7 @@ class Pipeline:
     def _require_resumable(self, run: ProvisioningRun, existing: list[ManagedResource]) -> None:
         if run.layout != self._layout():
             problem = "CIDRs, node counts, CNI and Kubernetes version cannot change while the environment exists"
-        elif all(each.expired(datetime.now(UTC)) for each in existing):
+        elif all(resource.expired(datetime.now(UTC)) for resource in existing):
             problem = f"the environment expired at {run.expires}, and `reap` may delete it at any time"
         else:
             return
@@ -201,7 +207,7 @@ class Pipeline:
 
     def _delete(self, resources: Iterable[ManagedResource], earlier: list[ProvisionError], command: str) -> None:
         errors, deleted = list(earlier), ""
-        for name, run_id in sorted({(each.environment, each.run) for each in resources}):
+        for name, run_id in sorted({(resource.environment, resource.run) for resource in resources}):
             try:
                 self.infrastructure.down(run_id)
                 deleted += f"deleted {name} (run {run_id})\n"

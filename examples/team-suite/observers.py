@@ -35,5 +35,5 @@ def observe_storage_classes(clusters: Clusters, _probe_set: ProbeSet) -> Storage
         if isinstance(result, Exception):
             gaps.append(Gap.of(region, "StorageClasses", result))
         else:
-            items += (StorageClass(region, each["metadata"]["name"], each["volumeBindingMode"]) for each in result)
+            items += (StorageClass(region, item["metadata"]["name"], item["volumeBindingMode"]) for item in result)
     return StorageClasses(tuple(items), tuple(gaps))

@@ -22,9 +22,9 @@ def test_volumes_bind_late(storage_classes: StorageClasses) -> Verdict:
         examined=len(storage_classes.items),
         what="StorageClasses",
         violations=[
-            Finding(ObjectRef(each.region, f"StorageClass {each.name}"), LATE_BINDING, each.binding_mode)
-            for each in storage_classes.items
-            if each.binding_mode != LATE_BINDING
+            Finding(ObjectRef(item.region, f"StorageClass {item.name}"), LATE_BINDING, item.binding_mode)
+            for item in storage_classes.items
+            if item.binding_mode != LATE_BINDING
         ],
         gaps=storage_classes.gaps,
     )

@@ -69,7 +69,7 @@ class CalicoWatch:
         self._felix = Reflector(client, FELIX_CONFIGURATIONS)
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE, fieldSelector=f"metadata.name={BGP_SECRET}")
         self.ipam = Ipam(client, nodes=self.nodes, pools=self.pools, affinities=self.affinities, blocks=self.blocks)
-        self._all = [each for each in vars(self).values() if isinstance(each, Reflector)]
+        self._all = [value for value in vars(self).values() if isinstance(value, Reflector)]
 
     async def run(self, changed: asyncio.Event) -> None:
         """Watch until cancelled, and set `changed` on every change that can affect routing or filtering."""

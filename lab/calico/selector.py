@@ -74,7 +74,7 @@ def parse_selector(text: str, *, prefix: str = "", scope_label: str = "") -> Pre
             case "has", [key]:
                 return lambda labels: prefix + key in labels
             case "comparison", [key, operator, *quoted]:
-                compare, operands = _COMPARISONS["".join(operator.split())], [each[1:-1] for each in quoted]
+                compare, operands = _COMPARISONS["".join(operator.split())], [literal[1:-1] for literal in quoted]
                 return lambda labels: compare(labels.get(prefix + key), operands)
         return lambda labels: not terms[0](labels)
 

@@ -86,7 +86,7 @@ def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteCl
             )
         for port in spec.get("ports") or ():
             port_key = port.get("name") or "", port.get("protocol") or "TCP"
-            of_port = tuple(item for item in backends if (item.name, item.protocol) == port_key)
+            of_port = tuple(backend for backend in backends if (backend.name, backend.protocol) == port_key)
             entries.append(ServiceEntry(meta["namespace"], meta["name"], of_port))
     return tuple(entries)
 

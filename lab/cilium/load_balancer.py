@@ -79,11 +79,17 @@ def service_ports(
     for service in services:
         namespace, name, spec = service["metadata"]["namespace"], service["metadata"]["name"], service["spec"]
         local = keys.ready_backends(slices, namespace, name, "")
-        remote = [each for each in remote_endpoints if (each.namespace, each.service) == (namespace, name)]
+        remote = [
+            endpoint for endpoint in remote_endpoints if (endpoint.namespace, endpoint.service) == (namespace, name)
+        ]
         for port in spec.get("ports") or ():
             key = _, protocol = port.get("name") or "", port.get("protocol", "TCP")
-            endpoints = {(each.address, each.port) for each in local if (each.name, each.protocol) == key}
-            endpoints |= {(each.address, each.port) for each in remote if (each.port_name, each.protocol) == key}
+            endpoints = {
+                (backend.address, backend.port) for backend in local if (backend.name, backend.protocol) == key
+            }
+            endpoints |= {
+                (backend.address, backend.port) for backend in remote if (backend.port_name, backend.protocol) == key
+            }
             if protocol in _PROTOCOLS and spec.get("clusterIP") not in (None, "", "None"):
                 address = IPv4Address(spec["clusterIP"])
                 yield ServicePort(

@@ -59,7 +59,7 @@ class CiliumMesh:
         self._remote_endpoints = RemoteEndpointMap()
         self._agents: dict[str, _AgentSupervisor] = {}
         self._balancers = [
-            LoadBalancer(clients[each.name, CILIUM], each, self._remote_endpoints) for each in topology.regions
+            LoadBalancer(clients[region.name, CILIUM], region, self._remote_endpoints) for region in topology.regions
         ]
         self._operators = [clients[region, CILIUM_OPERATOR] for region in self._watches]
 

@@ -99,7 +99,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     return [
         *_definitions(),
         *(service_account(NAMESPACE, name) for name in (*_ROLES, APISERVER)),
-        *(each for name, rules in _ROLES.items() for each in role_with_binding(name, (NAMESPACE, name), rules)),
+        *(manifest for name, rules in _ROLES.items() for manifest in role_with_binding(name, (NAMESPACE, name), rules)),
         *(cilium_node(node.name, node.address, node.block, node.tunnel_address) for node in region.nodes),
         config_map(NAMESPACE, "cilium-config", settings(region)),  # with it, the operator creates missing CiliumNodes
         *([policy] if policy is not None else []),

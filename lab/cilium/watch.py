@@ -44,7 +44,7 @@ class CiliumWatch:
         self.policies = Reflector(client, CILIUM_POLICIES)
         self.cluster_policies = Reflector(client, CILIUM_CLUSTER_POLICIES)
         self.network_policies = Reflector(client, NETWORK_POLICIES)
-        self._all = [each for each in vars(self).values() if isinstance(each, Reflector)]
+        self._all = [value for value in vars(self).values() if isinstance(value, Reflector)]
 
     @property
     def policy_inputs(self) -> tuple[Reflector, ...]:

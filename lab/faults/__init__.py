@@ -61,7 +61,7 @@ def _catalogue(profile: str, slowdown: float = 1.0) -> tuple[Fault, ...]:
 
 def _with_same_paths(fault: Fault) -> Fault:
     failing = fault.follows | {fault.requirement}
-    if any(each.startswith(FLOW_PATHS) for each in failing):
+    if any(requirement.startswith(FLOW_PATHS) for requirement in failing):
         fault = replace(fault, follows=fault.follows | ids("NET-FLOW", 1, 2) - {fault.requirement})
     if fault.place:  # its `follows` were written for these requirements
         return fault

@@ -474,8 +474,8 @@ def _real_clients(lab: LabTopology) -> Iterator[Fault]:
 def _server_keeps_restarting(region: LabRegion) -> Confirm:
     def confirm(control: Control) -> bool:
         pods = (control.get(region.name, _SERVERS) or {})["items"]
-        containers = (each for pod in pods for each in pod["status"].get("containerStatuses", ()))
-        return any(each["restartCount"] > 1 and not each["ready"] for each in containers)
+        containers = (container for pod in pods for container in pod["status"].get("containerStatuses", ()))
+        return any(container["restartCount"] > 1 and not container["ready"] for container in containers)
 
     return confirm
 

@@ -226,7 +226,7 @@ def incidents(lab: LabTopology) -> Iterator[Fault]:
         if (workload, breakage.name) == (_PROXY, "not-ready"):  # it has no readiness probe, and nothing waits for one
             continue
         step = BreakWorkload(region.nodes[-1], workload, breakage)
-        steps: tuple[Step, ...] = (*(Create(region.name, *each) for each in breakage.setup), step)
+        steps: tuple[Step, ...] = (*(Create(region.name, *creation) for creation in breakage.setup), step)
         names = region.name, workload.name, breakage.named_by
         yield _fault(f"{workload.name}-{breakage.name}", workload.requirement, steps, names, step.has_effect)
     yield from _of_nodes(region)
@@ -236,7 +236,7 @@ def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
     """Yield network faults under which a restarted database pod does not become Ready. They must be the first cause."""
     region, database = lab.regions[0], database_of(lab.plan)
     worker = region.nodes[-1]
-    remote = ", ".join(str(each.plan.pod_cidr) for each in lab.regions[1:])
+    remote = ", ".join(str(remote.plan.pod_cidr) for remote in lab.regions[1:])
     causes: dict[str, tuple[Step, ...]] = {
         "tunnel-blocked": (NftFilter(router_location(region), chain("forward", f"{tunnel_of(lab).nft_match} drop")),),
         "node-isolated": (drop_on_node(worker, f"ip daddr {{ {remote} }}"),),
@@ -244,7 +244,7 @@ def unready_by_network(lab: LabTopology) -> Iterator[Fault]:
         "tcp-dropped": drop_in_region(region, f"ip saddr {{ {remote} }} meta l4proto tcp"),
     }
     if lab.cni is Cni.CALICO_BGP:
-        causes["bgp-down"] = tuple(disable_session(region.nodes[0], each.nodes[0]) for each in lab.regions[1:])
+        causes["bgp-down"] = tuple(disable_session(region.nodes[0], remote.nodes[0]) for remote in lab.regions[1:])
         denial = {"order": 1, "selector": f"app == '{database.service}'", "egress": [{"action": "Deny"}]}
         causes["egress-denied"] = (create_policy(region, "deny-egress", types=["Egress"], **denial),)
     restart = RestartPod(region.name, pod_path(database, region.name))

@@ -249,7 +249,7 @@ class Fault:
     @property
     def harm(self) -> tuple[str, ...]:
         """Its entry in `HARM_SHOWN_BY`, if any: a requirement whose violation must fail the default gate."""
-        return tuple(each for each, names in HARM_SHOWN_BY.items() if self.name in names.split())
+        return tuple(harm for harm, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
     def is_harmful(self) -> bool:
@@ -275,9 +275,9 @@ class Fault:
     def is_placed(self, violations: Sequence[Finding]) -> bool:
         """Return whether `place` is the violations' only subject or, without one, a reader finds one of `regions`."""
         if self.place:
-            subjects = {each.subject for each in violations}
+            subjects = {finding.subject for finding in violations}
             return len(subjects) == 1 and fnmatchcase(subjects.pop(), self.place)
-        text = " ".join(f"{each.subject} {each.observed}" for each in violations)
+        text = " ".join(f"{finding.subject} {finding.observed}" for finding in violations)
         return not self.regions or any(region in text for region in self.regions)
 
 
@@ -303,17 +303,17 @@ def _node_of(step: Step, lab: LabTopology) -> str:
 def together(*faults: Fault) -> Fault:
     """Return a fault "A+B" that plants independent faults at once. Each must be reported as a cause of its own."""
     return Fault(
-        name="+".join(each.name for each in faults),
-        summary="; and ".join(each.summary for each in faults),
+        name="+".join(fault.name for fault in faults),
+        summary="; and ".join(fault.summary for fault in faults),
         layer=faults[0].layer,
         requirement=faults[0].requirement,
-        steps=tuple(step for each in faults for step in each.steps),
-        confirm=lambda control: all(each.confirm(control) for each in faults),
-        follows=frozenset(name for each in faults for name in (each.requirement, *each.follows)),
-        database=any(each.database for each in faults),
-        options=tuple(option for each in faults for option in each.options),
-        flows=tuple({flow["name"]: flow for each in faults for flow in each.flows}.values()),
-        waived=tuple(requirement for each in faults for requirement in each.waived),
+        steps=tuple(step for fault in faults for step in fault.steps),
+        confirm=lambda control: all(fault.confirm(control) for fault in faults),
+        follows=frozenset(name for fault in faults for name in (fault.requirement, *fault.follows)),
+        database=any(fault.database for fault in faults),
+        options=tuple(option for fault in faults for option in fault.options),
+        flows=tuple({flow["name"]: flow for fault in faults for flow in fault.flows}.values()),
+        waived=tuple(requirement for fault in faults for requirement in fault.waived),
         names=faults[0].names,
         parts=faults,
     )

@@ -111,7 +111,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-SURV-013",
         *(Patch(region.name, stateful_set_path(plan, region), no_grace) for region in lab.regions),
         confirm=all_of(
-            *(field_equals(each.name, pod_path(plan, each.name), ("spec", grace), 0) for each in lab.regions)
+            *(field_equals(region.name, pod_path(plan, region.name), ("spec", grace), 0) for region in lab.regions)
         ),
     )
     yield database_fault(

@@ -164,8 +164,8 @@ def _keys(lab: LabTopology) -> Iterator[Fault]:
 
 def _mount_secrets_world_readable(stateful_set: dict[str, Any]) -> dict[str, Any]:
     volumes = [
-        each | {"secret": each["secret"] | {"defaultMode": 0o444}} if "secret" in each else each
-        for each in stateful_set["spec"]["template"]["spec"]["volumes"]
+        volume | {"secret": volume["secret"] | {"defaultMode": 0o444}} if "secret" in volume else volume
+        for volume in stateful_set["spec"]["template"]["spec"]["volumes"]
     ]
     return {"spec": {"template": {"spec": {"volumes": volumes}}}}
 

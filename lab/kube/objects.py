@@ -16,7 +16,7 @@ def timestamp(moment: datetime) -> str:
 def is_ready(found: Mapping[str, Any]) -> bool:
     """Whether a pod, or a node, is Ready."""
     conditions = (found.get("status") or {}).get("conditions") or ()
-    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
 
 
 @dataclass(frozen=True)

@@ -14,10 +14,10 @@ from meshproof.provision.pki import CertificateAuthority
 def create_cluster_pki(folder: Path, region: str) -> ClusterPki:
     """Create a cluster's CA and a random token for each identity in `folder`/`region`. Raises OSError."""
     pki = ClusterPki(folder / region)
-    for each in (folder, pki.folder):
-        each.mkdir(mode=0o700, exist_ok=True)
+    for directory in (folder, pki.folder):
+        directory.mkdir(mode=0o700, exist_ok=True)
     CertificateAuthority(f"meshproof-lab-{region}", pki.folder).write_key()
-    rows = (f'{secrets.token_urlsafe(32)},{each.user},,"{",".join(each.groups)}"\n' for each in IDENTITIES)
+    rows = (f'{secrets.token_urlsafe(32)},{identity.user},,"{",".join(identity.groups)}"\n' for identity in IDENTITIES)
     write_secret(pki.tokens, "".join(rows).encode())
     return pki
 

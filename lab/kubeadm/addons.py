@@ -182,11 +182,13 @@ def settings(folder: LabFolder, topology: LabTopology, addons: Collection[Addon]
     if not (selected := [addon for addon in addons if real.get(addon)]):
         return None
     directory = Path(KubeadmSettings.read(folder).images)
-    components = [CNIS[topology.cni] if each == "cni" else COCKROACHDB for each in selected if each != "policy"]
-    values = {each.chart.release: folder.path / f"{each.chart.release}-values.json" for each in components}
-    for each in components:
-        values[each.chart.release].write_text(json.dumps(each.values))
-    charts = {each.chart.release: chart for each in components if (chart := each.find_chart(directory))}
+    components = [CNIS[topology.cni] if addon == "cni" else COCKROACHDB for addon in selected if addon != "policy"]
+    values = {
+        component.chart.release: folder.path / f"{component.chart.release}-values.json" for component in components
+    }
+    for component in components:
+        values[component.chart.release].write_text(json.dumps(component.values))
+    charts = {component.chart.release: chart for component in components if (chart := component.find_chart(directory))}
     if "calico" in charts and (crds := _find_crd_chart(charts["calico"])):
         charts["calico-crds"] = crds
     return AddonSettings(

@@ -132,7 +132,7 @@ def _names(file: Path) -> list[str]:
         if isinstance(listing, list):
             return [name for image in listing for name in image["RepoTags"]]
         annotations = [image["annotations"] for image in listing["manifests"]]
-        return [each.get(_NAME) or each["org.opencontainers.image.ref.name"] for each in annotations]
+        return [image.get(_NAME) or image["org.opencontainers.image.ref.name"] for image in annotations]
     except (OSError, tarfile.TarError, ValueError, KeyError, TypeError) as error:
         raise ProvisionError(
             "not an uncompressed archive of named images",

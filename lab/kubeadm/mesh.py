@@ -52,7 +52,7 @@ _BOOT_POLL_S = 0.25
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return the CNI's objects in creation order."""
     build = calico.objects if topology.cni is Cni.CALICO_BGP else cilium.objects
-    return [_with_plugin(each, topology.cni) for each in build(topology, region)]
+    return [_with_plugin(manifest, topology.cni) for manifest in build(topology, region)]
 
 
 def _with_plugin(workload: KubeObject, cni: Cni) -> KubeObject:

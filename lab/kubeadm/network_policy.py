@@ -135,7 +135,9 @@ class Enforcer:
 
     async def _load(self, roots: dict[str, Path]) -> None:
         pods, namespaces, policies = self._watched
-        sandboxes = {each.uid: each for each in self._sandboxes.by_file.values() if each.device.startswith("veth")}
+        sandboxes = {
+            sandbox.uid: sandbox for sandbox in self._sandboxes.by_file.values() if sandbox.device.startswith("veth")
+        }
         connected = [
             pod | {"status": {"podIP": str(sandbox.address)}}
             for pod in pods

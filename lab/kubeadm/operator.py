@@ -65,7 +65,7 @@ def _certificate_volume() -> KubeObject:
 def _add_containers(spec: KubeObject, plan: DatabasePlan, region: str) -> None:
     """Add the init container that writes the locality, and an idle one in place of the certificate reloader."""
     mounts = spec["containers"][0].setdefault("volumeMounts", [])
-    certificates = [each for each in mounts if each["mountPath"] == plan.certificate_folder]
+    certificates = [mount for mount in mounts if mount["mountPath"] == plan.certificate_folder]
     locality = {"name": "cockroach-env", "mountPath": "/etc/cockroach-env"}
     write = f"print('--locality=region={region}', file=open('{locality['mountPath']}/locality', 'w'))"
     mounts.append(locality | {"readOnly": True})

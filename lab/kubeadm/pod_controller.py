@@ -31,7 +31,7 @@ def _run(namespace: str, name: str) -> None:
     owners = [{"apiVersion": "v1", "kind": "PodTemplate", "name": name, "uid": uid, "controller": True}]
     while True:
         # A terminating pod counts, because it still uses the volume.
-        if not any(each["metadata"].get("ownerReferences") == owners for each in _request(namespace, "pods")["items"]):
+        if not any(pod["metadata"].get("ownerReferences") == owners for pod in _request(namespace, "pods")["items"]):
             pod["spec"]["hostname"] = f"{name}-{secrets.token_hex(3)}"
             pod["metadata"] |= {"name": pod["spec"]["hostname"], "ownerReferences": owners}
             _request(namespace, "pods", json.dumps(pod).encode())

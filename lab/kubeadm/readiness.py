@@ -299,4 +299,4 @@ def main(folder: LabFolder, timeout: timedelta = START_TIMEOUT) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(LabFolder(Path(sys.argv[1])), *(timedelta(seconds=float(each)) for each in sys.argv[2:])))
+    sys.exit(main(LabFolder(Path(sys.argv[1])), *(timedelta(seconds=float(argument)) for argument in sys.argv[2:])))

@@ -50,7 +50,9 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
     samples = [(node, number + 1) for node in region.nodes for number in range(topology.pods_per_node)]
     items = [
         namespace(db_ns),
-        *(service_account(each, "default") for each in (db_ns, "default")),  # pods need not wait for the controller
+        *(
+            service_account(namespace, "default") for namespace in (db_ns, "default")
+        ),  # pods need not wait for the controller
         storage_class(),
         *(mesh.objects(topology, region) if topology.simulated_cni else ()),
         *secrets,

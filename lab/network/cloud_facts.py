@@ -122,8 +122,8 @@ def read_state(region: str, output: str) -> RouterState:
     try:
         routes, links, addresses, ruleset, checked, instances, public = documents
         rules: dict[tuple[str, str, str], list[Json]] = {}
-        for item in ruleset["nftables"]:
-            if rule := item.get("rule"):
+        for entry in ruleset["nftables"]:
+            if rule := entry.get("rule"):
                 rules.setdefault((rule["family"], rule["table"], rule["chain"]), []).append(rule)
         return RouterState(
             region=region,
@@ -131,7 +131,7 @@ def read_state(region: str, output: str) -> RouterState:
             links={link["ifname"]: link for link in links},
             addresses={
                 link["ifname"]: tuple(
-                    IPv4Network((each["local"], each["prefixlen"]), strict=False) for each in link["addr_info"]
+                    IPv4Network((address["local"], address["prefixlen"]), strict=False) for address in link["addr_info"]
                 )
                 for link in addresses
             },
@@ -232,12 +232,12 @@ def _peering_settings(state: RouterState, device: str) -> tuple[bool, bool]:
     """Return (allowVirtualNetworkAccess, allowForwardedTraffic), each from its first matching rule."""
     verdicts: dict[str, bool] = {}
     for rule in state.rules.get(("ip", TABLE, "peerings"), ()):
-        matches = {_match_field(each): each for each in _statements(rule, "match")}
+        matches = {_match_field(match): match for match in _statements(rule, "match")}
         if ("meta", "oifname") in matches or device not in _values(matches["meta", "iifname"]["right"]):
             continue
         source = matches.get(("ip", "saddr"))
         for kind in _SETTINGS_BY_OPERATOR[source["op"]] if source else (VNET_ACCESS, FORWARDED):
-            verdicts.setdefault(kind, any("accept" in each for each in rule["expr"]))
+            verdicts.setdefault(kind, any("accept" in statement for statement in rule["expr"]))
     return verdicts.get(VNET_ACCESS, True), verdicts.get(FORWARDED, True)
 
 
@@ -261,9 +261,9 @@ def _group_ports(state: RouterState) -> dict[str, frozenset[str]]:
     for rule in state.rules.get(("bridge", TABLE, "destination"), ()):
         for jump in _statements(rule, "jump"):
             ports = (
-                _values(each["right"])
-                for each in _statements(rule, "match")
-                if _match_field(each) == ("meta", "oifname")
+                _values(match["right"])
+                for match in _statements(rule, "match")
+                if _match_field(match) == ("meta", "oifname")
             )
             attachments[jump["target"]] = frozenset(next(ports, state.ports))
     return attachments
@@ -308,7 +308,7 @@ def _security_rules(rule: Json) -> Iterator[SecurityRule]:
     for number, port_range, icmp_type, icmp_code in product(protocols, ports, icmp_types, icmp_codes):
         yield SecurityRule(
             name=name,
-            allow=any("accept" in each for each in rule["expr"]),
+            allow=any("accept" in statement for statement in rule["expr"]),
             protocol=number,
             sources=sources,
             ports=port_range,
@@ -361,7 +361,7 @@ def _destination(route: Json) -> IPv4Network:
 
 def _elements(listing: Json) -> list[Any]:
     """Return the elements of the single set or map in `nft list` output."""
-    collection = next(item[kind] for item in listing["nftables"] for kind in ("set", "map") if kind in item)
+    collection = next(entry[kind] for entry in listing["nftables"] for kind in ("set", "map") if kind in entry)
     return list(collection.get("elem", ()))
 
 

@@ -105,12 +105,12 @@ def _create_links(topology: LabTopology, region: LabRegion) -> None:
         net.ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
         for node in region.nodes:
             net.add_veth(node.alias, NODE_INTERFACE, node.netns, topology.node_mtu)
-        for each in topology.peerings_of(region.name):
-            other = each.b if each.a == region.name else each.a
+        for peering in topology.peerings_of(region.name):
+            other = peering.b if peering.a == region.name else peering.a
             if topology.wide_area:
                 net.ip.link("add", ifname=other, kind="tuntap", mode="tap", ifr={"no_pi": 1})
                 net.set_up(other, mtu=topology.node_mtu, txqlen=20000)  # the queue holds a burst of probes
-            elif each.a == region.name:
+            elif peering.a == region.name:
                 net.add_veth(other, region.name, topology.region(other).router, topology.node_mtu)
         net.add_veth(INTERNET, region.name, INTERNET, UNDERLAY_MTU)
 

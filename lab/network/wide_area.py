@@ -76,8 +76,11 @@ def main(folder: str) -> None:
     """Run until the lab stops."""
     topology = LabFolder(Path(folder)).topology()
     peers: dict[int, int] = {}
-    for each in topology.peerings:
-        a, b = (attach(topology.region(here).router, there) for here, there in ((each.a, each.b), (each.b, each.a)))
+    for peering in topology.peerings:
+        a, b = (
+            attach(topology.region(here).router, there)
+            for here, there in ((peering.a, peering.b), (peering.b, peering.a))
+        )
         peers |= {a: b, b: a}
     kernel.schedule_first()
     relay(peers)

@@ -32,9 +32,11 @@ class LabUnavailableError(ProvisionError):
 def check_host() -> None:
     """Raise LabUnavailableError unless the platform, the privileges and the installed programs suffice for a lab."""
     _check_machine()
-    missing = {name: each for name, each in programs("lab").items() if not shutil.which(name, path=search_path())}
+    missing = {
+        name: packages for name, packages in programs("lab").items() if not shutil.which(name, path=search_path())
+    }
     if missing:
-        packages = sorted({package for each in missing.values() for package in each})
+        packages = sorted({package for packages in missing.values() for package in packages})
         raise LabUnavailableError(
             f"the lab needs programs that are not installed: {', '.join(missing)}",
             remedy=f"make setup, or apt-get install {' '.join(packages)}",
@@ -56,7 +58,9 @@ def programs(*users: str) -> dict[str, list[str]]:
 def search_path() -> str:
     """Return $PATH, plus the sbin directories if it has none, as after `su`."""
     path = os.environ.get("PATH", "/usr/bin:/bin").split(os.pathsep)
-    return os.pathsep.join(path if any(each.endswith("/sbin") for each in path) else (*path, *_SBIN_DIRECTORIES))
+    return os.pathsep.join(
+        path if any(directory.endswith("/sbin") for directory in path) else (*path, *_SBIN_DIRECTORIES)
+    )
 
 
 def _check_machine() -> None:

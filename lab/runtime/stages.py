@@ -51,4 +51,4 @@ def milestones(file: Path) -> tuple[StageRecord, ...]:
     complete = text[: text.rfind("\n") + 1].splitlines()
     records = (StageRecord(Stage(line["stage"]), line["seconds"], line["error"]) for line in map(json.loads, complete))
     # A failure is final, although the readiness task can still append a stage while the lab stops.
-    return tuple(sorted(records, key=lambda each: each.stage is Stage.FAILED))
+    return tuple(sorted(records, key=lambda record: record.stage is Stage.FAILED))

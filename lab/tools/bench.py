@@ -212,8 +212,8 @@ class Bench:
                 yield samples, {f"mesh{nodes}_{unit}": value for unit, value in run.sample().items()}
             if dropped := mesh.dropped_packets():
                 raise BenchError(f"the relay between the regions dropped {dropped} packets; use an idle host")
-        for each in verdicts:
-            self.verdict_changes |= changed_verdicts(verdicts[0], each)
+        for run_verdicts in verdicts:
+            self.verdict_changes |= changed_verdicts(verdicts[0], run_verdicts)
 
     def faults(self) -> Measurements:
         """Time runs on the larger of those meshes while one node has a fault."""

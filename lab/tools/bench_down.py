@@ -106,7 +106,10 @@ class _PreventEvictions:
         for pod in pods["items"]:
             path = "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"])
             tolerations = pod["spec"].get("tolerations", [])
-            unlimited = [{key: each[key] for key in each.keys() - {"tolerationSeconds"}} for each in tolerations]
+            unlimited = [
+                {key: toleration[key] for key in toleration.keys() - {"tolerationSeconds"}}
+                for toleration in tolerations
+            ]
             if unlimited != tolerations:
                 control.patch(self.node.region, path, {"spec": {"tolerations": unlimited}})
                 saved[path] = tolerations
@@ -122,7 +125,7 @@ def _reset_transition_time(control: LabControl, node: LabNode) -> None:
     path = f"/api/v1/nodes/{node.name}/status"
     now = {"lastTransitionTime": datetime.now(UTC).strftime("%FT%TZ")}
     conditions = (control.get(node.region, path) or {})["status"]["conditions"]
-    control.patch(node.region, path, {"status": {"conditions": [each | now for each in conditions]}})
+    control.patch(node.region, path, {"status": {"conditions": [condition | now for condition in conditions]}})
 
 
 @contextmanager

@@ -51,9 +51,9 @@ def _pod(team: str, app: str, replica: int, address: IPv4Address) -> KubeObject:
     variables = [{"name": f"SETTING_{index}", "value": f"value-{index}-of-{name}"} for index in range(36)]
     container = {"name": "main", "image": "app:1", "ports": [{"containerPort": 80}], "env": variables}
     spec = {"nodeName": f"node-{int(address) % 300}", "serviceAccountName": app, "containers": [container]}
-    conditions = [{"type": each, "status": "True"} for each in ("PodScheduled", "Initialized", "Ready")]
+    conditions = [{"type": condition, "status": "True"} for condition in ("PodScheduled", "Initialized", "Ready")]
     status = {"phase": "Running", "podIP": str(address), "podIPs": [{"ip": str(address)}], "conditions": conditions}
-    managed: KubeObject = {f"k:{each['name']}": {".": {}, "f:name": {}, "f:value": {}} for each in variables}
+    managed: KubeObject = {f"k:{variable['name']}": {".": {}, "f:name": {}, "f:value": {}} for variable in variables}
     pod = _object("Pod", team, name, labels={"app": app, "owner": team}, spec=spec, status=status)
     pod["metadata"] |= {
         "uid": f"{int(address):036}",

@@ -62,8 +62,8 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
         Whether the first cause has those names, and each further part of the fault is a cause too; and the requirements
         of all other causes, which would have a reader change something healthy.
     """
-    causes = [each for each in (report["root_cause"], *report["other_causes"]) if each]
-    causes = [each for each in causes if each["requirement"] not in LAB_ADVISORIES]
+    causes = [cause for cause in (report["root_cause"], *report["other_causes"]) if cause]
+    causes = [cause for cause in causes if cause["requirement"] not in LAB_ADVISORIES]
     if causes:
         first = f"{causes[0]['observed']} {causes[0]['text']}"
     else:  # an API server that only the runner cannot reach violates nothing
@@ -71,12 +71,12 @@ def review_incident(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list
     is_found, others = all(re.search(name, first) for name in fault.names), causes[1:]
     if fault.layer is not Layer.AVAILABILITY:  # the pod that is down must be a symptom
         is_found &= bool(causes) and fault.requirement in causes[0]["explains"]
-        is_found &= all(each["layer"] != Layer.AVAILABILITY for each in causes)
+        is_found &= all(cause["layer"] != Layer.AVAILABILITY for cause in causes)
     for part in fault.parts[1:]:
-        own = [each for each in others if any(region in each["observed"] for region in part.regions)]
+        own = [cause for cause in others if any(region in cause["observed"] for region in part.regions)]
         is_found &= bool(own)
-        others = [each for each in others if each not in own[:1]]
-    return is_found, [each["requirement"] for each in others]
+        others = [cause for cause in others if cause not in own[:1]]
+    return is_found, [cause["requirement"] for cause in others]
 
 
 def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[str]]:
@@ -90,8 +90,10 @@ def review_setup(fault: Fault, report: Mapping[str, Any]) -> tuple[bool, list[st
         return False, []
     text = " ".join(first[key] for key in ("observed", "text", "remedy"))
     is_found = first["step"] == fault.left_out and all(re.search(name, text) for name in fault.names)
-    others = [each["requirement"] for each in report["other_causes"] if each["is_inferred"]]
-    return is_found and report["run"]["exit"] == 1, [each for each in others if each in report["gate"]["blocking"]]
+    others = [cause["requirement"] for cause in report["other_causes"] if cause["is_inferred"]]
+    return is_found and report["run"]["exit"] == 1, [
+        requirement for requirement in others if requirement in report["gate"]["blocking"]
+    ]
 
 
 def run_confirm(command: str) -> CommandOutput | None:

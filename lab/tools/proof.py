@@ -195,9 +195,9 @@ def read_proof(path: Path) -> tuple[list[FaultTrial], dict[str, dict[str, str]]]
 
 def summarize(data: Mapping[str, Any]) -> str:
     """Return the totals of `proof.json` in one line."""
-    placements = Counter(filter(None, (each.get("placement") for each in data["faults"])))
+    placements = Counter(filter(None, (trial.get("placement") for trial in data["faults"])))
     placed = "".join(f"{count} {placement}, " for placement, count in placements.items())
-    confirms = Counter(result for each in data["faults"] for result in each["confirms"].values())
+    confirms = Counter(result for trial in data["faults"] for result in trial["confirms"].values())
     confirmed = f"{confirms[SHOWS_FAULT]} of {confirms.total()} commands show their fault, " if confirms else ""
     layers = ""
     if data["layers_right"] is not None:
@@ -214,7 +214,7 @@ def _markdown(trials: list[FaultTrial], data: Mapping[str, Any]) -> Iterator[str
     notes = {
         "Commits": sorted({trial.commit for trial in trials} - {""}),
         "Causes that name a wrong place": [
-            f"{t.name} ({t.profile}): {each}" for t in trials for each in t.wrong_places
+            f"{t.name} ({t.profile}): {place}" for t in trials for place in t.wrong_places
         ],
         "Commands that do not confirm their fault": [
             f"{t.name} ({t.profile}): `{' '.join(command.split())}` {result}"
@@ -249,5 +249,7 @@ def _cells(trial: FaultTrial) -> Iterator[str]:
     yield from (trial.name, trial.requirement, "yes" if trial.detected else "NO")
     yield ", ".join(check.rpartition("::")[2] for check, owner in trial.red.items() if owner == trial.requirement)
     yield from (trial.layer, _describe_diagnosis(trial))
-    yield ", ".join(each for each in trial.verdicts if each not in (trial.requirement, *trial.unexpected))
+    yield ", ".join(
+        requirement for requirement in trial.verdicts if requirement not in (trial.requirement, *trial.unexpected)
+    )
     yield from (", ".join(trial.unexpected), f"{trial.seconds:.1f}")

@@ -55,14 +55,18 @@ def published_trials() -> list[FaultTrial]:
 def merged(trials: Iterable[FaultTrial]) -> list[FaultTrial]:
     """Return the last trial of each fault, profile and scope, sorted. Those of removed faults are left out."""
     known = _faults()
-    last = {(each.requirement, each.name, each.profile, each.default_tier, each.narrow): each for each in trials}
+    last = {(trial.requirement, trial.name, trial.profile, trial.default_tier, trial.narrow): trial for trial in trials}
     return [trial for _, trial in sorted(last.items()) if (trial.profile, trial.name) in known]
 
 
 def unproven(trials: Iterable[FaultTrial]) -> list[str]:
     """Return the requirements with neither a passed trial nor an entry in `WITHOUT_FAULT`."""
     proven = _proven(trials)
-    return [each.id for each in load_catalogue().requirements if each.id not in proven.union(WITHOUT_FAULT)]
+    return [
+        requirement.id
+        for requirement in load_catalogue().requirements
+        if requirement.id not in proven.union(WITHOUT_FAULT)
+    ]
 
 
 def _proven(trials: Iterable[FaultTrial]) -> set[str]:
@@ -92,7 +96,9 @@ def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
         "Whole trials": len(whole),
         "Whole trials with a false alarm": sum(bool(trial.unexpected) for trial in whole),
         "Whole trials with the root cause in another layer": sum(trial.misdiagnosed for trial in whole),
-        "Trials at the default tier that failed the gate": f"{sum(x.detected for x in default)} of {len(default)}",
+        "Trials at the default tier that failed the gate": (
+            f"{sum(trial.detected for trial in default)} of {len(default)}"
+        ),
     }
     yield from ("", "| Total | |", "| --- | --- |")
     yield from (f"| {name} | {value} |" for name, value in totals.items())
@@ -100,7 +106,9 @@ def _totals(trials: Sequence[FaultTrial]) -> Iterator[str]:
 
 def _tables(trials: Sequence[FaultTrial]) -> Iterator[str]:
     faults = _faults()
-    for area, requirements in grouped((each.area_name, each.id) for each in load_catalogue().requirements).items():
+    for area, requirements in grouped(
+        (requirement.area_name, requirement.id) for requirement in load_catalogue().requirements
+    ).items():
         yield from ("", f"## {area}", "", "| Requirement | Fault | Trial | Reported at |", "| --- " * 4 + "|")
         for requirement in requirements:
             yield from (f"| {requirement} | {' | '.join(row)} |" for row in _rows(requirement, trials, faults))

@@ -148,12 +148,14 @@ class SuiteRun:
 
     def violations(self, requirement: str) -> list[Finding]:
         """Return a requirement's violations that are not waived. Only the evidence tells them from gaps."""
-        paths = (each["path"] for row in self.rows if row["id"] == requirement for each in row["evidence"])
+        paths = (evidence["path"] for row in self.rows if row["id"] == requirement for evidence in row["evidence"])
         files = (self.folder / path for path in paths if path.endswith("/verdict.json"))
         measured = (from_json(Verdict, file.read_bytes()) for file in files)
         context = Context(load_catalogue().get(requirement), self.waivers)
-        verdicts = (decide_verdict(each, context)[0] for each in measured)
-        return [finding for each in verdicts if each.outcome is Outcome.VIOLATED for finding in each.violations]
+        verdicts = (decide_verdict(measurement, context)[0] for measurement in measured)
+        return [
+            finding for verdict in verdicts if verdict.outcome is Outcome.VIOLATED for finding in verdict.violations
+        ]
 
     def places(self, requirement: str) -> list[str]:
         """Return the distinct subjects of a requirement's violations."""
@@ -161,7 +163,7 @@ class SuiteRun:
 
     def has_found(self, fault: Fault) -> bool:
         """Return whether all of `must_violate` are violated, the first where the fault is. Prints any other place."""
-        if any(self.failing.get(each) != Outcome.VIOLATED.value for each in fault.must_violate):
+        if any(self.failing.get(requirement) != Outcome.VIOLATED.value for requirement in fault.must_violate):
             return False
         if any(row["id"] in fault.harm and row["advisory"] for row in self.rows):
             return False
@@ -172,7 +174,7 @@ class SuiteRun:
 
     def placement(self, fault: Fault) -> str:
         """Return how well the traces locate a fault; "" unless each of its parts has a `hop`."""
-        hops = [each.hop for each in fault.parts or (fault,)]
+        hops = [part.hop for part in fault.parts or (fault,)]
         return judge_placement(hops, map(TraceEntry.model_validate, self.report["traces"])) if all(hops) else ""
 
     @property
@@ -188,7 +190,7 @@ class SuiteRun:
     @property
     def blocking_causes(self) -> list[dict[str, Any]]:
         """The `causes` that fail the gate, themselves or by their effects. A healthy lab has advisories too."""
-        return [each for each in self.causes if self.blocking.keys() & {each["requirement"], *each["explains"]}]
+        return [cause for cause in self.causes if self.blocking.keys() & {cause["requirement"], *cause["explains"]}]
 
     @property
     def unchecked(self) -> list[str]:
@@ -452,7 +454,7 @@ class TrialLab:
         document = yaml.safe_load(self.control.folder.environment.read_text())
         document["flows"] += fault.flows
         waiver = {"object": "*", "reason": fault.summary, "owner": "meshproof", "expiry": "2099-12-31"}
-        document["waivers"] += [{"requirement": each, **waiver} for each in fault.waived]
+        document["waivers"] += [{"requirement": requirement, **waiver} for requirement in fault.waived]
         (file := self._reports / "environment.yaml").write_text(yaml.safe_dump(document, sort_keys=False))
         return "--env", str(file)
 
@@ -465,11 +467,11 @@ class TrialLab:
             is_named, others = review_setup(fault, run.report)
             causes = [cause["requirement"] for cause in run.blocking_causes]
             return replace(trial, detected=is_named, unexpected=others, causes=causes, default_tier=True)
-        found = all(run.has_found(each) for each in fault.parts or (fault,))
+        found = all(run.has_found(part) for part in fault.parts or (fault,))
         layers = [cause["layer"] for cause in run.causes]
         told_apart = bool(fault.parts) and len(layers) == len(fault.parts)
-        if not all(each.hop for each in fault.parts):  # generated faults are judged by hop, not by layer
-            told_apart &= Counter(filter(None, layers)) <= Counter(each.layer.value for each in fault.parts)
+        if not all(part.hop for part in fault.parts):  # generated faults are judged by hop, not by layer
+            told_apart &= Counter(filter(None, layers)) <= Counter(part.layer.value for part in fault.parts)
         if told_apart:
             layers = [layer for layer in layers if layer == trial.layer]
         trial = replace(
@@ -499,7 +501,7 @@ class TrialLab:
         """Judge what the user reads, whichever requirement has found the fault. The lab must have been healed."""
         causes = run.blocking_causes
         layers = [cause["layer"] for cause in causes if cause["layer"]]
-        planted = {each.layer.value for each in fault.parts or (fault,)}
+        planted = {part.layer.value for part in fault.parts or (fault,)}
         other_layers = [layer for layer in layers if layer not in planted]
         texts = [" ".join((*cause["where"], cause["text"])) for cause in causes]
         return replace(
@@ -531,18 +533,18 @@ class TrialLab:
         """
         if self.access:
             return ()
-        requirements = [each for part in fault.parts or (fault,) for each in part.must_violate]
-        is_policy_fault = any(each.startswith(POLICY_AREA) for each in requirements)
+        requirements = [requirement for part in fault.parts or (fault,) for requirement in part.must_violate]
+        is_policy_fault = any(requirement.startswith(POLICY_AREA) for requirement in requirements)
         ports = () if is_policy_fault else ("--port-scan", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):
             default = plan_experiments(self._topology.plan, OutageMode, all_outages=False)
             outages = "needed" if experiments_for(fault.requirement, default) else "all"
-            selected = (word for each in requirements for word in ("--requirement", each))
+            selected = (word for requirement in requirements for word in ("--requirement", requirement))
             return (*selected, "--outages", outages, "--accept-quorum-loss=all", *ports)
         checks_policy = is_policy_fault or crc32(fault.name.encode()) % POLICY_SAMPLE_INTERVAL == 0
         without = () if checks_policy else ("--without", POLICY_AREA)
         plugin = ("-p", "meshproof.lab.tools.trial_selection", "--disruptive-of", fault.requirement)
-        return (*plugin, *(f"--follows={each}" for each in sorted(fault.follows)), *ports, *without)
+        return (*plugin, *(f"--follows={requirement}" for requirement in sorted(fault.follows)), *ports, *without)
 
     def save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
         """Save a run's output and the lab's logs, because the result may not be reproducible."""
@@ -660,7 +662,7 @@ def _parser() -> argparse.ArgumentParser:
 def _select_faults(options: argparse.Namespace) -> Faults:
     """Return the selected faults of the running lab or of the profiles. Raises ValueError for an unknown name."""
     if options.setup:
-        selected = [(each.profile, fault) for each in _labs(options) for fault in missing_steps(each)]
+        selected = [(lab.profile, fault) for lab in _labs(options) for fault in missing_steps(lab)]
     elif options.lab:
         lab = LabAccess(state.find_lab(options.lab)).topology
         selected = [(lab.profile, fault) for fault in supported_faults(lab)]
@@ -668,8 +670,8 @@ def _select_faults(options: argparse.Namespace) -> Faults:
         profiles, slowdown = options.profile or CATALOGUES, speed.host_slowdown()
         selected = [(profile, fault) for profile in profiles for fault in CATALOGUES[profile](slowdown)]
     if options.incidents:  # only the table is sampled; the other faults can be named
-        table = [(each.profile, fault) for each in _labs(options) for fault in incidents(each)]
-        selected += [(each.profile, fault) for each in _labs(options) for fault in unready_by_network(each)]
+        table = [(lab.profile, fault) for lab in _labs(options) for fault in incidents(lab)]
+        selected += [(lab.profile, fault) for lab in _labs(options) for fault in unready_by_network(lab)]
         selected = selected + table if options.fault else table
     if options.fault:
         selected += _generated(options)

@@ -110,4 +110,4 @@ def _parse_traffic(text: str) -> tuple[int | None, tuple[int, int] | None]:
 
 
 def _networks(text: str) -> Sequence[IPv4Network]:
-    return [IPv4Network(each) for each in re.split(", | and ", text)]
+    return [IPv4Network(cidr) for cidr in re.split(", | and ", text)]

@@ -36,7 +36,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     exempt, areas = config.getoption("--disruptive-of"), {*config.getoption("--without")}
     # The guard would refuse the disruption under test if one of these found the planted fault first.
     preconditions = {
-        each for item in items if requirement_of(item) == exempt for each in prerequisites_of(item).related
+        related for item in items if requirement_of(item) == exempt for related in prerequisites_of(item).related
     }
     preconditions &= {*config.getoption("--follows")} - {exempt}
     config.stash[PLANTED] = frozenset(config.getoption("--follows"))

@@ -61,7 +61,7 @@ class Heartbeat(Daemon):
         blackout = re.compile(rb"(?<=\x01)\x00{%d,}(?=\x01)" % self.spec["min_lost"])
         targets: list[Beats] = []
         for answered in self.answered:
-            blackouts = [(self.sent_at[each.start()], len(each[0])) for each in blackout.finditer(bytes(answered))]
+            blackouts = [(self.sent_at[match.start()], len(match[0])) for match in blackout.finditer(bytes(answered))]
             targets.append({"sent": len(answered), "answered": sum(answered), "blackouts": blackouts})
         return {"targets": targets}
 

@@ -28,8 +28,8 @@ def route_rows(tables: KernelResult, table: int | None) -> list[str]:
     IPIP, the VTEP from the neighbor table and FDB for VXLAN, otherwise or if an entry is missing null.
     """
     links = {link["index"]: link for link in tables["links"]}
-    macs = {(each["index"], each["address"]): each["mac"] for each in tables["neighbours"] if each["address"]}
-    vteps = {(each["index"], each["mac"]): each["address"] for each in tables["forwarding"] if each["address"]}
+    macs = {(row["index"], row["address"]): row["mac"] for row in tables["neighbours"] if row["address"]}
+    vteps = {(row["index"], row["mac"]): row["address"] for row in tables["forwarding"] if row["address"]}
 
     def resolve_hop(gateway: str | None, index: int, onlink: bool) -> list[Any]:
         link = links.get(index)

@@ -42,7 +42,7 @@ def find_silent(
             answered = https_get(dialer, *endpoint, "/health", None, within=TIMEOUT).status is not None
         return not answered and time.monotonic() - start >= TIMEOUT.total_seconds()
 
-    endpoints = [each for region in regions for each in _endpoints(fleet, members, region)]
+    endpoints = [endpoint for region in regions for endpoint in _endpoints(fleet, members, region)]
     return frozenset(endpoint for endpoint, is_silent in map_concurrently(times_out, endpoints) if is_silent)
 
 

@@ -58,7 +58,7 @@ def probe_health(
         response = HealthResponse(member.region, member.pod, path, reply.status, reply.error, first)
         return request(member, path, response.describe()) if reply.error and not first else response
 
-    return tuple(each for _, each in map_concurrently(lambda item: request(*item), list(product(members, paths))))
+    return tuple(reply for _, reply in map_concurrently(lambda pair: request(*pair), list(product(members, paths))))
 
 
 def https_get(

@@ -32,7 +32,7 @@ def _began_after(down: Down, time: datetime) -> bool:
 def describe_down(clusters: Clusters) -> list[str]:
     """Return one line for each workload and state. The pods of a node that is down are left to that node's line."""
     found = (down for part in Part for down in observe_down(clusters, part))
-    groups = grouped(((each.region, each.workload, each.problem.state), each) for each in found)
+    groups = grouped(((down.region, down.workload, down.problem.state), down) for down in found)
     lines = []
     for (region, workload, state), alike in groups.items():
         may_be_replaced = (workload, state) == (PROXY, State.NO_NODES)

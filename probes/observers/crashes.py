@@ -67,7 +67,7 @@ def _recent_crashes(history: Iterable[KubeObject], start: datetime) -> tuple[Cra
             if finished > start - RECENT:
                 during_run = crash.container in was_ready and finished > start
                 found.setdefault((crash.container, crash.finished), replace(crash, during_run=during_run))
-        was_ready.update(each["name"] for each in _containers(pod) if each.get("ready"))
+        was_ready.update(container["name"] for container in _containers(pod) if container.get("ready"))
     return tuple(found.values())
 
 
@@ -86,7 +86,7 @@ def purpose_of(pod: KubeObject, plan: Plan, region: str) -> PodPurpose | None:
 def last_crashes(pod: KubeObject) -> Iterator[Crash]:
     """Yield the abnormal exits that a pod's status shows, unless the pod or its node was being stopped."""
     conditions = pod.get("status", {}).get("conditions") or ()
-    evicted = any(each["type"] == "DisruptionTarget" and each["status"] == "True" for each in conditions)
+    evicted = any(condition["type"] == "DisruptionTarget" and condition["status"] == "True" for condition in conditions)
     if evicted or pod["metadata"].get("deletionTimestamp") or has_terminated(pod):
         return
     for container in _containers(pod):

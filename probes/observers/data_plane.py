@@ -50,11 +50,11 @@ def _calico_data_plane(node: str, container: KubeObject, configurations: list[Ku
         for item in configurations
         if item["metadata"]["name"] == f"node.{node}" or not item["metadata"]["name"].startswith("node.")
     ]
-    variables = {each["name"].upper(): each.get("value") for each in container.get("env") or ()}
+    variables = {variable["name"].upper(): variable.get("value") for variable in container.get("env") or ()}
     variable = variables.get("FELIX_BPFENABLED", "false")
     if any(spec.get("bpfEnabled") for spec in specs) or (variable and variable.lower() not in _FALSE):
         return DataPlane.CALICO_EBPF
-    sources = {each.get("configMapRef", {}).get("name") for each in container.get("envFrom") or ()}
+    sources = {source.get("configMapRef", {}).get("name") for source in container.get("envFrom") or ()}
     has_unread_settings = variable is None or sources - {_API_ENDPOINT}
     has_external_driver = any(spec.get("useInternalDataplaneDriver") is False for spec in specs)
     return DataPlane.UNKNOWN if has_unread_settings or has_external_driver else DataPlane.NETFILTER

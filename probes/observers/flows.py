@@ -135,13 +135,13 @@ class FlowProber:
     def probe(self, settle: timedelta, cleanup: ExitStack) -> Flows:
         """Like `run`, but the look-alikes remain until `cleanup` is closed."""
         senders = list(self._senders(cleanup))
-        found = self._clusters.each(senders, lambda each: self._node(each[1].source)[0], self._find_targets)
+        found = self._clusters.each(senders, lambda pair: self._node(pair[1].source)[0], self._find_targets)
         targets = [target.participant for _, result in found if isinstance(result, list) for target in result]
-        probes = self._probes_on({(each.region, each.node) for each in targets if each.node})
+        probes = self._probes_on({(target.region, target.node) for target in targets if target.node})
         planned = [
-            (flow, each) for (flow, sender), result in found for each in self._expand(flow, sender, result, probes)
+            (flow, probe) for (flow, sender), result in found for probe in self._expand(flow, sender, result, probes)
         ]
-        new = {index for index, each in enumerate(self._endpoints) if each.participant.listening and settle}
+        new = {index for index, endpoint in enumerate(self._endpoints) if endpoint.participant.listening and settle}
         early = [spec for spec in self._specs if spec.source in new and spec.must_pass and spec.kind == "connect"]
         sending.await_flows(self._clusters, self._endpoints, early, within=settle)
         batch = sending.probe_flows(self._clusters, self._endpoints, list(self._specs))
@@ -267,7 +267,7 @@ class FlowProber:
             raise ProbeError(f"the source is the only pod of {flow.target}")
         if end.service:
             region = end.region or home
-            services = (each for each in self._list(region, "services") if _name(each) == end.service)
+            services = (service for service in self._list(region, "services") if _name(service) == end.service)
             if service := next(services, None):
                 return self._service_targets(flow, home, region, service)
             return f"{region} has no Service {end.service}"
@@ -276,7 +276,7 @@ class FlowProber:
         if isinstance(addresses, str):
             return addresses
         found = [self._targets_at(flow, home, address) for address in addresses]
-        return [target for each in found if isinstance(each, list) for target in each] or found[0]
+        return [target for result in found if isinstance(result, list) for target in result] or found[0]
 
     def _target_pods(
         self, flow: DeclaredFlow, home: str, regions: Sequence[str], role: PolicyRole
@@ -352,9 +352,9 @@ class FlowProber:
         region = self._plan.region(source.pod.region)
         domain = region.cluster_domain
         search = () if name.endswith(".") else (f"{namespace}.svc.{domain}", f"svc.{domain}", domain)
-        names = [*(f"{name}.{each}" for each in search), name.rstrip(".")]
+        names = [*(f"{name}.{domain}" for domain in search), name.rstrip(".")]
         for timeout, kinds in ((sending.TIMEOUT_S, ["A"]), (2 * sending.TIMEOUT_S, ["AAAA", "A"])):  # repeats a failure
-            queries = [(str(region.resolver), DNS_PORT, each, kind, "udp") for kind in kinds for each in names]
+            queries = [(str(region.resolver), DNS_PORT, fqdn, kind, "udp") for kind in kinds for fqdn in names]
             operation = ops.dns(queries=queries, timeout=timeout, tries=sending.TRIES)
             answers = run_operation(self._clusters.cluster(region.name), source.pod, operation)["answers"]
             for answer in answers:
@@ -385,23 +385,23 @@ class FlowProber:
         neighbour = next((index for index, pod in near.items() if not pod.on_host), None)
         if neighbour not in (None, source):
             self._send(source, neighbour, "tcp", near[neighbour].tcp_port)
-        for each in found:
-            target = self._add(each.participant)
+        for endpoint in found:
+            target = self._add(endpoint.participant)
             far = self._probes_at(self._node(target), probes)
             for witness in {*near, *far} - {source}:
-                self._send(witness, target, kind, each.port)
+                self._send(witness, target, kind, endpoint.port)
             peer, path = next((index for index, pod in far.items() if not pod.on_host), neighbour), None
             if neighbour is not None and peer is not None and peer != neighbour and self._plan.underlay.admits_probes:
                 path = self._send(neighbour, peer, "tcp", far[peer].tcp_port, must_pass=True)
-            trial = self._send(source, target, kind, each.port, must_pass=not flow.closed)
-            yield replace(sender, trial=trial, path=path, frontend=each.frontend)
+            trial = self._send(source, target, kind, endpoint.port, must_pass=not flow.closed)
+            yield replace(sender, trial=trial, path=path, frontend=endpoint.frontend)
 
     def _confirm_delays(
         self, planned: Sequence[tuple[DeclaredFlow, FlowAttempt]], trials: list[FlowTrial]
     ) -> list[FlowTrial]:
         """Repeat the connections that exceed their latency budget, and keep the lowest RTT of each."""
         specs = list(self._specs)
-        budgets = [(each.trial, flow.latency) for flow, each in planned if flow.latency and each.trial is not None]
+        budgets = [(probe.trial, flow.latency) for flow, probe in planned if flow.latency and probe.trial is not None]
         for _ in range(RTT_SAMPLES - 1):
             slow = sorted({index for index, budget in budgets if (trials[index].rtt or 0) > budget.total_seconds()})
             again = sending.quick_probe(self._clusters, self._endpoints, [specs[index] for index in slow])
@@ -413,7 +413,7 @@ class FlowProber:
         self, planned: Sequence[tuple[DeclaredFlow, FlowAttempt]], trials: Sequence[FlowTrial]
     ) -> Iterator[FlowAttempt]:
         """Yield the attempts, with further handshakes of the open TCP flows. Retransmission hides loss in one."""
-        indexes = {each.trial for flow, each in planned if flow.protocol == "tcp" and not flow.closed}
+        indexes = {probe.trial for flow, probe in planned if flow.protocol == "tcp" and not flow.closed}
         by_source = grouped(
             (trial.source, index)
             for index, trial in enumerate(trials)
@@ -434,15 +434,15 @@ class FlowProber:
             return {index: first[index] + second.get(index, []) for index in own}
 
         results = dict(self._clusters.each(by_source, lambda source: self._node(source)[0], sample))
-        for flow, each in planned:
-            if each.trial is None or each.trial not in by_source.get(each.source, ()):
-                yield each
-            elif isinstance(result := results[each.source], ProbeError):
-                self._gap(flow, self._node(each.source)[0], result)
-                yield each
+        for flow, probe in planned:
+            if probe.trial is None or probe.trial not in by_source.get(probe.source, ()):
+                yield probe
+            elif isinstance(result := results[probe.source], ProbeError):
+                self._gap(flow, self._node(probe.source)[0], result)
+                yield probe
             else:
-                lost, answered = _count_failures(result[each.trial]), result[each.trial].count(ProbeOutcome.OPEN)
-                yield replace(each, handshakes=lost + answered, unanswered=lost)
+                lost, answered = _count_failures(result[probe.trial]), result[probe.trial].count(ProbeOutcome.OPEN)
+                yield replace(probe, handshakes=lost + answered, unanswered=lost)
 
     def _connect(
         self, cluster: Cluster, trials: dict[int, FlowTrial], *, count: int, max_failures: int, spacing: float = 0
@@ -450,17 +450,17 @@ class FlowProber:
         """Repeat trials of one source, one connection to each target at a time, and return the outcomes."""
         if not trials:
             return {}
-        targets = ((str(self._endpoints[each.target].participant.ip), each.port, "") for each in trials.values())
+        targets = ((str(self._endpoints[trial.target].participant.ip), trial.port, "") for trial in trials.values())
         batches = [
             BatchSpec(
                 kind="connect",
-                targets=[each] * count,
+                targets=[target] * count,
                 timeout=ONE_SYN_S,
                 window=1,
                 max_failures=max_failures,
                 spacing=spacing,
             )
-            for each in targets
+            for target in targets
         ]
         result = run_operation(cluster, self.sender(trials[min(trials)].source), ops.probe(batches=batches))
         return {index: column(batch, "outcome") for index, batch in zip(trials, result["batches"], strict=True)}
@@ -473,13 +473,13 @@ class FlowProber:
             host, remote = hosts[self._node(path[0])], hosts.get(self._node(path[1]))
             addresses = [self._endpoints[path[1]].participant.address]
             addresses += [remote.address] if remote and remote.address and remote != host else []
-            operation = ops.route_get(lookups=[(None, str(each), path[2]) for each in addresses])
+            operation = ops.route_get(lookups=[(None, str(address), path[2]) for address in addresses])
             return NodeRoute(*path, *run_operation(cluster, host, operation)["routes"])
 
-        paths = [(a, b, each.port) for each in trials for a, b in permutations((each.source, each.target))]
+        paths = [(a, b, trial.port) for trial in trials for a, b in permutations((trial.source, trial.target))]
         known = dict.fromkeys(path for path in paths if self._node(path[0]) in hosts)
         results = self._clusters.each(known, lambda path: self._node(path[0])[0], look_up)
-        return tuple(each for _, each in results if isinstance(each, NodeRoute))
+        return tuple(route for _, route in results if isinstance(route, NodeRoute))
 
     def _list(self, region: str, kind: str) -> list[KubeObject]:
         if isinstance(items := self._listed[region, kind], ProbeError):
@@ -556,7 +556,7 @@ def _sample(pods: Sequence[KubeObject], count: int) -> list[KubeObject]:
     workloads = set()
     for pod in filter(_in_pod_network, pods):
         labels = (
-            each for each in (pod["metadata"].get("labels") or {}).items() if not each[0].endswith(_REPLICA_LABELS)
+            label for label in (pod["metadata"].get("labels") or {}).items() if not label[0].endswith(_REPLICA_LABELS)
         )
         workload = pod["metadata"]["namespace"], pod["spec"].get("serviceAccountName"), frozenset(labels)
         if len(sample) < count or workload not in workloads:
@@ -591,10 +591,12 @@ def _target_port(service: KubeObject, flow: DeclaredFlow) -> int | str | None:
 
 def _container_port(pod: KubeObject, port: int | str) -> int:
     """Resolve a Service's `targetPort`; 0 if the pod has no port of that name."""
-    sidecars = [each for each in pod["spec"].get("initContainers") or () if each.get("restartPolicy") == "Always"]
-    named = (each for container in pod["spec"]["containers"] + sidecars for each in container.get("ports") or ())
+    sidecars = [
+        container for container in pod["spec"].get("initContainers") or () if container.get("restartPolicy") == "Always"
+    ]
+    named = (port for container in pod["spec"]["containers"] + sidecars for port in container.get("ports") or ())
     return port if isinstance(port, int) else next((p["containerPort"] for p in named if p.get("name") == port), 0)
 
 
 def _count_failures(outcomes: Sequence[str]) -> int:
-    return sum(each not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE) for each in outcomes)
+    return sum(outcome not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE) for outcome in outcomes)

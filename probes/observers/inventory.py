@@ -161,9 +161,9 @@ def read_node(region: str, node: KubeObject) -> Node:
     """Parse a Node object."""
     status = node.get("status", {})
     addresses = [
-        (item["type"], item["address"]) for item in status.get("addresses") or [] if ":" not in item["address"]
+        (entry["type"], entry["address"]) for entry in status.get("addresses") or [] if ":" not in entry["address"]
     ]
-    conditions = {item["type"]: item["status"] for item in status.get("conditions") or []}
+    conditions = {condition["type"]: condition["status"] for condition in status.get("conditions") or []}
     return Node(
         region=region,
         name=node["metadata"]["name"],

@@ -102,7 +102,7 @@ def follow_cluster_ip(cluster: Cluster, plan: Plan, probe_set: ProbeSet) -> Prop
     address = service["spec"]["clusterIP"]
     followers = []
     for pod in pods:
-        backends = [each for each in pods[:CONNECTIONS] if each != pod]
+        backends = [other for other in pods[:CONNECTIONS] if other != pod]
         state = ServicePropagation(region=pod.region, node=pod.node, service=f"{address}:{TCP_PORT}")
         followers.append(Follower(state, partial(_connect, cluster, pod, address, backends)))
     results, gaps = follow(followers, plan.budgets.convergence)
@@ -145,11 +145,11 @@ def follow(followers: Sequence[Follower], budget: timedelta) -> Propagation:
 
     poll(poll_pending, wait=BACKOFF)
     gaps = [
-        Gap.of_node(each.state.region, each.state.node, "requests for a new Service", each.error, (PART,))
-        for each in followers
-        if each.error
+        Gap.of_node(follower.state.region, follower.state.node, "requests for a new Service", follower.error, (PART,))
+        for follower in followers
+        if follower.error
     ]
-    return [each.state for each in followers if not each.error], gaps
+    return [follower.state for follower in followers if not follower.error], gaps
 
 
 def _check_endpoint_slice(
@@ -181,7 +181,7 @@ def _create_service(cluster: Cluster, run: str, owner: ProbePod, spec: KubeObjec
 
 def _connect(cluster: Cluster, pod: ProbePod, address: str, backends: Sequence[ProbePod], _number: int) -> Attempt:
     """Connect to the ClusterIP and, as the control, directly to backends on other nodes."""
-    groups = ([(address, TCP_PORT, "")] * CONNECTIONS, [each.control for each in backends])
+    groups = ([(address, TCP_PORT, "")] * CONNECTIONS, [backend.control for backend in backends])
     batches = [BatchSpec(kind="connect", targets=targets, timeout=TIMEOUT_S) for targets in groups if targets]
     service, *direct = run_operation(cluster, pod, ops.probe(batches=batches))["batches"]
     outcomes = column(service, "outcome")

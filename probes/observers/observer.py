@@ -119,7 +119,7 @@ def observer(
         if "gaps" in getattr(kind, "__dataclass_fields__", ()) and not issubclass(kind, FactFamily):
             raise ValueError(f"{kind.__name__} has gaps, so it must derive from meshproof.FactFamily")
         try:
-            capabilities = frozenset(enum_member(Capability, each) for each in needs)
+            capabilities = frozenset(enum_member(Capability, need) for need in needs)
         except CatalogueError as error:
             raise ValueError(f"needs: {error}") from None
         rules = rbac if callable(rbac) else lambda _scope: rbac
@@ -164,7 +164,7 @@ def _import_observers(_suites: tuple[Path, ...]) -> None:
 def needs_of(fixtures: Iterable[str]) -> frozenset[Capability]:
     """Return the capabilities that the fact families and the probe pods among a check's fixtures need."""
     needs = {name: family.needs for name, family in families().items()} | {"probe_set": {Capability.PROBE_PODS}}
-    return frozenset(each for name in fixtures for each in needs.get(name, ()))
+    return frozenset(need for name in fixtures for need in needs.get(name, ()))
 
 
 def predecessors(name: str) -> tuple[str, ...]:

@@ -46,7 +46,7 @@ def ask_other_regions(clusters: Clusters, probe_set: ProbeSet, region: str) -> U
         return _Prober(clusters.fleet, cluster, probe_set, sources[source]).ask([region, *sources])
 
     results = clusters.each(sorted(sources), str, ask)
-    return judge_replies(region, {source: each for source, each in results if not isinstance(each, ProbeError)})
+    return judge_replies(region, {source: result for source, result in results if not isinstance(result, ProbeError)})
 
 
 def judge_replies(region: str, by_source: Mapping[str, Replies]) -> UnreachableCluster:
@@ -102,13 +102,13 @@ class _Prober:
         return dict(map_concurrently(ask, product(regions, parts)))
 
     def _ping_nodes(self, region: RegionPlan) -> bool | None:
-        peers = [each for each in self._peer_addresses() if any(each in cidr for cidr in region.node_cidrs)]
-        return self._send(self.pod, "icmp", [(str(each), 0, "") for each in peers])
+        peers = [address for address in self._peer_addresses() if any(address in cidr for cidr in region.node_cidrs)]
+        return self._send(self.pod, "icmp", [(str(address), 0, "") for address in peers])
 
     def _peer_addresses(self) -> set[IPv4Address]:
         """Return the addresses in other regions with which this cluster's CNI peers."""
         if self.fleet.plan.cni is Cni.CALICO_BGP:
-            return {each.peer_ip for each in read_configuration(self.cluster).peerings if each.peer_ip}
+            return {peering.peer_ip for peering in read_configuration(self.cluster).peerings if peering.peer_ip}
         agents = self.cluster.items(PODS, labelSelector=AGENT_SELECTOR)
         return {address for pod in agents for addresses in host_aliases(pod).values() for address in addresses}
 
@@ -142,9 +142,9 @@ class _Prober:
         records = self._query(headless_name(plan, region.name)).get("answers", ())
         addresses = [IPv4Address(value) for _, kind, _, value in records if kind == "A"]
         cidrs = (*region.pod_cidrs, *region.node_cidrs)
-        members = [each for each in addresses if any(each in cidr for cidr in cidrs)]
+        members = [address for address in addresses if any(address in cidr for cidr in cidrs)]
         client = next((pod for pod in self.probe_set.clients() if pod.region == self.pod.region), self.pod)
-        return self._send(client, "connect", [(str(each), plan.database.sql_port, "") for each in members])
+        return self._send(client, "connect", [(str(address), plan.database.sql_port, "") for address in members])
 
     def _query(self, name: str) -> DnsAnswer:
         resolver = self.fleet.plan.region(self.pod.region).resolver

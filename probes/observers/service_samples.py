@@ -107,11 +107,11 @@ def sample_paths(
         for path, result in zip(flows, results, strict=True):
             errors[path] += _errors(path, result)
             delayed[path] += column(result, "syn_lost").count(True)
-        for path, each in errors.items():
-            if not each:
+        for path, attempts in errors.items():
+            if not attempts:
                 raise ProbeError(f"the agent could not send a request to {path.sample.target}")
-            rounds = (*samples[path].rounds, (sum(bool(error) for _, error in each), len(each)))
-            samples[path] = replace(path.sample, rounds=rounds, error=samples[path].error or _summarize(each))
+            rounds = (*samples[path].rounds, (sum(bool(error) for _, error in attempts), len(attempts)))
+            samples[path] = replace(path.sample, rounds=rounds, error=samples[path].error or _summarize(attempts))
         paths = [path for path in paths if samples[path].failures]
     return [replace(sample, delayed=delayed[path]) for path, sample in samples.items()]
 

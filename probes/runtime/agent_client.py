@@ -126,7 +126,7 @@ def run_agent(
     place = f"{cluster.region} agent {namespace}/{pod}" if isinstance(cluster, Cluster) else f"agent {pod}"
     with timed(f"{place} {names}") as entry:
         result = cluster.policy.call(attempt, idempotent=idempotent)
-        errors = [each["error"] for each in result["operations"] if each.get("error")]
+        errors = [operation["error"] for operation in result["operations"] if operation.get("error")]
         entry.result = result["control_failure"] or "; ".join(errors) or "ok"
     return AgentRun(tuple(result["operations"]), result["control_failure"], attempts - 1)
 

@@ -128,13 +128,13 @@ class Clusters:
     @property
     def reachable_regions(self) -> tuple[str, ...]:
         """The `regions` that are not `unreachable`."""
-        absent = {each.region for each in self.unreachable}
+        absent = {cluster.region for cluster in self.unreachable}
         return tuple(region for region in self.regions if region not in absent)
 
     def _require_reachable(self, region: str) -> None:
-        for each in self.unreachable:
-            if each.region == region:
-                raise ClusterUnreachable(region, lost=each.lost)
+        for cluster in self.unreachable:
+            if cluster.region == region:
+                raise ClusterUnreachable(region, lost=cluster.lost)
 
     @property
     def retries(self) -> int:
@@ -214,8 +214,8 @@ class Clusters:
     ) -> dict[str, R]:
         """Run a task once per cluster, and return its results by region. Each failure adds a gap for `what`."""
         results = self.each_region(task)
-        gaps += (Gap.of(region, what, each, parts) for region, each in results if isinstance(each, ProbeError))
-        return {region: each for region, each in results if not isinstance(each, ProbeError)}
+        gaps += (Gap.of(region, what, result, parts) for region, result in results if isinstance(result, ProbeError))
+        return {region: result for region, result in results if not isinstance(result, ProbeError)}
 
     def cancel(self) -> None:
         """Abort the observers that use these clients; see `Cluster.cancel`."""

@@ -132,5 +132,5 @@ def container_setting(container: KubeObject, key: str, prefix: str) -> str:
     """Return the value of the flag `--KEY`, or else the literal value of the variable with this prefix, or ""."""
     if flag := re.search(rf"--{key}(?:[= ]([^-\s]\S*)|(?!\S))", " ".join(command_of(container))):
         return flag[1] or "true"
-    variables = {each["name"].upper(): each.get("value") for each in container.get("env") or ()}
+    variables = {variable["name"].upper(): variable.get("value") for variable in container.get("env") or ()}
     return variables.get(prefix + key.upper().replace("-", "_")) or ""

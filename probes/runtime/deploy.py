@@ -194,7 +194,7 @@ def wait_ready(
     started = start_pods(clusters, probe_set, within, on_started)
     if not started.pods and any(pod.node not in started.problems(pod.region) for pod in probe_set.pods):
         none = Gap("", "probe pods", "none was created")
-        gap = max(reversed(started.gaps), key=lambda each: bool(each.node), default=none)
+        gap = max(reversed(started.gaps), key=lambda gap: bool(gap.node), default=none)
         raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {gap.error}", gap.reason)
     return started
 
@@ -247,7 +247,7 @@ def _faulty_nodes(failed: Mapping[ProbePod, ProbeError], ready: Iterable[ProbePo
 def _with_region_gaps(probe_set: ProbeSet) -> ProbeSet:
     """Add a gap for each region that has only unprobed nodes, because no other node answers for them."""
     covered = {pod.region for pod in probe_set.pods} | {gap.region for gap in probe_set.gaps}
-    first = {each.region: each for each in reversed(probe_set.unprobed) if each.region not in covered}
+    first = {node.region: node for node in reversed(probe_set.unprobed) if node.region not in covered}
     gaps = tuple(Gap(region, "probe pods", str(node)) for region, node in first.items())
     return replace(probe_set, gaps=probe_set.gaps + gaps) if gaps else probe_set
 
@@ -644,7 +644,7 @@ def _follow_pods(
     cluster: Cluster, namespace: str, selector: str, within: timedelta
 ) -> Iterator[tuple[KubeObject, "PodState"]]:
     """Yield pods with their states: at each update, and at each timeout, since a pod that is stuck has no updates."""
-    timeouts = sorted({within, *(each for each in STALL_TIMEOUTS.values() if each < within)})
+    timeouts = sorted({within, *(timeout for timeout in STALL_TIMEOUTS.values() if timeout < within)})
     for start, end in pairwise((timedelta(0), *timeouts)):
         for kind, resource in _watch_pods(cluster, namespace, selector, end - start):
             yield resource, _DELETED if kind == "DELETED" else pod_state(resource)
@@ -732,7 +732,7 @@ def pod_state(resource: KubeObject) -> PodState:
     status = resource.get("status", {})
     phase = status.get("phase", "Pending")
     containers = status.get("containerStatuses") or []
-    waiting = tuple((each.get("state") or {}).get("waiting", {}).get("reason", "") for each in containers)
+    waiting = tuple((container.get("state") or {}).get("waiting", {}).get("reason", "") for container in containers)
     if failure := pull_failure(resource):
         return PodState(failure, final=True, waiting=waiting, problem=pod_problem(resource))
     unscheduled = [
@@ -760,13 +760,13 @@ def pod_state(resource: KubeObject) -> PodState:
 
 def restart_count(pod: KubeObject) -> int:
     """Return how often the pod's containers have restarted."""
-    return sum(each.get("restartCount", 0) for each in pod.get("status", {}).get("containerStatuses") or ())
+    return sum(container.get("restartCount", 0) for container in pod.get("status", {}).get("containerStatuses") or ())
 
 
 def ipv4_of(pod: KubeObject) -> IPv4Address | None:
     """Return the pod's first IPv4 address."""
     status = pod.get("status", {})
-    for text in [*(item.get("ip") for item in status.get("podIPs") or []), status.get("podIP")]:
+    for text in [*(entry.get("ip") for entry in status.get("podIPs") or []), status.get("podIP")]:
         if text and ":" not in text:
             return IPv4Address(text)
     return None
@@ -774,7 +774,7 @@ def ipv4_of(pod: KubeObject) -> IPv4Address | None:
 
 def ipv6_of(pod: KubeObject) -> IPv6Address | None:
     """Return the pod's first IPv6 address."""
-    texts = (item.get("ip", "") for item in pod.get("status", {}).get("podIPs") or ())
+    texts = (entry.get("ip", "") for entry in pod.get("status", {}).get("podIPs") or ())
     return next((IPv6Address(text) for text in texts if ":" in text), None)
 
 

@@ -110,4 +110,4 @@ class MeasurementCache:
     def prepare_repetition(self, changes: Sequence[ClusterChange]) -> None:
         """Decide which results stand. All are decided anew, because the API can report a change late."""
         if dependency := self._dependency:
-            self._standing = dict(each for batch in self._batches for each in batch.standing(changes, dependency))
+            self._standing = dict(pair for batch in self._batches for pair in batch.standing(changes, dependency))

@@ -50,7 +50,9 @@ def ensure_namespace(fleet: Fleet, cluster: Cluster) -> None:
 
 def _describe_termination(cluster: Cluster, name: str) -> str:
     conditions = _conditions(cluster.get(f"{NAMESPACES}/{name}"))
-    causes = [each.get("message") or each["type"] for each in conditions if each["status"] == "True"]
+    causes = [
+        condition.get("message") or condition["type"] for condition in conditions if condition["status"] == "True"
+    ]
     return "; ".join(
         (f"the namespace {name} is still terminating", *causes, "resolve that, or set probes.namespace to another name")
     )
@@ -62,8 +64,8 @@ def _conditions(item: KubeObject) -> list[KubeObject]:
 
 def _has_unavailable_api(cluster: Cluster) -> bool:
     with suppress_status(HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
-        conditions = (each for service in cluster.items(API_SERVICES) for each in _conditions(service))
-        return any((each["type"], each["status"]) == ("Available", "False") for each in conditions)
+        conditions = (condition for service in cluster.items(API_SERVICES) for condition in _conditions(service))
+        return any((condition["type"], condition["status"]) == ("Available", "False") for condition in conditions)
     return False
 
 

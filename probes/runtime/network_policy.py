@@ -92,7 +92,9 @@ def network_policies(
         return []
     policies = []
     for allowance in _allowances(fleet, region, api_servers):
-        directions = [each for each in allowance.directions if only is None or (allowance.namespace, each) in only]
+        directions = [
+            direction for direction in allowance.directions if only is None or (allowance.namespace, direction) in only
+        ]
         if not directions:
             continue
         installation = fleet.outage_namespace if allowance.name == TIMER else fleet.probe_namespace
@@ -114,7 +116,7 @@ def network_policies(
 
 def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -> Iterator[_Allowance]:
     plan = fleet.plan
-    ipv6 = (each.ipv6_pod_cidr for each in plan.regions if each.ipv6_pod_cidr)
+    ipv6 = (region.ipv6_pod_cidr for region in plan.regions if region.ipv6_pod_cidr)
     mesh = list(dict.fromkeys(map(str, (*plan.pod_cidrs, *plan.node_cidrs, *ipv6))))
     destinations = list(dict.fromkeys((*_destinations(plan), *api_servers, *_in_vpcs(plan, api_servers))))
     excluded: dict[str, str | None] = {NOT_ADMITTED: None}
@@ -133,7 +135,7 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
         yield _Allowance(PROBES, namespace, clients, [Direction.EGRESS], mesh, destinations)
     if fleet.outage_timer and Capability.DISRUPTION in fleet.effective_capabilities:
         # At any address, because the timer must still work after an API server has been replaced.
-        ports = sorted({each.port for each in api_servers}) or API_SERVER_PORTS
+        ports = sorted({server.port for server in api_servers}) or API_SERVER_PORTS
         servers = [Destination("TCP", port) for port in ports]
         yield _Allowance(
             TIMER, fleet.outage_namespace, _Pods({OUTAGE: None}, excluded), [Direction.EGRESS], (), servers
@@ -164,12 +166,12 @@ def _kubernetes_spec(allowance: _Allowance, directions: Sequence[Direction]) -> 
     # With some CNIs, an ipBlock does not match the pods of the cluster.
     peers = [{"namespaceSelector": {}}, *_ip_blocks(allowance.mesh)]
     egress: list[KubeObject] = [{"to": peers}] if allowance.mesh else []
-    for each in allowance.destinations:
-        hosts = {"to": _ip_blocks(each.cidrs)} if each.cidrs else {}
-        egress.append({**hosts, "ports": [{"protocol": each.protocol, "port": each.port}]})
+    for destination in allowance.destinations:
+        hosts = {"to": _ip_blocks(destination.cidrs)} if destination.cidrs else {}
+        egress.append({**hosts, "ports": [{"protocol": destination.protocol, "port": destination.port}]})
     return {
         "podSelector": _label_selector(allowance.pods),
-        "policyTypes": [each.value.title() for each in directions],
+        "policyTypes": [direction.value.title() for direction in directions],
         **_sections(directions, ingress=[{"from": peers}], egress=egress),
     }
 
@@ -182,15 +184,17 @@ def _calico_spec(allowance: _Allowance, directions: Sequence[Direction]) -> Kube
     families = grouped((ip_network(cidr).version, cidr) for cidr in allowance.mesh).values()  # a rule cannot mix them
     ingress = [{"action": "Allow", "source": {"nets": nets}} for nets in families]
     egress: list[KubeObject] = [{"action": "Allow", "destination": {"nets": nets}} for nets in families]
-    for each in allowance.destinations:
-        hosts = {"nets": each.cidrs} if each.cidrs else {}
-        egress.append({"action": "Allow", "protocol": each.protocol, "destination": {**hosts, "ports": [each.port]}})
+    for destination in allowance.destinations:
+        hosts = {"nets": destination.cidrs} if destination.cidrs else {}
+        egress.append(
+            {"action": "Allow", "protocol": destination.protocol, "destination": {**hosts, "ports": [destination.port]}}
+        )
     terms = [f"has({key})" if value is None else f"{key} == '{value}'" for key, value in allowance.pods.labels.items()]
     for key, value in allowance.pods.excluded.items():
         terms.append(f"!has({key})" if value is None else f"{key} != '{value}'")
     return {
         "selector": " && ".join(terms),
-        "types": [each.value.title() for each in directions],
+        "types": [direction.value.title() for direction in directions],
         **_sections(directions, ingress=ingress, egress=egress),
     }
 
@@ -207,9 +211,11 @@ def _cilium_spec(allowance: _Allowance, directions: Sequence[Direction]) -> Kube
         port = {"port": str(allowance.node_port_target), "protocol": "TCP"}
         ingress.append({"fromEntities": ["world"], "toPorts": [{"ports": [port]}]})
     egress: list[KubeObject] = [{f"to{kind}": values} for kind, values in peers.items() if allowance.mesh]
-    for each in allowance.destinations:
-        hosts = {"toCIDR": each.cidrs} if each.cidrs else {"toEntities": ["all"]}
-        egress.append({**hosts, "toPorts": [{"ports": [{"port": str(each.port), "protocol": each.protocol}]}]})
+    for destination in allowance.destinations:
+        hosts = {"toCIDR": destination.cidrs} if destination.cidrs else {"toEntities": ["all"]}
+        egress.append(
+            {**hosts, "toPorts": [{"ports": [{"port": str(destination.port), "protocol": destination.protocol}]}]}
+        )
     return {
         "endpointSelector": _label_selector(allowance.pods),
         "enableDefaultDeny": {"ingress": False, "egress": False},
@@ -219,7 +225,7 @@ def _cilium_spec(allowance: _Allowance, directions: Sequence[Direction]) -> Kube
 
 def _sections(directions: Sequence[Direction], **rules: Sequence[KubeObject]) -> KubeObject:
     """Return the rules of some directions, as copies: YAML would print a shared list as an alias."""
-    return {each.value: deepcopy(rules[each.value]) for each in directions}
+    return {direction.value: deepcopy(rules[direction.value]) for direction in directions}
 
 
 def _label_selector(pods: _Pods) -> KubeObject:

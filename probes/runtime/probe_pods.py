@@ -173,7 +173,7 @@ class ProbeSet:
 
     def problems(self, region: str) -> dict[str, Problem]:
         """Return the problems of a region's unprobed nodes, by name."""
-        return {each.name: each.problem for each in self.unprobed if each.region == region}
+        return {node.name: node.problem for node in self.unprobed if node.region == region}
 
     def obstacles(self) -> tuple[Gap, ...]:
         """Return the first gap with a `next_check` of each node that has no probe in the pod network."""

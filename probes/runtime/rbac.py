@@ -135,8 +135,8 @@ def rbac_objects(
     `others` exist already, and get the roles of `account` too.
     """
     timer = Account(fleet.outage_namespace, TIMER_ACCOUNT)
-    for each in dict.fromkeys(timer if role.for_timer else account for role in roles):
-        yield _object(account, "ServiceAccount", each.name, each.namespace)
+    for subject in dict.fromkeys(timer if role.for_timer else account for role in roles):
+        yield _object(account, "ServiceAccount", subject.name, subject.namespace)
     for role in roles:
         name, subjects = account.qualify(role.name), [timer] if role.for_timer else [account, *others]
         for namespace in dict.fromkeys(rule.namespace for rule in role.rules):
@@ -149,7 +149,8 @@ def rbac_objects(
             yield _object(account, f"{kind}Binding", name, namespace) | {
                 "roleRef": {"apiGroup": RBAC_GROUP, "kind": kind, "name": name},
                 "subjects": [
-                    {"kind": "ServiceAccount", "name": each.name, "namespace": each.namespace} for each in subjects
+                    {"kind": "ServiceAccount", "name": subject.name, "namespace": subject.namespace}
+                    for subject in subjects
                 ],
             }
 
@@ -158,7 +159,7 @@ def admission_objects(
     fleet: Fleet, roles: Sequence[FeatureRole], account: Account, *others: Account
 ) -> Iterator[KubeObject]:
     """Yield the ValidatingAdmissionPolicies that limit the accounts to the objects of runs, and their bindings."""
-    users = json.dumps([each.user for each in (account, *others)])
+    users = json.dumps([subject.user for subject in (account, *others)])
     conditions = {"matchConditions": [{"name": account.name, "expression": f"request.userInfo.username in {users}"}]}
     values = _admission_values(fleet, roles)
     for_pods = _read_policy("admission.yaml")
@@ -216,18 +217,18 @@ def apply(cluster: Cluster, installation: str, objects: Sequence[KubeObject]) ->
         ApiError: a request failed.
     """
     paths, deleted = set(), []
-    for each in objects:
-        collection = _collection(each["kind"], each["metadata"].get("namespace"))
-        paths.add(path := f"{collection}/{each['metadata']['name']}")
+    for manifest in objects:
+        collection = _collection(manifest["kind"], manifest["metadata"].get("namespace"))
+        paths.add(path := f"{collection}/{manifest['metadata']['name']}")
         with suppress_status(HTTPStatus.NOT_FOUND):
-            cluster.patch(path, each)
+            cluster.patch(path, manifest)
             continue
-        cluster.create(collection, each)
+        cluster.create(collection, manifest)
     for kind in (kind for kind in _COLLECTIONS if kind != "Namespace"):
         with suppress_status(HTTPStatus.NOT_FOUND):  # the cluster may be too old for admission policies
-            for each in cluster.items(_collection(kind), labelSelector=f"{INSTALLATION}={installation}"):
-                name = each["metadata"]["name"]
-                if (path := f"{_collection(kind, each['metadata'].get('namespace'))}/{name}") not in paths:
+            for item in cluster.items(_collection(kind), labelSelector=f"{INSTALLATION}={installation}"):
+                name = item["metadata"]["name"]
+                if (path := f"{_collection(kind, item['metadata'].get('namespace'))}/{name}") not in paths:
                     cluster.delete(path)
                     deleted.append(f"{kind} {name}")
     return deleted
@@ -237,7 +238,7 @@ def revoke(cluster: Cluster, installation: str) -> list[str]:
     """Delete an installation, which invalidates the tokens of its accounts. Returns and raises as `apply`."""
     deleted = apply(cluster, installation, []) + apply_network_policies(cluster, installation, [])
     labelled = cluster.items(_collection("Namespace"), labelSelector=f"{INSTALLATION}={installation}")
-    if any(each["metadata"]["name"] == installation for each in labelled):
+    if any(item["metadata"]["name"] == installation for item in labelled):
         with suppress_status(HTTPStatus.CONFLICT):  # it is terminating already
             cluster.delete(f"{_collection('Namespace')}/{installation}")
         poll(lambda: not cluster.has_namespace(installation), within=DELETION_TIMEOUT)  # it may be granted again
@@ -254,13 +255,13 @@ def apply_network_policies(cluster: Cluster, installation: str, policies: Sequen
         ("cilium.io/v2", "CiliumNetworkPolicy"),
     )
     # By UID, because some releases of Calico list a policy under another name than it was created with.
-    applied = {_replace_policy(cluster, each)["metadata"]["uid"] for each in policies}
+    applied = {_replace_policy(cluster, policy)["metadata"]["uid"] for policy in policies}
     deleted = []
     for version, kind in kinds:
         resource = _NETWORK_POLICIES[kind]
         with suppress_status(HTTPStatus.NOT_FOUND):
-            for each in cluster.items(f"/apis/{version}/{resource}", labelSelector=f"{INSTALLATION}={installation}"):
-                metadata = each["metadata"]
+            for item in cluster.items(f"/apis/{version}/{resource}", labelSelector=f"{INSTALLATION}={installation}"):
+                metadata = item["metadata"]
                 if metadata["uid"] not in applied:
                     cluster.delete(f"/apis/{version}/namespaces/{metadata['namespace']}/{resource}/{metadata['name']}")
                     deleted.append(f"{kind} {metadata['name']}")

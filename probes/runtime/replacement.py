@@ -137,9 +137,9 @@ def _still_faulty(
 ) -> dict[str, UnprobedNode]:
     """Return the nodes not to try again. The pods that did not start are kept, and show when a node has recovered."""
     stuck = {pod["spec"]["nodeName"] for pod in listed if not deploy.pod_state(pod).address}
-    local = (each for each in probe_set.unprobed if each.region == region)
-    tried = (each for each in local if each.problem.state is not State.NODE_NOT_READY)
-    return {each.name: each for each in tried if each.name in stuck or not redeploy}
+    local = (node for node in probe_set.unprobed if node.region == region)
+    tried = (node for node in local if node.problem.state is not State.NODE_NOT_READY)
+    return {node.name: node for node in tried if node.name in stuck or not redeploy}
 
 
 def _list_probe_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> dict[str, KubeObject]:
@@ -161,6 +161,6 @@ def _is_intact(pod: ProbePod, listed: KubeObject | None) -> bool:
 def _prefer_existing(wanted: Iterable[ProbePod], existing: Iterable[ProbePod]) -> list[ProbePod]:
     chosen: list[ProbePod] = []
     for pod in wanted:
-        alike = (each for each in existing if each.on_host == pod.on_host and each.namespace == pod.namespace)
-        chosen.append(next((each for each in alike if each not in chosen), pod))
+        alike = (other for other in existing if other.on_host == pod.on_host and other.namespace == pod.namespace)
+        chosen.append(next((other for other in alike if other not in chosen), pod))
     return chosen

@@ -62,7 +62,7 @@ def helm_values(installation: Installation, region: RegionPlan) -> Manifest:
         },
         "clustermesh": {
             "useAPIServer": True,
-            "maxConnectedClusters": 511 if any(int(each.cluster_id or 0) > 255 for each in plan.regions) else 255,
+            "maxConnectedClusters": 511 if any(int(other.cluster_id or 0) > 255 for other in plan.regions) else 255,
             "config": {"enabled": True, "clusters": remotes},
             "apiserver": {
                 "replicas": replicas,

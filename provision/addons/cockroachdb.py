@@ -109,8 +109,8 @@ def helm_values(plan: Plan, region: RegionPlan, nodes: Mapping[str, Sequence[Clu
     """Return the values for the chart. Localities get a zone tier if all `nodes`, given by region, have a zone."""
     database = database_of(plan)
     join = [
-        database.join_name(each.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"
-        for each in plan.regions
+        database.join_name(region.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"
+        for region in plan.regions
         for ordinal in range(database.replicas)
     ]
     labels = (
@@ -120,7 +120,7 @@ def helm_values(plan: Plan, region: RegionPlan, nodes: Mapping[str, Sequence[Clu
     )
     sql = {"port": database.sql_port}
     zones = []
-    if nodes and all(ZONE_LABEL in node.labels for each in nodes.values() for node in each):
+    if nodes and all(ZONE_LABEL in node.labels for group in nodes.values() for node in group):
         zones = [f"{node.name}={node.labels[ZONE_LABEL]}" for node in nodes[region.name]]
     locality = f"region={region.name}" + (f",zone={ZONE_OF_NODE}" if zones else "")
     variables = [

@@ -45,7 +45,7 @@ def install(cluster: AddonCluster) -> None:
         reader = remote.secret(NAMESPACE, READER)
         files |= {f"{other.name}.{key}": reader[key] for key in ("token", "ca.crt")}
         api = remote.get("endpointslice", "kubernetes", "-n", "default")
-        servers = [f"https://{each['addresses'][0]}:{api['ports'][0]['port']}" for each in api["endpoints"]]
+        servers = [f"https://{endpoint['addresses'][0]}:{api['ports'][0]['port']}" for endpoint in api["endpoints"]]
         for role, network_set in network_sets(cluster.plan, other).items():
             sets.append(network_set)
             sources.append(

@@ -46,10 +46,10 @@ def peer_rules(plan: Plan, intent: PolicyPlan, region: RegionPlan, *, ingress: b
     """Return the intended ingress or egress rules of a region's database pods."""
     regions = defaultdict(list)
     for role in intent.roles:
-        for each in plan.regions:
-            peer, database = (role.name, each.name), (DATABASE, region.name)
+        for other in plan.regions:
+            peer, database = (role.name, other.name), (DATABASE, region.name)
             if ports := intent.ports(peer, database) if ingress else intent.ports(database, peer):
-                regions[role, tuple(sorted(ports))].append(each)
+                regions[role, tuple(sorted(ports))].append(other)
     return [PeerRule(role, tuple(peer_regions), ports) for (role, ports), peer_regions in regions.items()]
 
 
@@ -61,7 +61,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         nets = (
             {}
             if rule.regions == plan.regions
-            else {"nets": [str(cidr) for each in rule.regions for cidr in each.pod_cidrs]}
+            else {"nets": [str(cidr) for region in rule.regions for cidr in region.pod_cidrs]}
         )
         return {"selector": _calico_role(rule.role), **nets}
 
@@ -101,8 +101,8 @@ def _calico_role(role: PolicyRole) -> str:
 
 def _cidr_rules(intent: PolicyPlan, region: RegionPlan, *, ingress: bool) -> list[tuple[list[str], tuple[int, ...]]]:
     """Return the CIDRs and ports of each external flow in one direction."""
-    flows = (each for each in intent.external_flows(region.name, ingress=ingress) if each.cidrs)
-    return [(list(map(str, each.cidrs)), each.ports) for each in flows]
+    flows = (flow for flow in intent.external_flows(region.name, ingress=ingress) if flow.cidrs)
+    return [(list(map(str, flow.cidrs)), flow.ports) for flow in flows]
 
 
 def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
@@ -121,7 +121,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         return [
             *(
                 {
-                    f"{side}Endpoints": [pods(rule.role.name, each) for each in rule.regions],
+                    f"{side}Endpoints": [pods(rule.role.name, region) for region in rule.regions],
                     "toPorts": to_ports(rule.ports),
                 }
                 for rule in peer_rules(plan, intent, region, ingress=ingress)
@@ -134,11 +134,11 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 
     by_name = [
         {
-            "toFQDNs": [{"matchPattern" if "*" in name else "matchName": name} for name in each.dns_names],
-            "toPorts": to_ports(each.ports),
+            "toFQDNs": [{"matchPattern" if "*" in name else "matchName": name} for name in flow.dns_names],
+            "toPorts": to_ports(flow.ports),
         }
-        for each in intent.external_flows(region.name, ingress=False)
-        if each.dns_names
+        for flow in intent.external_flows(region.name, ingress=False)
+        if flow.dns_names
     ]
     proxy = {"rules": {"dns": [{"matchPattern": "*"}]}} if by_name else {}  # toFQDNs learns addresses from the proxy
     labels = stub_zones.LABELS | {identity.NAMESPACE: dns.NAMESPACE, identity.CLUSTER: mesh_name(region)}
@@ -173,7 +173,7 @@ def kubernetes_policy(
 
     def rules(field: str, *, ingress: bool) -> list[Manifest]:
         pods = (
-            ([peer for each in rule.regions for peer in peers(rule.role, each)], rule.ports)
+            ([peer for region in rule.regions for peer in peers(rule.role, region)], rule.ports)
             for rule in peer_rules(plan, intent, region, ingress=ingress)
         )
         external = (

@@ -193,7 +193,7 @@ def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[Clust
     region, nodes = cluster.region, []
     for item in cluster.get("nodes").get("items", ()):
         metadata, status = item["metadata"], item["status"]
-        internal = (each["address"] for each in status.get("addresses", ()) if each["type"] == "InternalIP")
+        internal = (entry["address"] for entry in status.get("addresses", ()) if entry["type"] == "InternalIP")
         if address := next((IPv4Address(text) for text in internal if ":" not in text), None):
             cpu, memory = parse_millicores(status["allocatable"]["cpu"]), parse_bytes(status["allocatable"]["memory"])
             nodes.append(ClusterNode(metadata["name"], address, metadata.get("labels", {}), cpu, memory))
@@ -246,7 +246,7 @@ def _unsupported(environment: Environment) -> Iterator[_Unsupported]:
 
 def _unsupported_cni(environment: Environment, plan: Plan) -> Iterator[_Unsupported]:
     if plan.encapsulation not in (supported := _ENCAPSULATIONS.get(plan.cni, ())):
-        yield "cni", "cni.encapsulation", " or ".join(each.value for each in supported)
+        yield "cni", "cni.encapsulation", " or ".join(encapsulation.value for encapsulation in supported)
     elif plan.encapsulation is Encapsulation.NONE and isinstance(environment.provider, CloudSettings):
         yield "cni", "cni.encapsulation", "ipip, because the VPCs that meshproof creates do not route Calico's blocks"
     if plan.bgp is not BgpTopology.ROUTE_REFLECTORS:
@@ -287,7 +287,7 @@ def _unsupported_address_ranges(plan: Plan) -> Iterator[_Unsupported]:
 
 
 def _unsupported_roles(plan: Plan, database: DatabasePlan) -> Iterator[_Unsupported]:
-    if plan.policy and plan.cni is not Cni.CILIUM_CLUSTERMESH and any(each.dns_names for each in plan.policy.external):
+    if plan.policy and plan.cni is not Cni.CILIUM_CLUSTERMESH and any(flow.dns_names for flow in plan.policy.external):
         yield "policy", "policy.roles.*.dns_name", "a cidr instead, because only Cilium matches DNS names"
     if plan.policy and plan.cni is Cni.NATIVE and any(role.service_account for role in plan.policy.roles):
         yield "policy", "policy.roles.*.service_account", "unset, because NetworkPolicy cannot match it"

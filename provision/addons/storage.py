@@ -9,7 +9,7 @@ IS_DEFAULT = "storageclass.kubernetes.io/is-default-class"
 def install(cluster: AddonCluster) -> None:
     """Install Rancher's local-path provisioner, unless the cluster has a default StorageClass."""
     classes = cluster.get("storageclasses").get("items", ())
-    if any(each["metadata"].get("annotations", {}).get(IS_DEFAULT) == "true" for each in classes):
+    if any(item["metadata"].get("annotations", {}).get(IS_DEFAULT) == "true" for item in classes):
         return
     cluster.kubectl("apply", f"--filename={MANIFEST}")
     cluster.wait_for_rollout("local-path-storage", "deployment/local-path-provisioner")

@@ -54,10 +54,10 @@ def bootstrap(
     runner.run(step for cluster, remote in hosts for step in _check_steps(cluster, remote, ssh_timeout))
     runner.run(step for cluster, remote in hosts for step in _install_steps(cluster, remote))
     builders: dict[ClusterSpec, K3s | Kubeadm] = {
-        each: (K3s if each.distribution is Distribution.K3S else Kubeadm)(each, remotes[each][0]) for each in clusters
+        spec: (K3s if spec.distribution is Distribution.K3S else Kubeadm)(spec, remotes[spec][0]) for spec in clusters
     }
-    runner.run(step for each in clusters for step in _cluster_steps(each, builders[each], remotes[each]))
-    return {each.name: _write_kubeconfig(folder, each, builder.kubeconfig) for each, builder in builders.items()}
+    runner.run(step for spec in clusters for step in _cluster_steps(spec, builders[spec], remotes[spec]))
+    return {spec.name: _write_kubeconfig(folder, spec, builder.kubeconfig) for spec, builder in builders.items()}
 
 
 def _check_steps(cluster: ClusterSpec, remote: RemoteHost, ssh_timeout: float) -> Iterator[Step[None]]:

@@ -72,8 +72,8 @@ def _query_gateways(client: Any, tables: list[Any]) -> dict[str, list[Any]]:
         if any(route.get(key) for table in tables for route in table["Routes"]):
             with ignore_errors(f"reading {kind}", ClientError):
                 resources[kind] = _describe(client, kind, command)
-    associations = (each.get("Association", {}) for each in resources.get("TransitGatewayAttachments", ()))
-    for table in sorted({each.get("TransitGatewayRouteTableId") for each in associations} - {None}):
+    associations = (attachment.get("Association", {}) for attachment in resources.get("TransitGatewayAttachments", ()))
+    for table in sorted({association.get("TransitGatewayRouteTableId") for association in associations} - {None}):
         with ignore_errors(f"reading the routes of {table}", ClientError), timed(f"AWS search routes of {table}"):
             response = client.search_transit_gateway_routes(
                 TransitGatewayRouteTableId=table, Filters=[{"Name": "state", "Values": ["active", "blackhole"]}]

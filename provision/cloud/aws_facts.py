@@ -81,7 +81,7 @@ class _AwsRegion:
 
     def resources(self, kind: str) -> list[Json]:
         """Return the resources of one kind in these VPCs."""
-        return [item for item in self.responses.get(kind, ()) if item.get("VpcId") in self.vpcs]
+        return [resource for resource in self.responses.get(kind, ()) if resource.get("VpcId") in self.vpcs]
 
     @cached_property
     def subnets(self) -> dict[str, IPv4Network]:
@@ -114,7 +114,7 @@ class _AwsRegion:
             GroupMember(
                 IPv4Address(instance["PrivateIpAddress"]),
                 instance["SubnetId"],
-                [each["GroupId"] for each in instance["SecurityGroups"]],
+                [group["GroupId"] for group in instance["SecurityGroups"]],
             )
             for instance in self.instances
         )
@@ -138,7 +138,7 @@ def parse_networks(
             peerings=tuple(end for region in views for end in _peering_ends(region, vpc_regions)),
             gateways=tuple(gateway for region in views for gateway in _gateways(region)),
             nat_gateways=tuple(gateway for region in views for gateway in _nat_gateways(region)),
-            transit_attachments=tuple(each for region in views for each in _transit_attachments(region)),
+            transit_attachments=tuple(attachment for region in views for attachment in _transit_attachments(region)),
             security_groups=tuple(group for region in views for group in _security_groups(region)),
             instances=tuple(instance for region in views for instance in _instances(region)),
             gaps=tuple(gap for region in views for gap in _gaps(region)),
@@ -165,11 +165,11 @@ def _load_region(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _
 
 def _associated(associations: Sequence[Json], state: str = "AssociationState") -> list[Json]:
     """Drop removed and failed associations, which AWS continues to list."""
-    return [each for each in associations if each.get(state, {}).get("State", "associated") == "associated"]
+    return [block for block in associations if block.get(state, {}).get("State", "associated") == "associated"]
 
 
 def _vpc_cidrs(vpc: Json) -> list[IPv4Network]:
-    secondary = (each["CidrBlock"] for each in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState"))
+    secondary = (block["CidrBlock"] for block in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState"))
     return [IPv4Network(cidr) for cidr in dict.fromkeys([vpc["CidrBlock"], *secondary])]
 
 
@@ -177,8 +177,8 @@ def _networks(region: _AwsRegion) -> Iterator[CloudVpc]:
     for vpc in region.resources("Vpcs"):
         cidr = region.vpcs[vpc["VpcId"]]
         ids = (subnet["SubnetId"] for subnet in region.resources("Subnets") if subnet["VpcId"] == vpc["VpcId"])
-        subnets = tuple(region.subnets[each] for each in ids if each in region.subnets)
-        yield CloudVpc(region.name, cidr, subnets, tuple(each for each in _vpc_cidrs(vpc) if each != cidr))
+        subnets = tuple(region.subnets[subnet_id] for subnet_id in ids if subnet_id in region.subnets)
+        yield CloudVpc(region.name, cidr, subnets, tuple(other for other in _vpc_cidrs(vpc) if other != cidr))
 
 
 def _route_tables(region: _AwsRegion) -> Iterator[RouteTable]:
@@ -268,17 +268,22 @@ def _nat_gateways(region: _AwsRegion) -> Iterator[NatGateway]:
 
 def _transit_attachments(region: _AwsRegion) -> Iterator[TransitAttachment]:
     """Yield the attachments of the planned VPC and the peerings between gateways."""
-    tables = {each["TransitGatewayRouteTableId"]: each for each in region.responses.get(TRANSIT_ROUTES, ())}
-    for each in region.responses.get("TransitGatewayAttachments", ()):
-        local = each.get("ResourceId") in region.vpcs
-        if not local and each["ResourceType"] != "peering":
+    tables = {table["TransitGatewayRouteTableId"]: table for table in region.responses.get(TRANSIT_ROUTES, ())}
+    for attachment in region.responses.get("TransitGatewayAttachments", ()):
+        local = attachment.get("ResourceId") in region.vpcs
+        if not local and attachment["ResourceType"] != "peering":
             continue
-        if table := each.get("Association", {}).get("TransitGatewayRouteTableId"):
+        if table := attachment.get("Association", {}).get("TransitGatewayRouteTableId"):
             routes = _transit_routes(tables.get(table))
         else:  # the association may be hidden if another account owns the gateway
-            routes = () if each.get("TransitGatewayOwnerId") == each.get("ResourceOwnerId") else None
+            routes = () if attachment.get("TransitGatewayOwnerId") == attachment.get("ResourceOwnerId") else None
         yield TransitAttachment(
-            region.name, each["TransitGatewayId"], each["TransitGatewayAttachmentId"], each["State"], local, routes
+            region.name,
+            attachment["TransitGatewayId"],
+            attachment["TransitGatewayAttachmentId"],
+            attachment["State"],
+            local,
+            routes,
         )
 
 
@@ -295,7 +300,9 @@ def _transit_routes(table: Json | None) -> tuple[CloudRoute, ...] | None:
         if route["State"] == "blackhole":
             routes.append(CloudRoute(IPv4Network(destination), RouteTarget.BLACKHOLE))
         else:
-            hops = (each["TransitGatewayAttachmentId"] for each in route.get("TransitGatewayAttachments", ()))
+            hops = (
+                attachment["TransitGatewayAttachmentId"] for attachment in route.get("TransitGatewayAttachments", ())
+            )
             via = next(hops, "an unknown attachment")
             routes.append(CloudRoute(IPv4Network(destination), RouteTarget.TRANSIT, via))
     return tuple(routes)

@@ -138,7 +138,7 @@ def route_tables(vnets: Iterable[Mapping[str, Any]]) -> list[Any]:
     # az exits with 0 when only some of the ids fail, and leaves those out.
     tables = [table for table in _query("route-table", "show", "--ids", *ids) if table]
     returned = {table["id"].lower() for table in tables}
-    if missing := [each for each in ids if each.lower() not in returned]:
+    if missing := [table_id for table_id in ids if table_id.lower() not in returned]:
         raise ProvisionError(
             "a route table could not be read",
             where="az network route-table show",

@@ -173,7 +173,7 @@ class _AzureRegion:
             GroupMember(
                 IPv4Address(configuration["privateIPAddress"]),
                 _id(configuration["subnet"]),
-                [_id(each) for each in configuration.get("applicationSecurityGroups") or ()],
+                [_id(group) for group in configuration.get("applicationSecurityGroups") or ()],
             )
             for _, configuration in self.interfaces
         )
@@ -188,7 +188,7 @@ def parse_networks(regions: Sequence[RegionPlan], responses: Mapping[str, Sequen
         ProvisionError: a response is malformed, or no VNet matches a region.
     """
     with parsing("Azure"):
-        resources = {kind: {_id(item): item for item in responses[kind]} for kind in KINDS}
+        resources = {kind: {_id(resource): resource for resource in responses[kind]} for kind in KINDS}
         vnets = {region.name: _vnets(region, resources["vnet"]) for region in regions}
         vnet_regions = {vnet: region for region in regions for vnet in vnets[region.name]}
         views = [_AzureRegion(region, resources, vnets[region.name], vnet_regions) for region in regions]
@@ -230,9 +230,9 @@ def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network
 
 def _networks(region: _AzureRegion) -> Iterator[CloudVpc]:
     for vnet, cidr in region.vnets.items():
-        subnets = (each for subnet in region.resources["vnet"][vnet]["subnets"] for each in _prefixes(subnet))
+        subnets = (prefix for subnet in region.resources["vnet"][vnet]["subnets"] for prefix in _prefixes(subnet))
         cidrs = _prefixes(region.resources["vnet"][vnet]["addressSpace"])
-        yield CloudVpc(region.name, cidr, tuple(subnets), tuple(each for each in cidrs if each != cidr))
+        yield CloudVpc(region.name, cidr, tuple(subnets), tuple(other for other in cidrs if other != cidr))
 
 
 def _route_tables(region: _AzureRegion) -> Iterator[RouteTable]:
@@ -351,10 +351,10 @@ def _security_groups(region: _AzureRegion) -> Iterator[SecurityGroup]:
             region.name,
             _group_name(name),
             tuple(
-                each
+                converted
                 for kind in ("securityRules", "defaultSecurityRules")
                 for rule in _inbound(group[kind])
-                for each in _security_rules(region, name, rule, builtin=kind == "defaultSecurityRules")
+                for converted in _security_rules(region, name, rule, builtin=kind == "defaultSecurityRules")
             ),
         )
 

@@ -156,7 +156,9 @@ class Ec2:
             self.step.cancelled.wait(seconds)
 
         return Retrying(
-            retry=retry_if_exception(lambda e: isinstance(e, AwsError) and e.matches(f"{THROTTLED}|{retry}")),
+            retry=retry_if_exception(
+                lambda error: isinstance(error, AwsError) and error.matches(f"{THROTTLED}|{retry}")
+            ),
             stop=stop_after_attempt(ATTEMPTS),
             wait=wait_exponential(BACKOFF),
             sleep=pause,
@@ -170,7 +172,7 @@ class Ec2:
             parameters["Filters"] = [{"Name": name, "Values": [value]} for name, value in filters.items()]
         response = self.call(f"describe_{plural}", **parameters)
         if plural == "instances":
-            return [instance for each in response["Reservations"] for instance in each["Instances"]]
+            return [instance for reservation in response["Reservations"] for instance in reservation["Instances"]]
         return list(response[plural.title().replace("_", "")])
 
     def require_account(self, account: str) -> None:
@@ -186,7 +188,10 @@ class Ec2:
 
     def states(self, instances: list[str]) -> dict[str, str]:
         """Return the state of each instance, by id."""
-        return {each["InstanceId"]: each["State"]["Name"] for each in self.describe("instances", InstanceIds=instances)}
+        return {
+            instance["InstanceId"]: instance["State"]["Name"]
+            for instance in self.describe("instances", InstanceIds=instances)
+        }
 
     def wait_for_state(self, instances: list[str], *states: str) -> None:
         """Wait until each instance is in one of the states."""

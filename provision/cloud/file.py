@@ -43,7 +43,7 @@ def generate_cloud_file(environment: Environment, saved: Mapping[str, Path]) -> 
         raise ProvisionError("saved responses are supported for AWS only", remedy="omit the files to query Azure")
     resources: dict[str, dict[str, list[Any]]] = {}
     for region, path in saved.items():
-        if region not in (known := [each.name for each in regions]):
+        if region not in (known := [region.name for region in regions]):
             raise ProvisionError(f"{region} is not a region of {environment.name}", expected=one_of(region, known))
         resources[region] = _read_responses(path)
     return _serialize(parse_networks(regions, resources))

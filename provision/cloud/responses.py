@@ -39,7 +39,7 @@ def parsing(cloud: str) -> Iterator[None]:
 def match_planned_cidr(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:
     """Return the VPC CIDR that overlaps the node subnet, else the planned VPC CIDR; None for an unrelated VPC."""
     planned = plan.node_cidrs + plan.networks[:1]  # unrelated VPCs often reuse a secondary CIDR, such as 100.64.0.0/16
-    return next((cidr for each in planned for cidr in cidrs if cidr.overlaps(each)), None)
+    return next((cidr for network in planned for cidr in cidrs if cidr.overlaps(network)), None)
 
 
 def group_cidrs(

@@ -136,7 +136,11 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
         if context in kubeconfig.contexts:
             yield from _check_context(kubeconfig, context, at, region, servers)
             continue
-        used = {environment.context_of(each) for each in environment.regions if environment.kubeconfig_of(each) == path}
+        used = {
+            environment.context_of(region)
+            for region in environment.regions
+            if environment.kubeconfig_of(region) == path
+        }
         unused = [name for name in kubeconfig.contexts if name not in used]
         advice = one_of(context, unused) if unused else "a context for this region; other regions use all that it has"
         yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
@@ -486,7 +490,7 @@ def _check_region_references(environment: Environment) -> Iterator[Problem]:
     known = [region.name for region in environment.regions]
     references: list[tuple[Location, str]] = []
     if environment.database:
-        for key in ("namespaces", *(f"{each}_by_region" for each in REGIONAL_KEYS)):
+        for key in ("namespaces", *(f"{key}_by_region" for key in REGIONAL_KEYS)):
             references += [(("database", key, name), name) for name, _ in getattr(environment.database, key)]
         addresses = environment.database.access.addresses if environment.database.access else {}
         references += [(("database", "access", "addresses", name), name) for name in addresses]

@@ -67,12 +67,12 @@ class Environment(Plan, kw_only=True):
     @classmethod
     def from_plan(cls, plan: Plan, **access: Any) -> Self:
         """Return the environment with this plan and the other keys in `access`."""
-        return cls(**{each.name: getattr(plan, each.name) for each in fields(Plan)}, **access)
+        return cls(**{field.name: getattr(plan, field.name) for field in fields(Plan)}, **access)
 
     def plan(self) -> Plan:
         """Return the design alone, without the local paths, contexts and accounts that a recording must not hold."""
         return replace(
-            Plan(**{each.name: getattr(self, each.name) for each in fields(Plan)}),
+            Plan(**{field.name: getattr(self, field.name) for field in fields(Plan)}),
             regions=tuple(map(self._region_plan, self.regions)),
             underlay=replace(self.underlay, cloud_facts=None),
             database=self.database and replace(self.database, access=None),

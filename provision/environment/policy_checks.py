@@ -78,7 +78,7 @@ def _check_roles(policy: PolicyPlan, *, for_database: bool) -> Iterator[Problem]
             what = "uses the same label key as region_label"
             yield Problem((*at, role.name), what, "another label of these pods", role.label)
         if role.key or role.namespaces:
-            for other in (each for each in earlier if _includes(each, role) or _includes(role, each)):
+            for other in (other for other in earlier if _includes(other, role) or _includes(role, other)):
                 what = f"cannot be distinguished from {other.name}"
                 yield Problem((*at, role.name), what, "a unique label, namespace or service_account", role.label)
             earlier.append(role)

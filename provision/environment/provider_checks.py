@@ -85,7 +85,7 @@ def _check_distribution(environment: Environment, provider: ProvisionedSettings)
             yield Problem(("regions", index, "dns_address"), what, "no dns_address", str(region.dns_address))
         listed = provider.hosts if isinstance(provider, SshSettings) else ()
         names = [host.name for host in listed if host.region == region.name] or node_names(region)
-        for name in (each for each in region.route_reflector_nodes if each not in names):
+        for name in (node for node in region.route_reflector_nodes if node not in names):
             at: Location = ("regions", index, "route_reflectors", "nodes")
             yield Problem(at, "lists a node that will not exist", one_of(name, names), name)
 

@@ -129,7 +129,7 @@ def check_gate(environment: Environment) -> Iterator[Problem]:
     requirements = catalogue.requirements
     ids = {requirement.id for requirement in requirements}
     known = {ALL, *ids, *(requirement.area for requirement in requirements)}
-    allowed = {"include": known | {each.name for each in catalogue.questions}, "exclude": known | EXPECTED_KEYS}
+    allowed = {"include": known | {question.name for question in catalogue.questions}, "exclude": known | EXPECTED_KEYS}
     for key, names in (("include", scope.include), ("exclude", scope.exclude)):
         for index, name in enumerate(names):
             if name not in allowed[key]:

@@ -10,7 +10,7 @@ _NOBODY = 65534
 
 def python_container(name: str, image: str, program: str, *arguments: str) -> dict[str, Any]:
     """Return a container that runs a module of this package and meets the "restricted" Pod Security Standard."""
-    api, source = (Path(__file__).with_name(f"{each}.py").read_text(encoding="utf-8") for each in ("api", program))
+    api, source = (Path(__file__).with_name(f"{module}.py").read_text(encoding="utf-8") for module in ("api", program))
     return {
         "name": name,
         "image": image,

@@ -73,8 +73,9 @@ class SshInfrastructure:
             ssh_options=(f"ProxyCommand={proxy_command(ssh, ssh.jump)}",) if ssh.jump else (),
         )
         return {
-            f"{each.region}/{each.name}": self.state.remote(
-                each.region, host(each.name, each.address or str(each.private_address), each.private_address)
+            f"{machine.region}/{machine.name}": self.state.remote(
+                machine.region,
+                host(machine.name, machine.address or str(machine.private_address), machine.private_address),
             )
-            for each in self.settings.hosts
+            for machine in self.settings.hosts
         }

@@ -142,7 +142,9 @@ class AwsOutages:
     def _plan_steps(
         self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], request: OutageRequest
     ) -> OutageSteps:
-        faults = {each.region: each for each in _in_regions("prepare outage", self.account, request.regions, prepare)}
+        faults = {
+            fault.region: fault for fault in _in_regions("prepare outage", self.account, request.regions, prepare)
+        }
 
         def inject() -> tuple[()]:
             _in_regions(
@@ -172,7 +174,7 @@ class AwsOutages:
         types = ec2.describe("instance_types", InstanceTypes=sorted({node["InstanceType"] for node in nodes}))
         for risk, present in {
             "their instance store would be erased": any(
-                each.get("InstanceStorageSupported") is not False for each in types
+                details.get("InstanceStorageSupported") is not False for details in types
             ),
             "Auto Scaling would terminate them": any("aws:autoscaling:groupName" in tags_of(node) for node in nodes),
             "Spot Instances may not start again": any(node.get("InstanceLifecycle") == "spot" for node in nodes),

@@ -150,7 +150,7 @@ class AzureOutages:
         vnets, rollbacks = self._opted_in("network", "vnet", "list"), []
         for index, region in enumerate(request.regions):
             # A peering between two lost regions returns with the later one.
-            peers = [each.name for each in self.plan.regions if each.name not in request.regions[index:]]
+            peers = [other.name for other in self.plan.regions if other.name not in request.regions[index:]]
             ends = [self._end(vnets, *pair) for peer in peers for pair in ((region, peer), (peer, region))]
             rollbacks += [DeletedPeerings(self.subscription, region, ends)] if ends else []
         # One at a time: Azure rejects concurrent changes to a VNet.
@@ -177,7 +177,7 @@ class AzureOutages:
 
     def _opted_in(self, *command: str) -> list[Json]:
         resources = _run("prepare outage", self.subscription, lambda az: az(*command))
-        return [item for item in resources if (item.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
+        return [resource for resource in resources if (resource.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
 
     def _plan_steps(
         self,

@@ -32,7 +32,9 @@ def run_steps(name: str, actions: dict[str, Callable[[StepContext], T]]) -> list
 def require_nodes(plan: Plan, name: str, addresses: Iterable[str]) -> None:
     """Raise `OutageError` unless the private addresses of the opted-in, running machines fit the region's plan."""
     region, running = plan.region(name), sorted(addresses)
-    if len(running) != region.node_count or not all(covers(region.node_cidrs, IPv4Address(each)) for each in running):
+    if len(running) != region.node_count or not all(
+        covers(region.node_cidrs, IPv4Address(address)) for address in running
+    ):
         raise OutageError(
             "the machines that are opted in to outages do not match the region's nodes; nothing was changed",
             where=name,

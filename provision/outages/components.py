@@ -64,7 +64,8 @@ def plan_scale_down(
         verify_rollback=lambda _until: verify_scaling(fleet, workloads),
         settle=partial(wait_until_ready, workloads[0]),
         verify_targets=lambda: [
-            require_undisturbed(fleet, x, operator_paused=x is not workloads[-1]) for x in workloads
+            require_undisturbed(fleet, workload, operator_paused=workload is not workloads[-1])
+            for workload in workloads
         ],
     )
 

@@ -72,7 +72,7 @@ def outage_pods(api: Cluster, namespace: str, name: str) -> list[KubeObject]:
 def is_running(pod: KubeObject) -> bool:
     """Return whether its container runs and it is not being deleted."""
     statuses = pod["status"].get("containerStatuses", ())
-    return any("running" in each["state"] for each in statuses) and not pod["metadata"].get("deletionTimestamp")
+    return any("running" in status["state"] for status in statuses) and not pod["metadata"].get("deletionTimestamp")
 
 
 def wait_for_pods(

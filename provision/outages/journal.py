@@ -191,7 +191,7 @@ class Journal:
     def forget(self, rollbacks: Sequence[Rollback]) -> bool:
         """Remove rollbacks that have been applied, and return whether none is left. Raises `OutageError`."""
         entry = self.read_inactive()
-        if entry and (left := tuple(each for each in entry.rollbacks if each not in rollbacks)):
+        if entry and (left := tuple(rollback for rollback in entry.rollbacks if rollback not in rollbacks)):
             self._store(replace(entry, rollbacks=left))
             return False
         self.path.unlink(missing_ok=True)

@@ -78,18 +78,23 @@ class KubernetesOutages:
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
         """Pause any operator, kill all database pods, scale their StatefulSets to zero, and delete them."""
         rollbacks = tuple(
-            with_timer(self._fleet, each) for region in request.regions for each in self._controllers(region)
+            with_timer(self._fleet, controller)
+            for region in request.regions
+            for controller in self._controllers(region)
         )
-        operators = [each for each in rollbacks if each.resource == DEPLOYMENTS]
-        stateful_sets = [each for each in rollbacks if each.resource == STATEFUL_SETS]
+        operators = [rollback for rollback in rollbacks if rollback.resource == DEPLOYMENTS]
+        stateful_sets = [rollback for rollback in rollbacks if rollback.resource == STATEFUL_SETS]
         targets: list[TargetPods] = []
         paused: list[RestoreReplicas] = []
 
         def verify_targets() -> list[Established]:
             targets[:] = map(self._pods, request.regions)
             return [
-                *(require_undisturbed(self._fleet, each, operator_paused=bool(operators)) for each in stateful_sets),
-                *(require_undisturbed(self._fleet, each, scaled_down=each in paused) for each in operators),
+                *(
+                    require_undisturbed(self._fleet, workload, operator_paused=bool(operators))
+                    for workload in stateful_sets
+                ),
+                *(require_undisturbed(self._fleet, workload, scaled_down=workload in paused) for workload in operators),
                 *require_recreation(targets, scale_down=True),
                 *require_secrets(self._fleet, targets),
                 *require_rest(self._fleet, lost=request.regions),
@@ -111,8 +116,8 @@ class KubernetesOutages:
             kill_all(targets)
             for workload in stateful_sets:
                 scale_down(workload)
-            for each in targets:
-                delete_targets(each)  # an OrderedReady StatefulSet deletes none of its pods while they are unready
+            for target in targets:
+                delete_targets(target)  # an OrderedReady StatefulSet deletes none of its pods while they are unready
             kill_restarted(targets)
             wait_for_termination(targets)
             return ()
@@ -139,7 +144,7 @@ class KubernetesOutages:
             return [*workloads, snapshot_replicas(handle, operator[0], DEPLOYMENTS, operator[1])]
         with connected(handle, OutageError) as api:
             stateful_sets = api.items(f"/apis/apps/v1/namespaces/{namespace}/{STATEFUL_SETS}")
-        owners |= {controller_of(each) for each in stateful_sets if each["metadata"]["name"] in names}
+        owners |= {controller_of(item) for item in stateful_sets if item["metadata"]["name"] in names}
         if kinds := {kind for kind, _ in owners} - {"", STATEFUL_SET}:
             raise OutageError(
                 "an operator would undo the outage; nothing was changed",
@@ -182,7 +187,7 @@ class KubernetesOutages:
 
         def verify_targets() -> list[Established]:
             targets[:] = (routing_pods(self._fleet, region) for region in request.regions)
-            return [fact for each in targets for fact in require_stateless_recreation(each.handle, each.pods)]
+            return [fact for target in targets for fact in require_stateless_recreation(target.handle, target.pods)]
 
         def inject() -> tuple[()]:
             for pods in targets:

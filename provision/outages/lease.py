@@ -113,7 +113,11 @@ class DisruptionLease:
 
     def _edit_records(self, rollbacks: Sequence[Rollback], *, add: bool) -> None:
         def edit_in(handle: ClusterHandle) -> None:
-            given = [each for each in rollbacks if each.kind in CLUSTER_KINDS and each.region == handle.region]
+            given = [
+                rollback
+                for rollback in rollbacks
+                if rollback.kind in CLUSTER_KINDS and rollback.region == handle.region
+            ]
 
             def edit(records: list[KubeObject]) -> list[KubeObject]:
                 others = [record for record in records if _from_record(record, handle) not in given]

@@ -70,8 +70,8 @@ def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
 
     def start_pods() -> None:
         startup = len(partitions) * jobs.START_TIMEOUT + 2 * DEFAULT_REQUEST_TIMEOUT + request.ttl
-        for each in partitions:
-            pods.extend((each, pod) for pod in _deploy(fleet, each, ceil(startup.total_seconds())))
+        for partition in partitions:
+            pods.extend((partition, pod) for pod in _deploy(fleet, partition, ceil(startup.total_seconds())))
 
     def verify_rollback(_until: datetime) -> None:
         _run_nft(pods, "list tables")  # there are no pods before `start_pods`
@@ -79,9 +79,11 @@ def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
     def inject() -> tuple[PodTermination, ...]:
         _run_nft(pods, ruleset(fleet.plan, request, name))
         lifetime = ceil(time.monotonic() - started + request.ttl.total_seconds()) + 1
-        for each in partitions:
-            with connected(each.handle, OutageError) as api:
-                api.patch(f"{jobs.jobs_path(each.namespace)}/{name}", {"spec": {"activeDeadlineSeconds": lifetime}})
+        for partition in partitions:
+            with connected(partition.handle, OutageError) as api:
+                api.patch(
+                    f"{jobs.jobs_path(partition.namespace)}/{name}", {"spec": {"activeDeadlineSeconds": lifetime}}
+                )
         return ()
 
     return OutageSteps(partitions, inject, prepare=(start_pods,), verify_rollback=verify_rollback)
@@ -168,6 +170,6 @@ def _run_nft(pods: Sequence[tuple[NftPartition, KubeObject]], script: str) -> No
             where = f"{partition.region}: node {pod['spec']['nodeName']}"
             raise OutageError("nft failed", where=where, observed=output or f"exit code {process.exit_code}")
 
-    for _, error in map_concurrently(lambda each: run(*each), pods, limit=64, catch=Exception):
+    for _, error in map_concurrently(lambda pair: run(*pair), pods, limit=64, catch=Exception):
         if error:  # only now, so that one failing node does not keep the others from healing
             raise error

@@ -123,9 +123,9 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
 def require_recreation(targets: Iterable[TargetPods], *, scale_down: bool = False) -> list[Established]:
     """Establish that database pods would be recreated unchanged and with their data. Raises OutageError."""
     established = []
-    for each in targets:
-        with connected(each.handle, OutageError) as api, establishing(f"{each.handle.region}: {each.namespace}"):
-            established += recreation.require_recreation(api, each.database, each.pods, scale_down=scale_down)
+    for target in targets:
+        with connected(target.handle, OutageError) as api, establishing(f"{target.handle.region}: {target.namespace}"):
+            established += recreation.require_recreation(api, target.database, target.pods, scale_down=scale_down)
     return established
 
 
@@ -133,9 +133,9 @@ def require_secrets(fleet: Fleet, targets: Iterable[TargetPods]) -> list[Establi
     """Establish that database pods could start with the Secrets as they are now. Raises OutageError."""
     established: list[Established] = []
     ca_file = fleet.database.ca_file if fleet.database else None
-    for each in targets:
-        with connected(each.handle, OutageError) as api, establishing(f"{each.handle.region}: {each.namespace}"):
-            established += mounted_secrets.require_secrets(api, each.database, each.pods, ca_file)
+    for target in targets:
+        with connected(target.handle, OutageError) as api, establishing(f"{target.handle.region}: {target.namespace}"):
+            established += mounted_secrets.require_secrets(api, target.database, target.pods, ca_file)
     return established
 
 
@@ -225,7 +225,7 @@ def _watch_termination(targets: TargetPods) -> list[PodTermination]:
 def _termination(targets: TargetPods, pod: KubeObject, seconds: float | None) -> PodTermination:
     """Read the last status of the database container."""
     region, name = targets.handle.region, targets.container(pod)
-    states = {each["name"]: each for each in pod.get("status", {}).get("containerStatuses") or ()}
+    states = {status["name"]: status for status in pod.get("status", {}).get("containerStatuses") or ()}
     terminated = states.get(name, {}).get("state", {}).get("terminated") or {}
     return PodTermination(region, pod["metadata"]["name"], seconds, terminated.get("exitCode"), _grace_period(pod))
 
@@ -242,9 +242,9 @@ def _grace_period(pod: KubeObject) -> float:
 
 def require_shells(targets: Iterable[TargetPods]) -> None:
     """Raise the OutageError of `kill_all` for a pod that has no shell or uses hostPID. Nothing is killed."""
-    for each in targets:
-        for pod in each.pods:
-            with _shell(each.handle, pod, each.container(pod)):
+    for target in targets:
+        for pod in target.pods:
+            with _shell(target.handle, pod, target.container(pod)):
                 pass
 
 
@@ -254,14 +254,14 @@ def kill_all(targets: Iterable[TargetPods]) -> None:
     Raises:
         OutageError: a pod has no shell or uses hostPID, and nothing is killed; or a container did not die.
     """
-    pods = [(each.handle, pod, each.container(pod)) for each in targets for pod in each.pods]
+    pods = [(target.handle, pod, target.container(pod)) for target in targets for pod in target.pods]
     with ExitStack() as stack:
-        shells = [stack.enter_context(_shell(*each)) for each in pods]
+        shells = [stack.enter_context(_shell(*container)) for container in pods]
         for shell in shells:
             shell.write(b"go\n", deadline_in(EXEC_TIMEOUT))
         deadline = deadline_in(EXEC_TIMEOUT)
-        for shell, each in zip(shells, pods, strict=True):
-            _confirm_death(shell, deadline, *each)
+        for shell, container in zip(shells, pods, strict=True):
+            _confirm_death(shell, deadline, *container)
 
 
 def kill_restarted(targets: Sequence[TargetPods]) -> None:
@@ -272,15 +272,15 @@ def kill_restarted(targets: Sequence[TargetPods]) -> None:
     """
 
     def remaining() -> list[tuple[TargetPods, KubeObject]]:
-        return [(each, pod) for each in targets for pod in _not_stopped(each)]
+        return [(target, pod) for target in targets for pod in _not_stopped(target)]
 
     with ignore_errors("looking for restarted containers", OutageError):
-        for each, pod in poll(remaining, until=lambda pods: not pods, within=STOP_TIMEOUT, wait=1):
+        for target, pod in poll(remaining, until=lambda pods: not pods, within=STOP_TIMEOUT, wait=1):
             with (
                 ignore_errors("killing a restarted container", OutageError),
-                _shell(each.handle, pod, each.container(pod)) as shell,
+                _shell(target.handle, pod, target.container(pod)) as shell,
             ):
-                if pod in _not_stopped(each):  # otherwise the shell may be in its successor
+                if pod in _not_stopped(target):  # otherwise the shell may be in its successor
                     shell.write(b"go\n", deadline_in(EXEC_TIMEOUT))
                     shell.wait(deadline_in(EXEC_TIMEOUT))
 
@@ -316,7 +316,7 @@ def _has_died(handle: ClusterHandle, pod: KubeObject, container: str) -> bool:
 
     def status(of: KubeObject) -> KubeObject:
         return next(
-            (each for each in of.get("status", {}).get("containerStatuses", ()) if each["name"] == container), {}
+            (status for status in of.get("status", {}).get("containerStatuses", ()) if status["name"] == container), {}
         )
 
     def died() -> bool:

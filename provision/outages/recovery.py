@@ -205,15 +205,15 @@ class Recovery:
     def _apply_all(
         self, found: Iterable[Rollback | OutageError], lease: DisruptionLease, handle: ClusterHandle
     ) -> None:
-        for each in found:
-            if isinstance(each, OutageError):
-                self.errors.append(each)
+        for rollback in found:
+            if isinstance(rollback, OutageError):
+                self.errors.append(rollback)
             else:
-                self._apply(_Record(each, partial(lease.forget, [each]), deletion_command(handle)))
+                self._apply(_Record(rollback, partial(lease.forget, [rollback]), deletion_command(handle)))
 
     def _apply(self, record: _Record) -> None:
         with self.attempt(record.drop_command):
-            if all(each.rollback != record.rollback for each in self._applied):  # a journal repeats the Lease
+            if all(applied.rollback != record.rollback for applied in self._applied):  # a journal repeats the Lease
                 self._roll_back(record.rollback)
             self._applied.append(record)
 
@@ -272,7 +272,9 @@ def _wait_for_database(fleet: Fleet, handle: ClusterHandle, *, within: timedelta
 
 def recorded_outages(fleet: Fleet) -> list[str]:
     """Return the regions whose Lease has rollbacks, as far as the Leases can be read. Nothing is changed."""
-    found = map_concurrently(lambda each: rollbacks_in(read_lease(each), each), fleet.reachable, catch=OutageError)
+    found = map_concurrently(
+        lambda handle: rollbacks_in(read_lease(handle), handle), fleet.reachable, catch=OutageError
+    )
     return [handle.region for handle, rollbacks in found if rollbacks and not isinstance(rollbacks, OutageError)]
 
 

@@ -344,7 +344,7 @@ def has_stopped(pod: KubeObject) -> bool:
 
 def is_serving(pod: KubeObject) -> bool:
     """Return whether a pod is Ready and is not being deleted."""
-    conditions = {each["type"]: each["status"] for each in pod.get("status", {}).get("conditions") or ()}
+    conditions = {condition["type"]: condition["status"] for condition in pod.get("status", {}).get("conditions") or ()}
     return conditions.get("Ready") == "True" and not pod["metadata"].get("deletionTimestamp")
 
 

@@ -271,7 +271,9 @@ def _capabilities(profile: Profile, topology: LabTopology, environment: Environm
         Capability.CNI_DISRUPTION: "cni" in environment.shared_disruption,
         Capability.NODE_DISRUPTION: "nodes" in environment.shared_disruption,
     }
-    return frozenset(each for each in profile.capabilities | {Capability.DATABASE} if conditions.get(each, True))
+    return frozenset(
+        capability for capability in profile.capabilities | {Capability.DATABASE} if conditions.get(capability, True)
+    )
 
 
 def _settings(environment: Environment) -> LabSettings:

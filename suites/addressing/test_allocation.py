@@ -167,7 +167,9 @@ def test_all_cidrs_are_disjoint(plan: Plan, addressing: Addressing, configuratio
         gaps=[
             *gap_findings([*addressing.gaps, *configuration.gaps]),
             *missing_region_gaps(plan, (region for _, (region, _) in pools), "an enabled IP pool"),
-            *missing_region_gaps(plan, (each.region for each in configuration.identities), "advertised service CIDRs"),
+            *missing_region_gaps(
+                plan, (identity.region for identity in configuration.identities), "advertised service CIDRs"
+            ),
         ],
         warnings=overlapping.warnings,
     )
@@ -270,8 +272,8 @@ def test_pod_ips_are_in_pod_cidr(plan: Plan, inventory: Inventory, addressing: A
     pods = [pod for pod in inventory.pods if _has_pod_ip(pod) and pod.region in cidrs]
     return conclude(
         expected="every IPAM block and pod IP lies in its cluster's pod CIDR: "
-        + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
-        examined=len(blocks) + len(pods) + sum(len(each.addresses) for each in inventory.other_pods),
+        + format_list((f"{name} {format_list(networks)}" for name, networks in cidrs.items()), limit=8),
+        examined=len(blocks) + len(pods) + sum(len(pod.addresses) for pod in inventory.other_pods),
         what="IPAM blocks and pod IPs",
         measured=format_groups((block.region, block.cidr) for block in blocks),
         violations=[
@@ -404,7 +406,7 @@ def test_node_ips_are_in_node_subnet(plan: Plan, inventory: Inventory) -> Verdic
     nodes = [node for node in _nodes_with_identity(inventory) if node.region in cidrs]
     return conclude(
         expected="every node's InternalIP lies in its region's node subnet: "
-        + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
+        + format_list((f"{name} {format_list(networks)}" for name, networks in cidrs.items()), limit=8),
         examined=len(nodes),
         what="node InternalIPs",
         measured=format_groups((node.region, node.internal_ip) for node in nodes),
@@ -502,9 +504,9 @@ def test_planned_nodes_are_ready(plan: Plan, inventory: Inventory) -> Verdict:
         warnings=[
             f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
             for names, reasons in group_by_location(
-                ((each.node.region, each.node.name), each.reason)
-                for each in inventory.excluded_nodes
-                if not each.problem
+                ((exclusion.node.region, exclusion.node.name), exclusion.reason)
+                for exclusion in inventory.excluded_nodes
+                if not exclusion.problem
             )
         ]
         + found.warnings
@@ -546,7 +548,9 @@ def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
     registered = _registered_nodes(region, inventory)
     problems = _node_problems(region, inventory)
     found = Findings(violations=list(_wrong_count(region, registered)))
-    affects_all_alike = problems.keys() == set(registered) and len({each.state for each in problems.values()}) == 1
+    affects_all_alike = (
+        problems.keys() == set(registered) and len({problem.state for problem in problems.values()}) == 1
+    )
     if affects_all_alike and len(registered) > 1:
         subject = "every node of " + RegionRef(region.name)
         found.violations.append(_unprobed(subject, problems[registered[0]], "its cluster has no usable node"))
@@ -563,15 +567,15 @@ def _check_nodes(region: RegionPlan, inventory: Inventory) -> Findings:
 
 def _registered_nodes(region: RegionPlan, inventory: Inventory) -> list[Node]:
     """Return the region's verified nodes, then the excluded ones that the plan counts."""
-    planned = [each.node for each in inventory.excluded_nodes if each.planned]
+    planned = [exclusion.node for exclusion in inventory.excluded_nodes if exclusion.planned]
     return [node for node in (*inventory.nodes, *planned) if node.region == region.name]
 
 
 def _node_problems(region: RegionPlan, inventory: Inventory) -> dict[Node, Problem]:
     verified = [node for node in inventory.nodes if node.region == region.name]
-    excluded = [each for each in inventory.excluded_nodes if each.node.region == region.name]
+    excluded = [exclusion for exclusion in inventory.excluded_nodes if exclusion.node.region == region.name]
     problems = {node: Problem(State.NODE_NOT_READY) for node in verified if not node.ready}  # in older recordings
-    return problems | {each.node: each.problem for each in excluded if each.problem}
+    return problems | {exclusion.node: exclusion.problem for exclusion in excluded if exclusion.problem}
 
 
 def _wrong_count(region: RegionPlan, registered: list[Node]) -> Iterator[Finding]:
@@ -609,19 +613,19 @@ def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
 
 def _nodes_with_identity(inventory: Inventory) -> list[Node]:
     """Return the verified nodes, and the faulty ones, which may return with their name and address."""
-    absent = [each.node for each in inventory.excluded_nodes if each.problem]
+    absent = [exclusion.node for exclusion in inventory.excluded_nodes if exclusion.problem]
     return [*inventory.nodes, *(node for node in absent if node.internal_ip)]
 
 
 def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
     return [
         Finding(
-            "node " + NodeRef(each.node.region, each.node.name),
+            "node " + NodeRef(exclusion.node.region, exclusion.node.name),
             "to be verified",
-            f"runs a database pod, but is excluded ({each.reason})",
+            f"runs a database pod, but is excluded ({exclusion.reason})",
         )
-        for each in inventory.excluded_nodes
-        if each.runs_database and not each.problem
+        for exclusion in inventory.excluded_nodes
+        if exclusion.runs_database and not exclusion.problem
     ]
 
 
@@ -650,7 +654,7 @@ def _block_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
 
 
 def _pod_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
-    with_pods = {pod.region for pod in inventory.pods} | {each.region for each in inventory.other_pods}
+    with_pods = {pod.region for pod in inventory.pods} | {pod.region for pod in inventory.other_pods}
     return missing_region_gaps(plan, with_pods, "pods")
 
 

@@ -148,7 +148,9 @@ def test_datastores_reject_unauthorized_clients(plan: Plan, federation: Federati
         for trial in federation.trials
         if trial.credential is CredentialKind.REMOTE and trial.allowed
     }
-    attempts = grouped(((x.region, x.credential), x) for x in federation.trials if x.credential in _UNTRUSTED)
+    attempts = grouped(
+        ((trial.region, trial.credential), trial) for trial in federation.trials if trial.credential in _UNTRUSTED
+    )
     found = Findings(gaps=gap_findings(federation.gaps, "trials"))
     for region in plan.regions:
         for credential, description in _UNTRUSTED.items():
@@ -193,11 +195,13 @@ def _unproven_rejection(subject: str, trials: Sequence[AccessTrial]) -> Finding:
 @requirement("MESH-CP-006", needs=["cilium-agents"], may_need=["node-probes"])
 def test_certificates_verify(plan: Plan, federation: Federation) -> Verdict:
     """Verify every datastore's certificate with each remote cluster's CAs and host name (MESH-CP-006)."""
-    certificates = {(item.seen_from, item.region): item for item in federation.certificates}
+    certificates = {(certificate.seen_from, certificate.region): certificate for certificate in federation.certificates}
     found = Findings(gaps=gap_findings(federation.gaps, "certificates"))
     for source, target in plan.ordered_pairs():
         found.add(_check_verified(source.name, target.name, certificates.get((source.name, target.name))))
-    found.violations += _invalid_dates(plan, (each for each in certificates.values() if each.verified))
+    found.violations += _invalid_dates(
+        plan, (certificate for certificate in certificates.values() if certificate.verified)
+    )
     return conclude(
         expected="remote clusters can verify every datastore's certificate for the configured host name",
         examined=found.examined,
@@ -237,9 +241,9 @@ def test_served_certificates_are_current(fleet: Fleet, plan: Plan, federation: F
         return not_tested(expected, reason, opt_in=True, prerequisites=[Tier.NODE_ACCESS.prerequisite])
     return conclude(
         expected=expected,
-        examined=len({each.region for each in served}),
+        examined=len({certificate.region for certificate in served}),
         what="kvstores that a pod reached",
-        measured=format_groups(((each.region, each.not_after) for each in served), "until"),
+        measured=format_groups(((certificate.region, certificate.not_after) for certificate in served), "until"),
         violations=_invalid_dates(plan, served),
         gaps=gap_findings(federation.gaps, "certificates"),
         warnings=_renewal_remarks(plan, served),
@@ -247,7 +251,9 @@ def test_served_certificates_are_current(fleet: Fleet, plan: Plan, federation: F
 
 
 def _invalid_dates(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> Iterator[Finding]:
-    for certificate in {(each.region, each.not_after): each for each in certificates}.values():
+    for certificate in {
+        (certificate.region, certificate.not_after): certificate for certificate in certificates
+    }.values():
         if problem := _date_problem(plan, certificate):
             yield Finding(
                 "certificate of the datastore of " + RegionRef(certificate.region),
@@ -273,9 +279,9 @@ def _date_problem(plan: Plan, certificate: DatastoreCertificate) -> str:
 
 def _renewal_remarks(plan: Plan, certificates: Iterable[DatastoreCertificate]) -> list[str]:
     remarks = {
-        f"the certificate of {each.region} expires at {each.not_after}, unless it is renewed before"
-        for each in certificates
-        if each.remaining and timedelta(0) < each.remaining < plan.budgets.certificate
+        f"the certificate of {certificate.region} expires at {certificate.not_after}, unless it is renewed before"
+        for certificate in certificates
+        if certificate.remaining and timedelta(0) < certificate.remaining < plan.budgets.certificate
     }
     return sorted(remarks)
 

@@ -89,8 +89,10 @@ OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
 def test_components_are_healthy(plan: Plan, components: Components, inventory: Inventory) -> Verdict:
     """Verify that every CNI component is present, healthy and has all replicas ready (MESH-CP-001)."""
     planned = {region.name for region in plan.regions}
-    installed = _discount_absent_nodes([item for item in components.components if item.region in planned], inventory)
-    observed_regions = {item.region for item in installed}
+    installed = _discount_absent_nodes(
+        [component for component in components.components if component.region in planned], inventory
+    )
+    observed_regions = {component.region for component in installed}
     violations = list(
         _health_findings(installed, _down_on_live_nodes(components, inventory), MeshFixes(plan, inventory))
     )
@@ -99,7 +101,7 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
         expected="the CNI components are healthy in every cluster",
         examined=len(installed),
         what="CNI components",
-        measured=format_counts(f"{item.name} {item.version}".strip() for item in installed),
+        measured=format_counts(f"{component.name} {component.version}".strip() for component in installed),
         violations=violations,
         gaps=[
             *gap_findings(components.gaps),
@@ -112,11 +114,15 @@ def test_components_are_healthy(plan: Plan, components: Components, inventory: I
 
 def _missing_components(installed: Sequence[Component], observed: set[str], incomplete: set[str]) -> Iterator[Finding]:
     """Report the clusters that lack a component which most have. It is down if it is the agent, or is waited for."""
-    degraded = {item.region for item in installed if item.name == "tigerastatus/calico" and item.healthy is False}
+    degraded = {
+        component.region
+        for component in installed
+        if component.name == "tigerastatus/calico" and component.healthy is False
+    }
     present: defaultdict[str, set[str]] = defaultdict(set)
-    for item in installed:
-        if not item.node:
-            present[item.name].add(item.region)
+    for component in installed:
+        if not component.node:
+            present[component.name].add(component.region)
     for name, regions in sorted(present.items()):
         if 2 * len(regions) <= len(observed):
             continue
@@ -133,23 +139,25 @@ def _missing_components(installed: Sequence[Component], observed: set[str], inco
 
 
 def _unknown_health(installed: Sequence[Component]) -> Iterator[Finding]:
-    for item in installed:
-        if item.healthy is None and item.ready is None:
-            yield Finding(_subject(item), "a health status", without_markup(item.message) or "no status reported")
+    for component in installed:
+        if component.healthy is None and component.ready is None:
+            yield Finding(
+                _subject(component), "a health status", without_markup(component.message) or "no status reported"
+            )
 
 
 def _discount_absent_nodes(components: Sequence[Component], inventory: Inventory) -> list[Component]:
     """Expect no replica on an absent node, nor that Calico's operator stops waiting for one."""
-    complete = {item for item in components if _lacks_only_absent_nodes(item, inventory)}
-    waiting = {(item.region, "tigerastatus/calico") for item in complete}
+    complete = {component for component in components if _lacks_only_absent_nodes(component, inventory)}
+    waiting = {(component.region, "tigerastatus/calico") for component in complete}
     discounted = []
-    for item in components:
-        if item in complete:
-            discounted.append(replace(item, desired=item.ready))
-        elif item.progressing and (item.region, item.name) in waiting:
-            discounted.append(replace(item, healthy=True))
+    for component in components:
+        if component in complete:
+            discounted.append(replace(component, desired=component.ready))
+        elif component.progressing and (component.region, component.name) in waiting:
+            discounted.append(replace(component, healthy=True))
         else:
-            discounted.append(item)
+            discounted.append(component)
     return discounted
 
 
@@ -166,8 +174,8 @@ def _lacks_only_absent_nodes(item: Component, inventory: Inventory) -> bool:
 
 
 def _replicas_on_absent_nodes(item: Component, inventory: Inventory) -> int:
-    absent = [each for each in inventory.absent_nodes if each.node.region == item.region]
-    return sum(each.unready_components.count(item.name) for each in absent)
+    absent = [exclusion for exclusion in inventory.absent_nodes if exclusion.node.region == item.region]
+    return sum(exclusion.unready_components.count(item.name) for exclusion in absent)
 
 
 def _is_ready_on_every_node(daemon_set: Component, inventory: Inventory) -> bool:
@@ -180,21 +188,21 @@ def _is_ready_on_every_node(daemon_set: Component, inventory: Inventory) -> bool
 def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Down]:
     """NET-ADDR-013 reports a node that is down, once for all its pods."""
     if components.down:
-        return [each for each in components.down if each.problem.state is not State.NODE_DOWN]
+        return [replica for replica in components.down if replica.problem.state is not State.NODE_DOWN]
     return [down_by_phase(pod, dict(pod.labels).get("k8s-app", "")) for pod in inventory.pods if not pod.ready]
 
 
 def _health_findings(components: Sequence[Component], down: Sequence[Down], fixes: MeshFixes) -> Iterator[Finding]:
     """Yield the problems of workloads and agents, and then those that the operator reports about them."""
     forwarding = _regions_with_healthy_calico(components)
-    for item in sorted(components, key=lambda item: item.name.startswith("tigerastatus/")):
-        problem = _health_problem(item)
+    for component in sorted(components, key=lambda component: component.name.startswith("tigerastatus/")):
+        problem = _health_problem(component)
         if problem is None:
             continue
-        if item.name == KVSTORE and item.is_missing:
-            problem = _without_api_server(problem, fixes.install_api_server(item.region))
-        for finding in _down_replicas(item, down) or [problem]:
-            if item.region in forwarding and finding.layer is not Layer.SESSION:
+        if component.name == KVSTORE and component.is_missing:
+            problem = _without_api_server(problem, fixes.install_api_server(component.region))
+        for finding in _down_replicas(component, down) or [problem]:
+            if component.region in forwarding and finding.layer is not Layer.SESSION:
                 # Calico's other components program no route, and need the pod network themselves.
                 yield replace(finding, effects=CONTROLLER_EFFECTS, symptom_of="NET-POD-006")
             else:
@@ -203,14 +211,22 @@ def _health_findings(components: Sequence[Component], down: Sequence[Down], fixe
 
 def _regions_with_healthy_calico(components: Sequence[Component]) -> set[str]:
     """Return the regions in which Calico's data path runs without a problem."""
-    installed = {item.region for item in components if item.name == "calico-node"}
-    return installed - {item.region for item in components if item.name in CALICO_DATA_PATH and _health_problem(item)}
+    installed = {component.region for component in components if component.name == "calico-node"}
+    return installed - {
+        component.region
+        for component in components
+        if component.name in CALICO_DATA_PATH and _health_problem(component)
+    }
 
 
 def _down_replicas(item: Component, down: Sequence[Down]) -> list[Finding]:
     if item.node:
         return []
-    return [_down_component(item, each) for each in down if (each.region, each.workload) == (item.region, item.name)]
+    return [
+        _down_component(item, replica)
+        for replica in down
+        if (replica.region, replica.workload) == (item.region, item.name)
+    ]
 
 
 def _without_api_server(finding: Finding, advice: Advice) -> Finding:
@@ -238,9 +254,9 @@ def _down_component(item: Component, down: Down) -> Finding:
 def _release_remarks(plan: Plan, components: Iterable[Component]) -> Iterator[str]:
     """Name the releases that deprecate the planned design, or are newer than those that meshproof knows."""
     regions: defaultdict[tuple[str, tuple[int, int]], list[str]] = defaultdict(list)
-    for item in components:
-        if item.name in NEWEST_RELEASES and (match := re.search(r"(?:^|v)(\d+)\.(\d+)", item.version)):
-            regions[item.name, (int(match[1]), int(match[2]))].append(item.region)
+    for component in components:
+        if component.name in NEWEST_RELEASES and (match := re.search(r"(?:^|v)(\d+)\.(\d+)", component.version)):
+            regions[component.name, (int(match[1]), int(match[2]))].append(component.region)
     tunnels_by_bgp = plan.encapsulation is Encapsulation.IPIP and plan.bgp is not BgpTopology.NONE
     for (name, release), where in regions.items():
         subject = "{} {}.{} in {}".format(name, *release, format_list(dict.fromkeys(where)))
@@ -259,10 +275,10 @@ def _release_remarks(plan: Plan, components: Iterable[Component]) -> Iterator[st
 def test_datapaths_match(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that all nodes use the same datapath settings and compatible versions (MESH-CP-014)."""
     planned = {region.name for region in plan.regions}
-    datapaths = [item for item in components.datapaths if item.region in planned]
-    settings = Counter(_describe_datapath(item) for item in datapaths)
+    datapaths = [datapath for datapath in components.datapaths if datapath.region in planned]
+    settings = Counter(_describe_datapath(datapath) for datapath in datapaths)
     prevailing = max(settings, key=lambda setting: (settings[setting], setting), default="")
-    observed = {(item.region, item.node) for item in datapaths}
+    observed = {(datapath.region, datapath.node) for datapath in datapaths}
     versions, remarks, unknown = _compare_versions(plan, components)
     return conclude(
         expected=f"all nodes use the same datapath{f' ({prevailing})' if prevailing else ''} and compatible versions",
@@ -283,10 +299,12 @@ def _deviating_datapaths(
     plan: Plan, inventory: Inventory, datapaths: Sequence[Datapath], prevailing: str
 ) -> Iterator[Finding]:
     nodes_by_setting: defaultdict[str, list[NodeKey]] = defaultdict(list)
-    for item in datapaths:
-        nodes_by_setting[_describe_datapath(item)].append((item.region, item.node))
+    for datapath in datapaths:
+        nodes_by_setting[_describe_datapath(datapath)].append((datapath.region, datapath.node))
     conforming = nodes_by_setting.pop(prevailing, [])
-    port = unplanned_tunnel_port(plan, (item for item in datapaths if item.encapsulation == plan.encapsulation.value))
+    port = unplanned_tunnel_port(
+        plan, (datapath for datapath in datapaths if datapath.encapsulation == plan.encapsulation.value)
+    )
     for setting, nodes in sorted(nodes_by_setting.items()):
         yield Finding(
             describe_nodes(nodes, inventory),
@@ -301,7 +319,7 @@ def _deviating_datapaths(
 def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that no node has interfaces, pods or settings of a second CNI plugin (MESH-CP-017)."""
     nodes = planned_nodes(plan, inventory)
-    observed = {(item.region, item.node): item for item in components.datapaths}
+    observed = {(datapath.region, datapath.node): datapath for datapath in components.datapaths}
     violations = [*_foreign_interfaces(observed), *_foreign_cni_pods(plan, inventory)]
     for node in nodes:
         violations += _default_cni_settings(node)
@@ -309,7 +327,7 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
     measured = "no pod or annotation of another plugin"
     if not components.configured_only:
         examined &= observed.keys()
-        devices = (name for item in observed.values() for name in item.foreign_devices)
+        devices = (name for datapath in observed.values() for name in datapath.foreign_devices)
         measured = format_values(devices, "foreign devices:")
     return conclude(
         expected=f"{PLUGIN_NAMES[plan.cni]} is the only CNI plugin on every node",
@@ -326,12 +344,12 @@ def test_no_other_cni_plugin(plan: Plan, inventory: Inventory, components: Compo
 
 
 def _foreign_interfaces(datapaths: Mapping[NodeKey, Datapath]) -> Iterator[Finding]:
-    for key, item in sorted(datapaths.items()):
-        if item.foreign_devices:
+    for key, datapath in sorted(datapaths.items()):
+        if datapath.foreign_devices:
             yield Finding(
                 "node " + qualify_name(key),
                 "no interfaces of another CNI plugin",
-                format_list(item.foreign_devices),
+                format_list(datapath.foreign_devices),
                 cause="another CNI plugin is running, or left its interfaces behind",
             )
 
@@ -410,10 +428,10 @@ def _compare_versions(plan: Plan, components: Components) -> tuple[list[Finding]
     """Return violations (excessive skew), remarks (allowed skew) and gaps (unknown versions)."""
     by_name: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
     known = set()
-    for item in components.components:
-        if item.version:
-            by_name[item.name][item.version].add(item.region)
-            known.add(item.region)
+    for component in components.components:
+        if component.version:
+            by_name[component.name][component.version].add(component.region)
+            known.add(component.region)
     violations: list[Finding] = []
     remarks: list[str] = []
     unknown = missing_region_gaps(plan, known, "the versions of its components")
@@ -476,7 +494,7 @@ def test_all_sessions_are_established(
 def _expected_sessions(plan: Plan, inventory: Inventory, routing: Routing) -> Iterator[BgpSession]:
     """Yield the sessions of the planned regions, except those that are down because their peer is absent."""
     planned = {region.name for region in plan.regions}
-    absent = {each.node.internal_ip for each in inventory.absent_nodes if each.node.internal_ip}
+    absent = {exclusion.node.internal_ip for exclusion in inventory.absent_nodes if exclusion.node.internal_ip}
     absent -= {node.internal_ip for node in inventory.running_nodes}  # a successor may have the same address
     for session in routing.sessions:
         is_down_with_absent_peer = not session.established and session.peer_address in absent
@@ -521,7 +539,7 @@ def _undeclared_or_down_sessions(
             cause="the session was added to BIRD manually, or its BGPPeer was deleted",
             layer=Layer.SESSION,
         )
-    for (peer_name, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1])):
+    for (peer_name, state, cause), affected in sorted(down.items(), key=lambda pair: -len(pair[1])):
         yield Finding(
             PathRef(describe_nodes(affected, inventory), peer_name), "an Established session", state, cause=cause
         )
@@ -533,7 +551,10 @@ def _may_be_declared(configuration: MeshConfiguration, node: Node, peer: Node | 
         return True
     if peer is None:
         return any(peering.peer_ip == address and is_local(peering, node) for peering in configuration.peerings)
-    meshed = any(each.full_node_mesh and each.region == node.region == peer.region for each in configuration.identities)
+    meshed = any(
+        identity.full_node_mesh and identity.region == node.region == peer.region
+        for identity in configuration.identities
+    )
     return meshed or any(peer_covers(peering, node, peer) for peering in configuration.peerings)
 
 
@@ -545,7 +566,7 @@ def test_agents_reach_all_nodes(plan: Plan, inventory: Inventory, federation: Fe
     )
     nodes = planned_nodes(plan, inventory)
     probes = _check_health_probes(plan, inventory, [(node.region, node.name) for node in nodes], results)
-    reached = [(item.cluster, item.name) for item, _ in distinct_rows(federation.health) if item.reachable]
+    reached = [(health.cluster, health.name) for health, _ in distinct_rows(federation.health) if health.reachable]
     return conclude(
         expected=f"cilium-health reaches all {len(nodes)} nodes from every agent",
         examined=probes.examined,

@@ -120,7 +120,7 @@ def test_remote_clusters_are_configured(plan: Plan, federation: Federation) -> V
         expected="every cluster has an endpoint and credentials for exactly the planned remote clusters",
         examined=found.examined,
         what="remote cluster configurations",
-        measured=format_groups((each.remote, f"{each.host}:{each.port}") for each in federation.settings),
+        measured=format_groups((config.remote, f"{config.host}:{config.port}") for config in federation.settings),
         violations=found.violations,
         gaps=found.gaps + missing_region_gaps(plan, observed, "its remote cluster configurations"),
     )
@@ -158,9 +158,13 @@ def _check_endpoint_and_credentials(
     if missing := [kind for kind in needed if kind not in credentials]:
         present = f"; found {format_list(credentials)}" if credentials else ""
         connections = (
-            item for item in federation.remotes if (item.region, item.remote) == (region.name, config.remote)
+            connection
+            for connection in federation.remotes
+            if (connection.region, connection.remote) == (region.name, config.remote)
         )
-        logged = next((item.message for item in connections if item.node is None), "")  # Typha names the Secret
+        logged = next(
+            (connection.message for connection in connections if connection.node is None), ""
+        )  # Typha names the Secret
         found.violations.append(
             Finding(
                 subject,
@@ -236,7 +240,7 @@ def _observed_regions(federation: Federation) -> set[str]:
 
     A region with datastore contents, no connections and no relevant gap has no remote clusters.
     """
-    reported = {item.region for family in (federation.remotes, federation.settings) for item in family}
+    reported = {row.region for family in (federation.remotes, federation.settings) for row in family}
     reported |= {region for region, _ in reporting_nodes(federation.nodes)}
     incomplete = {gap.region for gap in federation.gaps_in("remotes", "settings", "nodes")}
     read = {content.region for content in federation.contents} - incomplete
@@ -251,14 +255,18 @@ def test_global_services_span_clusters(plan: Plan, federation: Federation) -> Ve
     if not federation.services and not gaps:
         return not_tested(expected, "needs a global or federated Service", opt_in=True)
     violations = list(_wrong_service_scopes(plan, federation.services))
-    by_name = grouped(((each.namespace, each.name), each) for each in federation.services if each.annotated)
+    by_name = grouped(
+        ((service.namespace, service.name), service) for service in federation.services if service.annotated
+    )
     for name in sorted(by_name):
         violations += _wrong_backends(plan, by_name[name])
     return conclude(
         expected=expected,
         examined=len(federation.services),
         what="per-cluster views of global Services",
-        measured=format_groups((item.name, name) for item in federation.services for name, n in item.backends if n),
+        measured=format_groups(
+            (service.name, name) for service in federation.services for name, n in service.backends if n
+        ),
         violations=violations,
         gaps=gaps,
         warnings=_stale_backend_warnings(federation.services),

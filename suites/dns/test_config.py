@@ -113,7 +113,7 @@ def test_remote_zones_are_forwarded(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _with_correction(plan: Plan, dns: Dns, client: str, finding: Finding) -> Finding:
-    owners = [each.name for each in plan.others(client) if _is_forwarded_wrongly(plan, dns, client, each.name)]
+    owners = [other.name for other in plan.others(client) if _is_forwarded_wrongly(plan, dns, client, other.name)]
     advice = forwarding_advice(plan, dns, client, owners)
     return replace(finding, advice=advice, correction=Correction(SetupStep.DNS_FORWARDING))
 
@@ -126,7 +126,7 @@ def _is_forwarded_wrongly(plan: Plan, dns: Dns, client: str, owner: str) -> bool
     if _uses_intermediary(dns, client, owner, rule.forward) or not _frontends(plan, dns, owner):
         return False
     # With the owner's ClusterIP, what is missing may be the route to it.
-    own = {(each.address, each.port) for each in dns.frontends if each.region == owner}
+    own = {(frontend.address, frontend.port) for frontend in dns.frontends if frontend.region == owner}
     targets = rule.forward.targets
     if any(target in own or _may_be_load_balancer(dns, owner, target[0]) for target in targets):
         return False
@@ -160,7 +160,7 @@ def _explain_missing_forward(plan: Plan, dns: Dns, client: str, owner: str) -> F
 
 def _fails_after_restart(plan: Plan, dns: Dns, client: str, owner: str, match: QueryHandling) -> bool:
     """Return whether the Corefile denies the zone, while servers without `reload` may still run an earlier one."""
-    is_coredns = not any(each.kube_dns_domain for each in dns.configurations if each.region == client)
+    is_coredns = not any(config.kube_dns_domain for config in dns.configurations if config.region == client)
     reloads = any(block.all("reload") for block in server_corefiles(dns)[client].blocks)
     is_local = match.authority is not None and match.authority.name == "kubernetes" and not match.forward
     is_denied = is_local and _is_only_remote(namespace_of(plan, owner), client, dict(dns.namespaces))
@@ -198,14 +198,14 @@ def _namespace_owners(plan: Plan, dns: Dns, client: str, zone: str) -> dict[str,
     domain = cluster_domain_of(plan, zone)
     zones = _remote_zones(plan, dns, client)
     return {
-        zone_namespace(plan, zones.get(each.name) or zone_of(plan, client)): each.name
-        for each in plan.regions
-        if each.cluster_domain == domain
+        zone_namespace(plan, zones.get(region.name) or zone_of(plan, client)): region.name
+        for region in plan.regions
+        if region.cluster_domain == domain
     }
 
 
 def _remote_zones(plan: Plan, dns: Dns, client: str) -> dict[str, str]:
-    return {each.name: remote_zone(plan, dns, client, each.name) for each in plan.others(client)}
+    return {other.name: remote_zone(plan, dns, client, other.name) for other in plan.others(client)}
 
 
 def _unplanned_forward(plan: Plan, dns: Dns, client: str, rule: ZoneForward, namespace: str) -> Finding:
@@ -261,7 +261,9 @@ def _has_unread_imports(dns: Dns, region: str) -> bool:
 
 
 def _resolves(dns: Dns, region: str, owner: str) -> bool:
-    return any(each.addresses for each in dns.responses if (each.source.region, each.region) == (region, owner))
+    return any(
+        response.addresses for response in dns.responses if (response.source.region, response.region) == (region, owner)
+    )
 
 
 def _resolved_without_forwards(plan: Plan, dns: Dns) -> list[Finding]:
@@ -288,10 +290,11 @@ def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> b
 
     The upstreams are then a resolver or a load balancer that no Service describes. One that does not respond is stale.
     """
-    known = {each.address for each in dns.frontends} | {each.address for each in dns.servers}
+    known = {frontend.address for frontend in dns.frontends} | {server.address for server in dns.servers}
     direct = _direct_responses(dns)
     return _resolves(dns, region, owner) and all(
-        target[0] not in known and any(each.code in DEFINITIVE_RCODES for each in direct.get((region, target), ()))
+        target[0] not in known
+        and any(response.code in DEFINITIVE_RCODES for response in direct.get((region, target), ()))
         for target in forward.targets
     )
 
@@ -308,7 +311,9 @@ def test_no_cluster_forwards_its_own_zone(plan: Plan, dns: Dns) -> Verdict:
         expected="no cluster forwards queries for existing names of its own zone, and there is no forwarding loop",
         examined=len(corefiles),
         what="Corefiles",
-        measured=format_groups(((each.name, rule.zone) for each, _, rule in planned_forwards(plan, dns)), "forwards"),
+        measured=format_groups(
+            ((region.name, rule.zone) for region, _, rule in planned_forwards(plan, dns)), "forwards"
+        ),
         violations=found.violations,
         gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
         warnings=found.warnings,
@@ -369,15 +374,15 @@ def test_servers_accept_corefile(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
     found = _check_corefile_syntax(dns)
     found.warnings += _overwritten_zones(plan, dns)
-    invalid = {region for region, corefile in all_corefiles(dns) if any(each.fatal for each in corefile.problems)}
+    invalid = {region for region, corefile in all_corefiles(dns) if any(problem.fatal for problem in corefile.problems)}
     found.violations += _missing_config_maps(dns)
     found.violations += _clusters_without_servers(plan, dns)
-    found.violations += filter(None, (_server_finding(dns, each, invalid) for each in dns.servers))
+    found.violations += filter(None, (_server_finding(dns, server, invalid) for server in dns.servers))
     return conclude(
         expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
         examined=len(dns.servers),
         what="DNS servers",
-        measured=format_counts((f"{each.region} {each.version}".strip() for each in dns.servers), "Ready in"),
+        measured=format_counts((f"{server.region} {server.version}".strip() for server in dns.servers), "Ready in"),
         violations=found.violations,
         gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
         warnings=found.warnings,
@@ -427,9 +432,9 @@ def _missing_config_maps(dns: Dns) -> Iterator[Finding]:
 
 def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
     accounted_for = {server.region for server in dns.servers} | {gap.region for gap in dns.gaps_in("servers")}
-    for region in (each.name for each in plan.regions if each.name not in accounted_for):
-        if down := [each for each in dns.down if each.region == region]:
-            yield from (down_finding(ClusterRef(region), each) for each in down)
+    for region in (region.name for region in plan.regions if region.name not in accounted_for):
+        if down := [replica for replica in dns.down if replica.region == region]:
+            yield from (down_finding(ClusterRef(region), replica) for replica in down)
             continue
         yield Finding(
             ClusterRef(region),
@@ -457,11 +462,13 @@ def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Fi
 
 
 def _down_server(dns: Dns, server: DnsServer) -> Finding | None:
-    down = next((each for each in dns.down if (each.region, each.name) == (server.region, server.pod)), None)
+    down = next(
+        (replica for replica in dns.down if (replica.region, replica.name) == (server.region, server.pod)), None
+    )
     if down is None:
         return None
     # The Service sends no query to a pod that is not Ready. Only another cluster can have its address.
-    has_spare = any(each.ready for each in dns.servers if each.region == server.region)
+    has_spare = any(other.ready for other in dns.servers if other.region == server.region)
     finding = down_finding(ClusterRef(server.region), down, symptom_of="NET-POD-006")
     return replace(finding, effects=("NET-DNS-005", "NET-DNS-014")) if has_spare and not down.during_run else finding
 
@@ -527,7 +534,7 @@ def _check_upstreams(plan: Plan, dns: Dns, client: str, owner: str, rule: Remote
             continue
         query = _check_direct_query(path, rule.forward, direct.get((client, target), []))
         if _is_closed_node_port(dns, client, owner, rule.forward):
-            query.violations = [_with_firewall_rule(plan, owner, target[1], each) for each in query.violations]
+            query.violations = [_with_firewall_rule(plan, owner, target[1], finding) for finding in query.violations]
         found.add(query)
     found.gaps += _unsupported_upstreams(subject, rule.forward)
     found.violations += _resolv_conf_upstreams(subject, rule.forward, owner)
@@ -562,12 +569,16 @@ def _is_silent(dns: Dns, target: tuple[IPv4Address, int]) -> bool:
 
 def _is_closed_node_port(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
     """Return whether all upstreams are NodePorts of the owner, and no direct query to any of them is answered."""
-    frontends = (each for each in dns.frontends if each.region == owner and not (each.internal or each.balancer))
-    if not {(each.address, each.port) for each in frontends}.issuperset(forward.targets):
+    frontends = (
+        frontend
+        for frontend in dns.frontends
+        if frontend.region == owner and not (frontend.internal or frontend.balancer)
+    )
+    if not {(frontend.address, frontend.port) for frontend in frontends}.issuperset(forward.targets):
         return False
     direct = _direct_responses(dns)
     responses = (response for target in forward.targets for response in direct.get((client, target), []))
-    return {each.outcome for each in responses} == {ProbeOutcome.DROPPED}
+    return {response.outcome for response in responses} == {ProbeOutcome.DROPPED}
 
 
 def _with_firewall_rule(plan: Plan, owner: str, port: int, finding: Finding) -> Finding:
@@ -591,8 +602,8 @@ def _with_upstream_advice(plan: Plan, dns: Dns, client: str, owner: str, finding
 
 
 def _public_load_balancers(dns: Dns) -> Iterator[str]:
-    balancers = [each for each in dns.frontends if each.balancer]
-    regions = sorted({each.region for each in balancers if each.address.is_global})
+    balancers = [frontend for frontend in dns.frontends if frontend.balancer]
+    regions = sorted({frontend.region for frontend in balancers if frontend.address.is_global})
     if regions:
         yield f"the DNS load balancer of {format_list(regions)} has a public address; see NET-DNS-017"
 
@@ -796,9 +807,9 @@ def _describe_handling(match: QueryHandling) -> str:
 
 def _unsupported_upstreams(subject: str, forward: Forward) -> list[Finding]:
     return [
-        Finding(subject, "an IPv4 upstream", f"{each.text}: IPv6, hostnames and variables are not supported")
-        for each in forward.upstreams
-        if not (each.address or each.file)
+        Finding(subject, "an IPv4 upstream", f"{upstream.text}: IPv6, hostnames and variables are not supported")
+        for upstream in forward.upstreams
+        if not (upstream.address or upstream.file)
     ]
 
 
@@ -883,4 +894,6 @@ def _format_target(target: tuple[IPv4Address, int]) -> str:
 
 def _describe_upstreams(plan: Plan, dns: Dns) -> str:
     forwards = planned_forwards(plan, dns)
-    return format_groups((rule.zone, _format_target(each)) for _, _, rule in forwards for each in rule.forward.targets)
+    return format_groups(
+        (rule.zone, _format_target(target)) for _, _, rule in forwards for target in rule.forward.targets
+    )

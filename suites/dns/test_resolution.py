@@ -105,7 +105,7 @@ def _database_responses(dns: Dns, unlisted: Iterable[Finding]) -> list[DnsRespon
 def _missing_public_services(plan: Plan, dns: Dns, responses: Iterable[DnsResponse]) -> Iterator[Finding]:
     public = database_of(plan).public_service_in
     queried = {response.region for response in responses if response.purpose is QueryPurpose.DATABASE_PUBLIC}
-    existing = {each.region for each in dns.services if each.name == public(each.region)}
+    existing = {service.region for service in dns.services if service.name == public(service.region)}
     for region in sorted(queried - existing):
         observed = f"Service {public(region)} not found"
         yield Finding(ClusterRef(region), "a Service for SQL clients", observed, refutes=())
@@ -141,7 +141,9 @@ class _ExpectedRecords:
                 self.pods[member.region, _pod_fqdn(plan, member)] = {member.address}
                 self.pod_ips[member.region].add(member.address)
                 self.hosts[member.region].add(_local_fqdn(plan, member))
-        self.non_members = {each.address for each in dns.owners if each.non_member}.difference(*self.pod_ips.values())
+        self.non_members = {owner.address for owner in dns.owners if owner.non_member}.difference(
+            *self.pod_ips.values()
+        )
 
     def compare_pod(self, response: DnsResponse) -> Iterator[Deviation]:
         listed = set(response.addresses)
@@ -178,7 +180,7 @@ class _ExpectedRecords:
     def _has_target_per_pod(self, response: DnsResponse) -> bool:
         hosts = {host for host, _ in response.targets}
         # The name of an endpoint without a hostname depends on the DNS server.
-        unnamed = sum(each.non_member and each.region == response.region for each in self.dns.owners)
+        unnamed = sum(owner.non_member and owner.region == response.region for owner in self.dns.owners)
         members = self.hosts[response.region]
         return members <= hosts and len(hosts - members) <= unnamed
 
@@ -203,9 +205,9 @@ class _ExpectedRecords:
 
 def _describe_owners(dns: Dns, region: str, addresses: set[IPv4Address]) -> str:
     return "".join(
-        f"; {each.address} belongs to pod {each.namespace}/{each.pod} ({each.state})"
-        for each in dns.owners
-        if each.region == region and each.address in addresses
+        f"; {owner.address} belongs to pod {owner.namespace}/{owner.pod} ({owner.state})"
+        for owner in dns.owners
+        if owner.region == region and owner.address in addresses
     )
 
 
@@ -225,15 +227,15 @@ def _check_lookup_delays(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Find
                 gaps.append(Finding(_query(response), expected, observed))
             else:
                 deviations.append((response.source.region, response.region, expected, observed))
-        violations += (replace(each, cause=cause) for each in _group_deviations(deviations, what))
+        violations += (replace(finding, cause=cause) for finding in _group_deviations(deviations, what))
     return violations, gaps
 
 
 def _steps_of_working_lookups(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
     """Leave out the names, or for the search list the zones, whose A records are reported as missing."""
-    resolved = [each for each in dns.responses if each.addresses and each.protocol is ProbeProtocol.UDP]
-    names = {(each.source.region, each.name) for each in resolved}
-    zones = {(each.source.region, each.region) for each in resolved if each.purpose in DATABASE_NAMES}
+    resolved = [response for response in dns.responses if response.addresses and response.protocol is ProbeProtocol.UDP]
+    names = {(response.source.region, response.name) for response in resolved}
+    zones = {(response.source.region, response.region) for response in resolved if response.purpose in DATABASE_NAMES}
     for response in _local_responses(dns, purpose, ProbeProtocol.UDP):
         client = response.source.region
         if (client, response.name) in names or (purpose is QueryPurpose.SEARCH and (client, response.region) in zones):
@@ -350,12 +352,12 @@ def _ndots_warnings(subject: str, member: DatabasePodDns) -> Iterator[str]:
 def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the headless Service publishes pods that are not Ready (NET-DNS-009)."""
     service = database_of(plan).service_in
-    services = [each for each in dns.services if each.name == service(each.region)]
+    services = [listed for listed in dns.services if listed.name == service(listed.region)]
     return conclude(
         expected="the names of database pods resolve before the pods are Ready",
         examined=len(services),
         what="headless Services",
-        measured=format_counts(f"publishNotReadyAddresses={each.publish_not_ready}" for each in services),
+        measured=format_counts(f"publishNotReadyAddresses={service.publish_not_ready}" for service in services),
         violations=[
             *_services_hiding_pods(services),
             *_unpublished_pods(plan, dns),
@@ -363,19 +365,19 @@ def test_not_ready_pods_are_published(plan: Plan, dns: Dns) -> Verdict:
         ],
         gaps=gap_findings(dns.gaps, "services"),
         warnings=[
-            f"Service {each.namespace}/{each.name} of {each.region} is not headless: CoreDNS publishes the names of "
-            "its pods, but Kubernetes does not require that of a DNS server"
-            for each in services
-            if not each.headless
+            f"Service {service.namespace}/{service.name} of {service.region} is not headless: CoreDNS publishes the "
+            "names of its pods, but Kubernetes does not require that of a DNS server"
+            for service in services
+            if not service.headless
         ],
     )
 
 
 def _services_hiding_pods(services: Iterable[DatabaseService]) -> Iterator[Finding]:
-    for each in services:
-        if not each.publish_not_ready:
+    for service in services:
+        if not service.publish_not_ready:
             yield Finding(
-                f"Service {each.namespace}/{each.name} of " + RegionRef(each.region),
+                f"Service {service.namespace}/{service.name} of " + RegionRef(service.region),
                 "publishNotReadyAddresses: true",
                 "publishNotReadyAddresses is not set",
                 cause="a cold start deadlocks: pods become Ready only after resolving their peers",
@@ -392,7 +394,7 @@ def _unpublished_pods(plan: Plan, dns: Dns) -> Iterator[Finding]:
 
 
 def _missing_headless_services(plan: Plan, dns: Dns, services: Iterable[DatabaseService]) -> Iterator[Finding]:
-    missing = {region.name for region in plan.regions} - {each.region for each in services}
+    missing = {region.name for region in plan.regions} - {service.region for service in services}
     unobserved = {gap.region for gap in dns.gaps_in("services")}
     for region in sorted(missing - unobserved):
         name = database_of(plan).service_in(region)
@@ -424,7 +426,7 @@ def test_nonexistent_names_return_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
     slowest = max((response.seconds for response in responses), default=0)
     denials = _check_denials(responses, limit)
-    samples = [each for each in dns.samples if each.zone and each.kind is not SampleKind.UPSTREAM]
+    samples = [sample for sample in dns.samples if sample.zone and sample.kind is not SampleKind.UPSTREAM]
     failing, warnings = check_samples(plan, samples)
     return conclude(
         expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
@@ -460,9 +462,11 @@ def _check_denials(responses: Iterable[DnsResponse], limit: timedelta) -> Findin
 
 def _answered_when_repeated(dns: Dns, limit: timedelta) -> list[str]:
     return [
-        f"{each.name}, queried from {each.source.region} at {each.server}: {_describe_attempts(each)}"
-        for each in dns.responses
-        if each.repetition and each.code in ("NOERROR", "NXDOMAIN") and each.seconds <= limit.total_seconds()
+        f"{response.name}, queried from {response.source.region} at {response.server}: {_describe_attempts(response)}"
+        for response in dns.responses
+        if response.repetition
+        and response.code in ("NOERROR", "NXDOMAIN")
+        and response.seconds <= limit.total_seconds()
     ]
 
 
@@ -548,11 +552,11 @@ def _testable_propagation(dns: Dns) -> tuple[list[ServicePropagation], list[str]
     """Return the results for a new name, and a remark for each cluster whose design keeps it from the probe pods."""
     results: list[ServicePropagation] = []
     remarks = []
-    cached = {each.region for each in dns.caches}
-    for region, regional in grouped((each.region, each) for each in dns.propagation).items():
-        if all(each.failure for each in regional) and _serves_selected_objects(dns, region):
+    cached = {cache.region for cache in dns.caches}
+    for region, regional in grouped((trial.region, trial) for trial in dns.propagation).items():
+        if all(trial.failure for trial in regional) and _serves_selected_objects(dns, region):
             remarks.append(f"{region}: a new name was not tested: CoreDNS serves only selected namespaces or labels")
-        elif all(each.control_failure for each in regional) and region in cached:
+        elif all(trial.control_failure for trial in regional) and region in cached:
             remarks.append(f"{region}: a new name was not tested: pods reach only NodeLocal DNSCache")
         else:
             results += regional
@@ -604,9 +608,9 @@ def _direct_tcp_responses(dns: Dns) -> Iterator[DnsResponse]:
 
 def _udp_only_services(dns: Dns) -> list[tuple[str, str]]:
     """Return (region, Service) for those that publish DNS to other clusters without a TCP port."""
-    published = [each for each in dns.frontends if not each.internal]
-    udp = {(each.region, each.service) for each in published if each.protocol is ProbeProtocol.UDP}
-    tcp = {(each.region, each.service) for each in dns.frontends if each.protocol is ProbeProtocol.TCP}
+    published = [service for service in dns.frontends if not service.internal]
+    udp = {(service.region, service.service) for service in published if service.protocol is ProbeProtocol.UDP}
+    tcp = {(service.region, service.service) for service in dns.frontends if service.protocol is ProbeProtocol.TCP}
     return sorted(udp - tcp)
 
 
@@ -650,7 +654,7 @@ def _exposed_ports(dns: Dns) -> Iterator[Finding]:
 def _reached_addresses(dns: Dns, underlay: Underlay) -> set[str]:
     """Return the addresses that a control reached. For a load balancer, that is any DNS query that it answered."""
     balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
-    responding = {str(each.server) for each in dns.responses if each.code and each.server in balancers}
+    responding = {str(response.server) for response in dns.responses if response.code and response.server in balancers}
     return {*confirmed_public_addresses(underlay), *responding}
 
 
@@ -668,7 +672,7 @@ def _unverified_addresses(dns: Dns, reached: set[str]) -> Iterator[Finding]:
 
 def _listing_gaps(dns: Dns) -> list[Finding]:
     """Return gaps for clusters whose pods and Services, and hence the expected records, are unknown."""
-    observed = {each.region for each in dns.configurations}
+    observed = {config.region for config in dns.configurations}
     return gap_findings(gap for gap in dns.gaps_in("services") if gap.region not in observed)
 
 

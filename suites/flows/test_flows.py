@@ -45,7 +45,7 @@ def test_closed_flows_are_blocked(plan: Plan, flows: Flows, policies: Policies) 
 
 
 def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdict:
-    declared = [each for each in plan.flows if each.expect == state]
+    declared = [flow for flow in plan.flows if flow.expect == state]
     evaluator = FlowEvaluator(plan, flows, policies)
     verdicts = [verdict for flow in declared for verdict in evaluator.verdicts(flow)]
     gaps = [*_undecided_flows(flows, verdicts, state), *_target_region_gaps(plan, flows, declared)]
@@ -55,21 +55,23 @@ def _evaluate(plan: Plan, flows: Flows, policies: Policies, state: str) -> Verdi
         what=f"{state} flows by region",
         measured=", ".join(flow.name for flow in declared),
         violations=(
-            Finding(_subject(each), state, each.observed) for each in verdicts if each.outcome is Outcome.VIOLATED
+            Finding(_subject(verdict), state, verdict.observed)
+            for verdict in verdicts
+            if verdict.outcome is Outcome.VIOLATED
         ),
         gaps=gaps,
-        warnings=[f"{_subject(each)}: {each.outcome.value}: {each.observed}" for each in verdicts],
+        warnings=[f"{_subject(verdict)}: {verdict.outcome.value}: {verdict.observed}" for verdict in verdicts],
     )
 
 
 def _undecided_flows(flows: Flows, verdicts: Iterable[FlowVerdict], state: str) -> Iterator[Finding]:
     """Yield a gap for each inconclusive verdict, with the reason of the first gap of its flow or region."""
-    for each in verdicts:
-        if each.outcome is Outcome.INCONCLUSIVE:
+    for verdict in verdicts:
+        if verdict.outcome is Outcome.INCONCLUSIVE:
             reasons = (
-                gap.reason for gap in flows.gaps if gap.region == each.region and gap.flow in ("", each.flow.name)
+                gap.reason for gap in flows.gaps if gap.region == verdict.region and gap.flow in ("", verdict.flow.name)
             )
-            yield Finding(_subject(each), state, each.observed, reason=next(reasons, None))
+            yield Finding(_subject(verdict), state, verdict.observed, reason=next(reasons, None))
 
 
 def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlow]) -> Iterator[Finding]:
@@ -85,8 +87,12 @@ def _subject(verdict: FlowVerdict) -> Subject:
     text, probe = f"{verdict.flow.name} from {verdict.region}", verdict.probe
     if probe is None or not probe.target.node:
         return Subject(text, RegionRef(verdict.region))
-    sources = {NodeRef(each.source.region, each.source.node) for each in verdict.alike}
+    sources = {NodeRef(probe.source.region, probe.source.node) for probe in verdict.alike}
     region = probe.target.region
-    targets = {NodeRef(region, x.target.node) for x in verdict.alike if x.target.node and x.target.region == region}
+    targets = {
+        NodeRef(region, probe.target.node)
+        for probe in verdict.alike
+        if probe.target.node and probe.target.region == region
+    }
     path = PathRef(format_list(sorted(sources)), format_list(sorted(targets)))
     return Subject(text, path, Traffic(probe.trial.protocol, probe.trial.port))

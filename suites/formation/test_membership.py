@@ -319,7 +319,7 @@ def _check_advertised_address(plan: Plan, database: Database, node: DatabaseNode
     if member is None and node.live and is_external_name(plan, host):
         found.gaps.append(Finding(subject, "its pod's FQDN", f"{host}: names outside cluster DNS are not supported"))
     elif member is None or (node.live and _is_pod_absent(database, member)):
-        names = [each.name for each in planned_members(plan, database.pods)]
+        names = [member.name for member in planned_members(plan, database.pods)]
         observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
         cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
         found.violations.append(Finding(subject, "its pod's FQDN", observed, cause=cause))
@@ -407,7 +407,7 @@ def test_join_lists_cover_all_regions(plan: Plan, workloads: Workloads) -> Verdi
         else:
             starts[subject] = start
             found = _check_join_list(plan, workloads, subject, source.region, start, gaps)
-            violations += (_with_join_list(plan, workloads, source, each) for each in found)
+            violations += (_with_join_list(plan, workloads, source, finding) for finding in found)
     return conclude(
         expected=expected,
         examined=len(sources),

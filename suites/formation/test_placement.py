@@ -166,7 +166,7 @@ def _too_few_regions_finding(
     if not cause:
         cause = "a node was down when the replicas were placed"
         # That node is in a region without a replica, so a violation there can explain this one.
-        missing = [RegionRef(each.name) for each in plan.regions if each.name not in layout.regions]
+        missing = [RegionRef(region.name) for region in plan.regions if region.name not in layout.regions]
         is_still_down = not any(node.live and node.region in missing for node in database.nodes)
         subject = Subject(subject, *missing) if is_still_down else extend_location(subject, *missing)
     return Finding(subject, f"replicas in {min_regions} regions", str(layout), cause=cause)

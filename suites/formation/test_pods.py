@@ -102,7 +102,7 @@ OFFICIAL_IMAGE = "cockroachdb/cockroach"
 def test_all_pods_are_ready_and_healthy(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every region has the planned number of Ready pods, with passing health checks and durable stores."""
     regions = _regions_with_listed_pods(plan, workloads)
-    database = replace(database, health=tuple(each for each in database.health if is_http_open(plan, each.region)))
+    database = replace(database, health=tuple(reply for reply in database.health if is_http_open(plan, reply.region)))
     unready = {region: list(_unready_findings(plan, workloads, database, region)) for region in regions}
     endpoints = _check_health_endpoints(workloads, database, unready)
     unhealthy = [*chain.from_iterable(unready.values()), *endpoints.violations]
@@ -157,31 +157,35 @@ def _health_gaps(plan: Plan, database: Database) -> list[Finding]:
 
 def _recovery_remarks(workloads: Workloads) -> Iterator[str]:
     """Describe the settings with which CockroachDB runs now, but may not recover from an outage."""
-    for each in workloads.stateful_sets:
-        if (each.liveness_timeout or LENIENT_S) < LENIENT_S:
+    for workload in workloads.stateful_sets:
+        if (workload.liveness_timeout or LENIENT_S) < LENIENT_S:
             yield (
-                f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
-                "restarts nodes that are merely overloaded, as after a failover"
+                f"{workload.region}: the liveness probe of {workload.name} times out after "
+                f"{workload.liveness_timeout:g} s, so it restarts nodes that are merely overloaded, as after a failover"
             )
-        if _needs_quorum(each.liveness_path):
+        if _needs_quorum(workload.liveness_path):
             yield (
-                f"{each.region}: the liveness probe of {each.name} requests {each.liveness_path}, so it restarts the "
-                "surviving nodes while quorum is lost, which /health would not"
+                f"{workload.region}: the liveness probe of {workload.name} requests {workload.liveness_path}, so it "
+                "restarts the surviving nodes while quorum is lost, which /health would not"
             )
-        if each.pod_management == "OrderedReady" and each.replicas > 1 and _needs_quorum(each.readiness_path):
+        if (
+            workload.pod_management == "OrderedReady"
+            and workload.replicas > 1
+            and _needs_quorum(workload.readiness_path)
+        ):
             yield (
-                f"{each.region}: {each.name} has podManagementPolicy OrderedReady, so after a loss of quorum its first "
-                "pod may wait for pods that are not created until it is Ready, unlike with Parallel"
+                f"{workload.region}: {workload.name} has podManagementPolicy OrderedReady, so after a loss of "
+                "quorum its first pod may wait for pods that are not created until it is Ready, unlike with Parallel"
             )
-        if each.grace < DRAIN_S:
+        if workload.grace < DRAIN_S:
             yield (
-                f"{each.region}: {each.name} has terminationGracePeriodSeconds {each.grace:g}, so a node may be killed "
-                f"before it has transferred its leases, which can take {DRAIN_S} s"
+                f"{workload.region}: {workload.name} has terminationGracePeriodSeconds {workload.grace:g}, so a node "
+                f"may be killed before it has transferred its leases, which can take {DRAIN_S} s"
             )
-        if each.deletes_claims:
+        if workload.deletes_claims:
             yield (
-                f"{each.region}: the persistentVolumeClaimRetentionPolicy of {each.name} deletes the stores when it is "
-                "scaled down or deleted, unlike with Retain"
+                f"{workload.region}: the persistentVolumeClaimRetentionPolicy of {workload.name} deletes the stores "
+                "when it is scaled down or deleted, unlike with Retain"
             )
 
 
@@ -210,9 +214,9 @@ def _unready_findings(plan: Plan, workloads: Workloads, database: Database, regi
         return
     down = _down_in(workloads, region)
     is_new = _is_new_database(plan, workloads, database)
-    for each in down:
-        finding = _with_exit_code(plan, each.problem, _pod_finding(subject, each, database))
-        yield with_setup_step(plan, workloads, each, finding, is_new=is_new)
+    for pod in down:
+        finding = _with_exit_code(plan, pod.problem, _pod_finding(subject, pod, database))
+        yield with_setup_step(plan, workloads, pod, finding, is_new=is_new)
     if down and desired in (0, planned):
         return
     expected = f"{planned} of {planned} pods Ready"
@@ -279,16 +283,20 @@ def _with_exit_code(plan: Plan, problem: Problem, finding: Finding) -> Finding:
 
 def _is_new_database(plan: Plan, workloads: Workloads, database: Database) -> bool:
     """Return whether all pods of all regions wait for initialization. A pod that is silent may hold the data."""
-    waiting = {(each.region, each.pod) for each in database.health if AWAITS_INIT in each.detail}
+    waiting = {(reply.region, reply.pod) for reply in database.health if AWAITS_INIT in reply.detail}
     pods = {(pod.region, pod.name) for pod in workloads.pods}
     return pods <= waiting and {region for region, _ in pods} == {region.name for region in plan.regions}
 
 
 def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int, int]:
     """Return the name of a region's workload, and its Ready and its desired pods."""
-    if stateful_sets := [each for each in workloads.stateful_sets if each.region == region]:
-        subject = ObjectRef(region, f"StatefulSet {format_list(each.name for each in stateful_sets)}")
-        return subject, sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
+    if stateful_sets := [workload for workload in workloads.stateful_sets if workload.region == region]:
+        subject = ObjectRef(region, f"StatefulSet {format_list(workload.name for workload in stateful_sets)}")
+        return (
+            subject,
+            sum(workload.ready for workload in stateful_sets),
+            sum(workload.replicas for workload in stateful_sets),
+        )
     database, pods = database_of(plan), [pod for pod in workloads.pods if pod.region == region]
     subject = ObjectRef(region, f"pods of Service {database.namespace(region)}/{database.service_in(region)}")
     return subject, sum(pod.ready for pod in pods), len(pods)
@@ -296,16 +304,16 @@ def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int
 
 def _down_in(workloads: Workloads, region: str) -> list[Down]:
     """Return what is down, apart from scaling."""
-    down = {each.name: each for each in workloads.down if each.region == region}
+    down = {pod.name: pod for pod in workloads.down if pod.region == region}
     for pod in workloads.pods:
         if pod.region == region and not pod.ready:
             down.setdefault(pod.name, down_by_phase(pod))
-    return [each for each in down.values() if each.problem.state is not State.ZERO_REPLICAS]
+    return [pod for pod in down.values() if pod.problem.state is not State.ZERO_REPLICAS]
 
 
 def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
     """Compare Kubernetes' reason with what the health endpoints of a running pod say to other pods."""
-    replies = [each for each in database.health if (each.region, each.pod) == (down.region, down.name)]
+    replies = [reply for reply in database.health if (reply.region, reply.pod) == (down.region, down.name)]
     problem = down.problem
     if (down.region, down.name) in database.decommissioned:
         observed = f"pod {down.namespace}/{down.name} runs a node that is decommissioned"
@@ -313,10 +321,10 @@ def _pod_finding(subject: str, down: Down, database: Database) -> Finding:
         return replace(finding, layer=Layer.AVAILABILITY, advice=_CHECK_DECOMMISSIONED)
     if problem.state is not State.NOT_READY or not replies:
         return down_finding(subject, down)
-    if any(AWAITS_INIT in each.detail for each in replies):
+    if any(AWAITS_INIT in reply.detail for reply in replies):
         return down_finding(subject, replace(down, problem=Problem(State.UNINITIALIZED, since=problem.since)))
     kubelet_got_through = problem.reason == "Unhealthy" and not _UNANSWERED_PROBE.search(problem.message)
-    if kubelet_got_through or any(each.status != HTTPStatus.OK for each in replies):
+    if kubelet_got_through or any(reply.status != HTTPStatus.OK for reply in replies):
         return down_finding(subject, down)
     return Finding(
         subject,
@@ -347,10 +355,11 @@ def test_pods_run_on_separate_nodes(plan: Plan, workloads: Workloads) -> Verdict
 
 
 def _anti_affinity_remarks(workloads: Workloads) -> Iterator[str]:
-    for each in workloads.stateful_sets:
-        if each.spreads_pods is False and each.replicas > 1:
+    for workload in workloads.stateful_sets:
+        if workload.spreads_pods is False and workload.replicas > 1:
             yield (
-                f"{each.region}: {each.name} has no pod anti-affinity or topology spread, so new pods may share a node"
+                f"{workload.region}: {workload.name} has no pod anti-affinity or topology spread, "
+                "so new pods may share a node"
             )
 
 
@@ -391,7 +400,7 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     """Verify that every region has allocatable capacity for its database pods."""
     database = database_of(plan)
     pods = grouped((pod.region, pod) for pod in workloads.pods)
-    capacities = grouped((each.region, each) for each in workloads.capacities)
+    capacities = grouped((capacity.region, capacity) for capacity in workloads.capacities)
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
@@ -407,7 +416,7 @@ def test_nodes_have_capacity(plan: Plan, workloads: Workloads) -> Verdict:
         examined=len(workloads.capacities),
         what="eligible nodes",
         measured=format_values(
-            (_format_resources(*_unrequested(each)) for each in workloads.capacities), "unrequested:"
+            (_format_resources(*_unrequested(capacity)) for capacity in workloads.capacities), "unrequested:"
         ),
         violations=violations,
         gaps=gaps
@@ -468,7 +477,9 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
         expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
         examined=len(workloads.pods),
         what="database pods",
-        measured=format_groups((each.region, _format_limits(each)) for each in workloads.budgets if each.covers),
+        measured=format_groups(
+            (budget.region, _format_limits(budget)) for budget in workloads.budgets if budget.covers
+        ),
         violations=violations + limits.violations,
         gaps=gaps or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
         warnings=limits.warnings,
@@ -628,7 +639,7 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
 
 def _reference_image(images: Sequence[str]) -> str:
     """Return the image that all should use: the most common one."""
-    uses = {image: sum(is_same_image(image, each) for each in images) for image in dict.fromkeys(images)}
+    uses = {image: sum(is_same_image(image, other) for other in images) for image in dict.fromkeys(images)}
     # An invalid tag is never the reference, even if it is the most common.
     common = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
     # A tag matches all of its digests, which must also match each other.

@@ -82,14 +82,16 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
     """Verify that cross-cluster packets use the planned encapsulation and outer node addresses (NET-MTU-004)."""
     encapsulation = plan.encapsulation
     headers = _check_outer_headers(plan, inventory, facts)
-    pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
+    pairs = {
+        (a, b) for capture in facts.captures for a, b in permutations((_node(capture.source), _node(capture.target)))
+    }
     return conclude(
         expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
         "with node addresses in the outer header",
         examined=headers.examined,
         what=f"captured cross-cluster packets{coverage_note(pairs)}",
         measured=format_counts(
-            _outer_header(packet) for each in facts.captures for packet in each.packets if packet.marked
+            _outer_header(packet) for capture in facts.captures for packet in capture.packets if packet.marked
         ),
         violations=[
             *headers.violations,
@@ -220,7 +222,7 @@ def _wrong_outer_headers(
     encapsulation = plan.encapsulation
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
     devices = grouped(((device.region, device.node), device) for device in tunnels)
-    other_port = unplanned_tunnel_port(plan, (each for each in tunnels if each.kind == encapsulation.value))
+    other_port = unplanned_tunnel_port(plan, (tunnel for tunnel in tunnels if tunnel.kind == encapsulation.value))
     deviations: defaultdict[tuple[str, bool, Setting | None], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
     for source, target, packet in probes:
         setting = other_port if packet.inner_destination and _misses_port(packet, devices[target]) else None
@@ -337,7 +339,9 @@ def test_external_tunnel_packets_reach_no_pod(
 
 def _control_packets(crafted: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, Sequence[CraftedTunnelPacket]]:
     """Return the packets that nodes of the mesh sent, by their receiving node."""
-    return grouped(((each.region, each.node), each) for each in crafted if each.sender is PacketOrigin.MESH_NODE)
+    return grouped(
+        ((packet.region, packet.node), packet) for packet in crafted if packet.sender is PacketOrigin.MESH_NODE
+    )
 
 
 def _delivered_packets(external: Sequence[CraftedTunnelPacket]) -> Iterator[Finding]:
@@ -485,9 +489,9 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
             for sources, targets in group_by_location(pairs)
         ]
 
-    cleartext = [each for each in encapsulation.encryption if each.cleartext]
-    hidden = [each for each in encapsulation.encryption if not each.cleartext]
-    senders = {(each.sender.region, each.sender.node) for each in encapsulation.encryption}
+    cleartext = [sample for sample in encapsulation.encryption if sample.cleartext]
+    hidden = [sample for sample in encapsulation.encryption if not sample.cleartext]
+    senders = {(sample.sender.region, sample.sender.node) for sample in encapsulation.encryption}
     return conclude(
         expected=f"pod traffic between clusters leaves every node encrypted with {protocol}",
         examined=len(encapsulation.encryption),
@@ -496,8 +500,8 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
         violations=findings(cleartext, "payload in cleartext", _cleartext_cause(plan)),
         gaps=[
             *gap_findings([*inventory.gaps, *encapsulation.gaps]),
-            *findings((each for each in hidden if not each.answered), "the probe got no reply"),
-            *findings((each for each in hidden if not each.ciphertext), f"no {protocol} packet was captured"),
+            *findings((sample for sample in hidden if not sample.answered), "the probe got no reply"),
+            *findings((sample for sample in hidden if not sample.ciphertext), f"no {protocol} packet was captured"),
             *missing_node_gaps(planned_nodes(plan, inventory), senders, "a packet capture", encapsulation.gaps),
         ],
     )

@@ -158,7 +158,7 @@ def _pod_mtus_above_limit(plan: Plan, pod_paths: Sequence[PathMtu], underlay: "_
         expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {plan.overhead})"
         deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].append(path)
         only_assumed &= _exceeds_only_assumption(plan, path, node_path)
-    return [replace(each, advisory=only_assumed) for each in _merge_deviations(deviations, pod_paths)]
+    return [replace(finding, advisory=only_assumed) for finding in _merge_deviations(deviations, pod_paths)]
 
 
 @requirement("NET-MTU-002")
@@ -354,7 +354,7 @@ def _differing_tunnel_settings(plan: Plan, inventory: Inventory, components: Com
     """Report the settings that differ between nodes now, or will after a restart."""
     findings: dict[tuple[str, str], Finding] = {}
     for datapaths in (components.configured, components.datapaths):
-        comparable = [each for each in datapaths if each.encapsulation == plan.encapsulation.value]
+        comparable = [datapath for datapath in datapaths if datapath.encapsulation == plan.encapsulation.value]
         for finding in differing_settings(plan, inventory, comparable):
             findings.setdefault((finding.subject, finding.observed), finding)
     return findings.values()
@@ -696,7 +696,9 @@ def _database_pods_with_other_mtu(mtu: Mtu) -> Iterator[Finding]:
 
 def _database_pods_losing_segments(pods: Iterable[DatabasePodMtu]) -> Iterator[Finding]:
     for pod in pods:
-        if peers := [PodRef(each.pair.target[0], each.pod) for each in pod.exchanges if each.size_dependent]:
+        if peers := [
+            PodRef(exchange.pair.target[0], exchange.pod) for exchange in pod.exchanges if exchange.size_dependent
+        ]:
             observed = f"full-size segments to or from {format_list(peers)} are lost; small ones arrive"
             cause = "a filter on the packet length, or a path MTU black hole between these pods"
             yield Finding(PodRef(pod.region, pod.name), "a complete exchange", observed, cause=cause)

@@ -82,9 +82,9 @@ def _ports_by_target_role(
 def _regions_without_peer(enforcement: Enforcement) -> set[str]:
     """Without test pods, a region's only database pod has no peer."""
     real = [
-        each.region
-        for each in enforcement.participants
-        if (each.kind, each.role, each.family) == (PeerKind.MEMBER, DATABASE, 4)
+        participant.region
+        for participant in enforcement.participants
+        if (participant.kind, participant.role, participant.family) == (PeerKind.MEMBER, DATABASE, 4)
     ]
     return {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
 
@@ -119,10 +119,10 @@ def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tup
 
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
     """Our pods opt out of a service mesh, so they do not use its tunnel (HBONE)."""
-    for each in policies.namespaces:
-        has_database = each.name == database_of(plan).namespace(each.region)
-        if has_database and ("istio.io/dataplane-mode", "ambient") in each.labels:
-            yield f"the database of {each.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
+    for namespace in policies.namespaces:
+        has_database = namespace.name == database_of(plan).namespace(namespace.region)
+        if has_database and ("istio.io/dataplane-mode", "ambient") in namespace.labels:
+            yield f"the database of {namespace.region} is in Istio's ambient mode, so policy must also allow TCP 15008"
 
 
 @requirement(
@@ -225,7 +225,7 @@ def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str,
 def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
     """Return the `_declared_ports` from a role to the database, for the regions in which it can be probed."""
     declared = _declared_ports(plan, role, DATABASE)
-    return {each for each in declared if _has_test_pods(plan, role) or each[0] in _regions_with(plan, policies, role)}
+    return {pair for pair in declared if _has_test_pods(plan, role) or pair[0] in _regions_with(plan, policies, role)}
 
 
 def _has_test_pods(plan: Plan, role: str) -> bool:

@@ -92,7 +92,7 @@ def _enforced_policies(snapshot: PolicySnapshot, region: str) -> list[Policy]:
 
 
 def _directions(plan: Plan) -> str:
-    return format_list(each.value for each in restricted_directions(plan))
+    return format_list(direction.value for direction in restricted_directions(plan))
 
 
 def _invalid_policies(
@@ -172,21 +172,21 @@ def _staged_policy(
     policies: Policies, snapshot: PolicySnapshot, pod: Endpoint, missing: list[Direction]
 ) -> Setting | None:
     """Return a staged policy that would select the pod in a missing direction if it were enforced."""
-    for item in policies.objects:
-        if item.region != pod.cluster or not item.kind.startswith("Staged"):
+    for staged in policies.objects:
+        if staged.region != pod.cluster or not staged.kind.startswith("Staged"):
             continue
-        kind = item.kind.removeprefix("Staged")
-        enforced = ApiObject(item.region, json.loads(item.document) | {"kind": kind})
+        kind = staged.kind.removeprefix("Staged")
+        enforced = ApiObject(staged.region, json.loads(staged.document) | {"kind": kind})
         for policy in snapshot_from(snapshot.engine, [enforced]).policies:
             if selected_directions(snapshot, policy, pod).intersection(missing):
                 setting = calico_setting(
-                    item.region,
-                    item.kind,
-                    item.name,
+                    staged.region,
+                    staged.kind,
+                    staged.name,
                     path="kind",
                     effect="is staged, so the policy selects the database pods but is not enforced",
                 )
-                return replace(setting, namespace=item.namespace)
+                return replace(setting, namespace=staged.namespace)
     return None
 
 
@@ -194,7 +194,9 @@ def _describe_mismatch(
     plan: Plan, policies: Policies, snapshot: PolicySnapshot, local: list[Policy], pod: Endpoint
 ) -> str:
     """Describe a cluster that has no policies or those of another region; otherwise return ""."""
-    if ignored := [f"{each.rule}: {each.explanation}" for each in snapshot.ignored if each.cluster == pod.cluster]:
+    if ignored := [
+        f"{ignored.rule}: {ignored.explanation}" for ignored in snapshot.ignored if ignored.cluster == pod.cluster
+    ]:
         return f"no enforced policy selects the database pods; not enforced: {format_list(ignored, limit=3)}"
     if not local:
         return "the cluster has no enforced policy"
@@ -312,7 +314,7 @@ def test_remote_endpoints_are_known(plan: Plan, policies: Policies) -> Verdict:
             found.examined += 1
             sources.append((local.name, f"{remote.name} by {NETWORK_SET}"))
         elif unknown := _network_set_gaps(plan, policies, local.name, remote.name):
-            found.gaps += (each for each in gap_findings(unknown) if each not in found.gaps)
+            found.gaps += (gap for gap in gap_findings(unknown) if gap not in found.gaps)
         elif local.name not in unread:
             cause = "the policy engine has only local endpoints, so remote pods match no selector"
             observed = "no federation, network set or identities for the remote cluster"
@@ -366,7 +368,7 @@ def _is_admitted_by_sets(plan: Plan, policies: Policies, local: str, remote: str
         return False
     target = database_endpoints(plan, policies, local)[0]
     sets = admitted_sets(snapshot_of(policies, plan), target, database_of(plan).sql_port)
-    admitted = dual_stack_set(net for each in sets for net in each.nets)
+    admitted = dual_stack_set(net for network_set in sets for net in network_set.nets)
     addresses = [pod.address for pod in database_pods(plan, policies) if pod.region == remote and pod.address]
     return bool(addresses) and all(address_number(address) in admitted for address in addresses)
 

@@ -65,13 +65,13 @@ def test_selectors_are_satisfiable(plan: Plan, policies: Policies) -> Verdict:
         what="policies",
         measured=format_groups((policy.cluster, policy.name) for policy in snapshot.policies),
         violations=_findings(
-            plan, snapshot, (each for each in dead if each.reason in _UNSATISFIABLE), "a selector that can match"
+            plan, snapshot, (rule for rule in dead if rule.reason in _UNSATISFIABLE), "a selector that can match"
         ),
         gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(plan, snapshot, dead)],
         warnings=[
-            f"{each.cluster}: {each.rule} has no effect: {each.explanation}"
-            for each in dead
-            if each.reason not in _UNSATISFIABLE | _UNMATCHED | {"invalid"}
+            f"{rule.cluster}: {rule.rule} has no effect: {rule.explanation}"
+            for rule in dead
+            if rule.reason not in _UNSATISFIABLE | _UNMATCHED | {"invalid"}
         ],
     )
 
@@ -84,9 +84,9 @@ def test_every_selector_matches_something(plan: Plan, policies: Policies) -> Ver
     planned = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in pods}
     snapshot = replace(snapshot, endpoints=(*snapshot.endpoints, *pods), namespaces={**planned, **snapshot.namespaces})
     dead = dead_rules(snapshot) if policies.endpoints else ()
-    unmatched = _without_test_copies(plan, snapshot, [each for each in dead if each.reason in _UNMATCHED])
+    unmatched = _without_test_copies(plan, snapshot, [rule for rule in dead if rule.reason in _UNMATCHED])
     of_operator = _policies_of_operator(plan, policies, snapshot)
-    unmatched = [each for each in unmatched if (each.cluster, _split_path(each.rule)[0]) not in of_operator]
+    unmatched = [rule for rule in unmatched if (rule.cluster, _split_path(rule.rule)[0]) not in of_operator]
     inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "remotes")
     return conclude(
         expected="every selector of a policy and of its rules matches an endpoint or a network set",
@@ -109,15 +109,15 @@ def _policies_of_operator(plan: Plan, policies: Policies, snapshot: PolicySnapsh
     Their rules name optional components, and the operator reverts any edit.
     """
     managed = {
-        (each.region, each.namespace, each.name)
-        for each in policies.objects
-        if _is_of_operator(json.loads(each.document))
+        (policy.region, policy.namespace, policy.name)
+        for policy in policies.objects
+        if _is_of_operator(json.loads(policy.document))
     }
     of_roles = _namespaces_of_roles(plan, policies)
     return {
-        (each.cluster, each.path)
-        for each in snapshot.policies
-        if (each.cluster, each.namespace, each.name) in managed and each.namespace not in of_roles
+        (policy.cluster, policy.path)
+        for policy in snapshot.policies
+        if (policy.cluster, policy.namespace, policy.name) in managed and policy.namespace not in of_roles
     }
 
 
@@ -151,8 +151,8 @@ def _without_test_copies(plan: Plan, snapshot: PolicySnapshot, unmatched: list[D
         return unmatched
     during_test = _unmatched_with_test_pods(plan, snapshot, namespace)
     return [
-        *(each for each in unmatched if _split_path(each.rule)[0] not in copies),
-        *(each for each in during_test if _split_path(each.rule)[0] in copies),
+        *(rule for rule in unmatched if _split_path(rule.rule)[0] not in copies),
+        *(rule for rule in during_test if _split_path(rule.rule)[0] in copies),
     ]
 
 
@@ -165,26 +165,26 @@ def _unmatched_with_test_pods(plan: Plan, snapshot: PolicySnapshot, namespace: s
     """Return the rules that match nothing even if each region has a database test pod."""
     intent = intent_of(plan)
     pods = (
-        Endpoint("test pod", EndpointKind.POD, each.pod_cidrs[0][-1], each.name, namespace, labels=labels)
-        for each in plan.regions
-        for labels in (intent.labels(DATABASE, each.name),)
+        Endpoint("test pod", EndpointKind.POD, region.pod_cidrs[0][-1], region.name, namespace, labels=labels)
+        for region in plan.regions
+        for labels in (intent.labels(DATABASE, region.name),)
     )
     dead = dead_rules(replace(snapshot, endpoints=(*snapshot.endpoints, *pods)))
-    return [each for each in dead if each.reason in _UNMATCHED]
+    return [rule for rule in dead if rule.reason in _UNMATCHED]
 
 
 def _evaluation_gaps(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule]) -> Iterator[Finding]:
     return _findings(
-        plan, snapshot, (each for each in dead if each.reason == "invalid"), "a policy that can be evaluated"
+        plan, snapshot, (rule for rule in dead if rule.reason == "invalid"), "a policy that can be evaluated"
     )
 
 
 def _findings(plan: Plan, snapshot: PolicySnapshot, dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
     """Yield one finding per policy and explanation."""
     by_policy: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
-    for each in dead:
-        policy, rule = _split_path(each.rule)
-        by_policy[each.cluster, policy, each.explanation].append(rule)
+    for dead_rule in dead:
+        policy, rule = _split_path(dead_rule.rule)
+        by_policy[dead_rule.cluster, policy, dead_rule.explanation].append(rule)
     for (cluster, policy, explanation), rules in by_policy.items():
         prefix = f"{format_list(rules)}: " if all(rules) else ""
         cause = "the rule never matches, so its traffic falls to other rules or the default deny" if prefix else None
@@ -202,7 +202,7 @@ def _selects_mesh_pods(plan: Plan, snapshot: PolicySnapshot, cluster: str, path:
     for pod in snapshot.endpoints:
         if pod.cluster == cluster and any(labels.items() <= pod.labels.items() for labels in wanted):
             pods.append(pod)
-    policies = [each for each in snapshot.policies if (each.cluster, each.path) == (cluster, path)]
+    policies = [policy for policy in snapshot.policies if (policy.cluster, policy.path) == (cluster, path)]
     return any(selected_directions(snapshot, policy, pod) for policy, pod in product(policies, pods))
 
 
@@ -255,7 +255,9 @@ class _PeerSelector:
         named = [requirement for requirement in self.selector if requirement.key == key]
         if not named:
             return None
-        return frozenset(value for each in named if each.operator is LabelOperator.IN for value in each.values)
+        return frozenset(
+            value for expression in named if expression.operator is LabelOperator.IN for value in expression.values
+        )
 
     def has_prefix(self, prefix: str) -> bool:
         """Return whether the selector tests a label with this prefix."""
@@ -288,7 +290,7 @@ def test_selectors_name_their_cluster_and_namespace(plan: Plan, policies: Polici
 
 
 def _known_namespaces(plan: Plan, policies: Policies) -> set[str]:
-    namespaces = {each.name for each in policies.namespaces}
+    namespaces = {namespace.name for namespace in policies.namespaces}
     for role in intent_of(plan).roles:
         namespaces.update(role.namespaces)
     return namespaces
@@ -346,17 +348,22 @@ def _relies_on_default(
 ) -> bool:
     """Return whether a selector allows the labels of remote database pods that no selector with a cluster allows."""
     explicit = _sibling_selectors_with_cluster(peer, peers)
-    pods = (pod for each in plan.others(peer.policy.region) for pod in database_endpoints(plan, policies, each.name))
+    pods = (
+        pod for region in plan.others(peer.policy.region) for pod in database_endpoints(plan, policies, region.name)
+    )
     remote = map(Identities(snapshot).pod_labels, pods)
     return not peer.section.endswith("Deny") and any(
-        matches(peer.selector, labels) and not any(matches(each, labels) for each in explicit) for labels in remote
+        matches(peer.selector, labels) and not any(matches(selector, labels) for selector in explicit)
+        for labels in remote
     )
 
 
 def _sibling_selectors_with_cluster(peer: _PeerSelector, peers: list[_PeerSelector]) -> list[Selector]:
     """Return the selectors of the same region and section that name a cluster."""
-    same_section = (each for each in peers if (each.policy.region, each.section) == (peer.policy.region, peer.section))
-    return [each.selector for each in same_section if each.values(CLUSTER) is not None]
+    same_section = (
+        other for other in peers if (other.policy.region, other.section) == (peer.policy.region, peer.section)
+    )
+    return [other.selector for other in same_section if other.values(CLUSTER) is not None]
 
 
 def _peers(plan: Plan, policies: Policies) -> Iterator[_PeerSelector]:
@@ -364,13 +371,13 @@ def _peers(plan: Plan, policies: Policies) -> Iterator[_PeerSelector]:
     snapshot = snapshot_of(policies, plan)
     identities = Identities(snapshot)
     pods = [pod for region in plan.regions for pod in database_endpoints(plan, policies, region.name)]
-    for item in policies.objects:
-        if item.kind not in _KINDS:
+    for policy in policies.objects:
+        if policy.kind not in _KINDS:
             continue
-        document = json.loads(item.document)
+        document = json.loads(policy.document)
         for spec in [*filter(None, [document.get("spec")]), *(document.get("specs") or ())]:
-            if any(_selects(item, spec, pod, identities.pod_labels(pod)) for pod in pods):
-                yield from _peers_of(item, spec)
+            if any(_selects(policy, spec, pod, identities.pod_labels(pod)) for pod in pods):
+                yield from _peers_of(policy, spec)
 
 
 def _peers_of(item: PolicyObject, spec: Mapping[str, Any]) -> Iterator[_PeerSelector]:
@@ -399,7 +406,7 @@ def test_policies_pass_dry_run(policies: Policies) -> Verdict:
         expected="the API accepts every policy object and drops none of its fields",
         examined=sum(admission.accepted is not None for admission in policies.admissions),
         what="policy objects",
-        measured=format_counts((each.kind for each in policies.admissions if each.accepted), "accepted"),
+        measured=format_counts((admission.kind for admission in policies.admissions if admission.accepted), "accepted"),
         violations=found.violations,
         gaps=found.gaps,
     )
@@ -425,8 +432,12 @@ def _check_admission(admission: Admission) -> Findings:
 def _policies_without_dry_run(policies: Policies) -> Iterator[Finding]:
     # Counted, because a Kubernetes and a Calico NetworkPolicy can have the same name.
     unchecked = Counter(
-        (item.region, item.kind, item.namespace, item.name) for item in policies.objects if item.kind.endswith("Policy")
+        (policy.region, policy.kind, policy.namespace, policy.name)
+        for policy in policies.objects
+        if policy.kind.endswith("Policy")
     )
-    unchecked.subtract((each.region, each.kind, each.namespace, each.name) for each in policies.admissions)
+    unchecked.subtract(
+        (admission.region, admission.kind, admission.namespace, admission.name) for admission in policies.admissions
+    )
     for region, kind, _, name in unchecked.elements():
         yield Finding(ObjectRef(region, f"{kind} {name}"), "a server-side dry run", "not run")

@@ -66,21 +66,23 @@ _Localizer = Callable[[Cells, float], list[Place]]
 _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localizer, str], ...] = (
     (
         "TCP segments",
-        lambda each: (each.lost_segments, each.segments),
+        lambda sample: (sample.lost_segments, sample.segments),
         1,
         localize,
         "a faulty or saturated link, a policer, or a filter that drops at random",
     ),
     (
         "TCP handshakes",
-        lambda each: (each.delayed, each.delivered),
+        lambda sample: (sample.delayed, sample.delivered),
         2,
         localize_connections,
         "loss on the return path, a full conntrack table, or a limit on new connections",
     ),
     (
         Subject("UDP echoes", Traffic("UDP")),  # comes last, so TCP is known to pass
-        lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
+        lambda sample: (
+            (sample.lost_datagrams, sample.datagrams) if sample.lost_datagrams < sample.datagrams else (0, 0)
+        ),
         2,
         localize_connections,
         "a policer or filter for UDP, which also affects DNS",
@@ -166,7 +168,7 @@ def _by_link(samples: Sequence[LossSample]) -> Mapping[_Link, Sequence[LossSampl
 
 def _interrupted_links(loss: PacketLoss, idle: IdleConnections) -> set[_Link]:
     interrupted = {pair.regions for pair in _confirmed_blackouts(idle.heartbeats)}
-    return {_ends(each.pair) for each in loss.samples if each.pair.regions in interrupted}
+    return {_ends(sample.pair) for sample in loss.samples if sample.pair.regions in interrupted}
 
 
 def _links_with_dead_path(samples: Sequence[LossSample]) -> set[_Link]:
@@ -181,7 +183,9 @@ def _links_with_dead_path(samples: Sequence[LossSample]) -> set[_Link]:
 
 
 def _failing_ecmp_paths(loss: PacketLoss, samples: Sequence[LossSample], dead: set[_Link]) -> Iterator[Finding]:
-    hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
+    hosts = count_cells(
+        (sample.pair, len(sample.stuck), sample.flows) for sample in loss.samples if sample.pair.on_host
+    )
     for place in localize({sample.pair: (_ends(sample.pair) in dead, 1) for sample in samples}, directed=False):
         yield Finding(
             place.name,
@@ -228,7 +232,7 @@ def _moved_flows(plan: Plan, samples: Sequence[LossSample]) -> Iterator[Finding]
     if not has_outer_port:
         return
     # A flow that the kernel moves to another path is only delayed by a dead one.
-    moved = {each.pair: (not each.held and each.delayed > 0, 1) for each in samples}
+    moved = {sample.pair: (not sample.held and sample.delayed > 0, 1) for sample in samples}
     for place in localize(moved):
         yield Finding(
             place.name, "flows that keep their path", "flows were delayed, and Linux before 5.18 then moves them"
@@ -262,8 +266,8 @@ def _blocked_source_ports(samples: Sequence[LossSample]) -> Iterator[Finding]:
     cells = {pair: (bool(blocked), 1) for pair, blocked in ranges.items()}
     for place in localize(_pods(cells)):
         affected = [sample for sample in samples if sample.pair in place.pairs]
-        share = sum(len(each.stuck) for each in affected) / sum(each.flows for each in affected)
-        ports = _format_ranges([each for pair in place.pairs for each in ranges[pair]])
+        share = sum(len(sample.stuck) for sample in affected) / sum(sample.flows for sample in affected)
+        ports = _format_ranges([span for pair in place.pairs for span in ranges[pair]])
         yield Finding(
             place.name,
             "connections from every ephemeral port",
@@ -294,27 +298,29 @@ def _pods(cells: Cells) -> Cells:
 
 def _confirmed_blackouts(samples: Sequence[HeartbeatSample]) -> set[NodePair]:
     """Return the pairs with a blackout that the agent at the other end confirms with one of its own."""
-    seen = {each.pair for each in samples if each.blackouts}
+    seen = {sample.pair for sample in samples if sample.blackouts}
     return {pair for pair in seen if NodePair(pair.target, pair.source) in seen}
 
 
 def _check_heartbeats(samples: Sequence[HeartbeatSample]) -> tuple[list[Finding], list[str]]:
     """Return (violations, warnings). A blackout that only one end saw is a warning."""
-    answered = {each.pair: each for each in samples if each.answered}
+    answered = {sample.pair: sample for sample in samples if sample.answered}
     confirmed = _confirmed_blackouts(samples)
     violations = [
         Finding(
             place.name,
             "no blackout during the run",
-            _describe_blackouts(max((answered[pair] for pair in place.pairs), key=lambda each: len(each.blackouts))),
+            _describe_blackouts(
+                max((answered[pair] for pair in place.pairs), key=lambda sample: len(sample.blackouts))
+            ),
             cause="a flapping route or link, a tunnel that is rekeyed, or a filter that is reloaded",
         )
         for place in localize({pair: (pair in confirmed, 1) for pair in answered}, directed=False)
     ]
     warnings = [
-        f"{qualify_name(pair.source)} -> {qualify_name(pair.target)}: {_describe_blackouts(each)}, seen by one end"
-        for pair, each in answered.items()
-        if each.blackouts and pair not in confirmed
+        f"{qualify_name(pair.source)} -> {qualify_name(pair.target)}: {_describe_blackouts(sample)}, seen by one end"
+        for pair, sample in answered.items()
+        if sample.blackouts and pair not in confirmed
     ]
     if silent := len(samples) - len(answered):
         warnings.append(f"no heartbeat on {pluralize(silent, 'node pair')}: no ICMP echo was answered")
@@ -334,8 +340,8 @@ def _describe_blackouts(sample: HeartbeatSample) -> str:
 def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
     """Verify that connections still work after the time for which they were idle (NET-POD-020)."""
     tested = _tested_connections(idle)
-    shortest = min((each.seconds or 0 for each in tested.values()), default=0)
-    pods = {each.pair: each.pair in tested for each in idle.samples if not each.pair.on_host}
+    shortest = min((sample.seconds or 0 for sample in tested.values()), default=0)
+    pods = {sample.pair: sample.pair in tested for sample in idle.samples if not sample.pair.on_host}
     gaps = gap_findings(idle.gaps, "idle connections") + unanswered(plan, pods, "no connection could be opened")
     if tested and plan.soak and shortest < (soak := plan.soak.total_seconds()) - SOAK_TOLERANCE_S:
         gaps.append(Finding("idle connections", f"to be idle for {soak:.0f} s", f"some were idle for {shortest:.0f} s"))
@@ -352,21 +358,25 @@ def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
 
 def _tested_connections(idle: IdleConnections) -> dict[NodePair, IdleSample]:
     """A connection that failed counts only if a new one, its control, works."""
-    return {each.pair: each for each in idle.samples if each.seconds is not None and (each.survived or each.control)}
+    return {
+        sample.pair: sample
+        for sample in idle.samples
+        if sample.seconds is not None and (sample.survived or sample.control)
+    }
 
 
 def _unconnected_nodes(idle: IdleConnections, tested: Mapping[NodePair, IdleSample]) -> list[str]:
-    untested = sum(each.pair.on_host and each.pair not in tested for each in idle.samples)
+    untested = sum(sample.pair.on_host and sample.pair not in tested for sample in idle.samples)
     return [f"no connection could be opened for {untested} pairs of nodes"] if untested else []
 
 
 def _expired_connections(tested: Mapping[NodePair, IdleSample], *, on_host: bool) -> Iterator[Finding]:
     ends = "nodes" if on_host else "pods"
-    cells = {pair: (not each.survived, 1) for pair, each in tested.items() if pair.on_host == on_host}
+    cells = {pair: (not sample.survived, 1) for pair, sample in tested.items() if pair.on_host == on_host}
     for place in localize_connections(cells):
         found = [tested[pair] for pair in place.pairs]
-        failure = "reset" if all(each.reset for each in found) else "silently dropped"
-        seconds = min(each.seconds or 0 for each in found)
+        failure = "reset" if all(sample.reset for sample in found) else "silently dropped"
+        seconds = min(sample.seconds or 0 for sample in found)
         yield Finding(
             place.name,
             "idle connections to stay usable",
@@ -464,7 +474,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
     service_failures, service_warnings = check_samples(plan, database_ports.samples)
     violations += _failures_only_of_service(service_failures, violations)
     violations += _traffic_limit_annotations(database_ports)
-    answered = [each.attempts[-1] for each in exchanges if not _shortfall(each)]
+    answered = [exchange.attempts[-1] for exchange in exchanges if not _shortfall(exchange)]
     between_members = _describe_member_loss(database_ports.between_members)
     return conclude(
         expected=expected,
@@ -483,7 +493,7 @@ def test_database_ports_carry_full_size_segments(plan: Plan, database_ports: Dat
 
 
 def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    for port, to_port in sorted(grouped((each.port, each) for each in exchanges).items()):
+    for port, to_port in sorted(grouped((exchange.port, exchange) for exchange in exchanges).items()):
         findings = [
             *_lost_full_size_segments(port, to_port),
             *_blocked_clients(port, to_port),
@@ -496,7 +506,7 @@ def _failing_ports(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator
 
 def _failures_only_of_service(to_service: Sequence[Finding], to_pods: Sequence[Finding]) -> list[Finding]:
     """Return the failures through the Service that no violation on the way to a pod accounts for."""
-    proven = [each for each in to_pods if not each.advisory]
+    proven = [finding for finding in to_pods if not finding.advisory]
     return [
         replace(finding, symptom_of=_CONNECTIONS)
         for finding in to_service
@@ -512,8 +522,10 @@ def _with_refuted_questions(finding: Finding) -> Finding:
 
 def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
     """A connection that fails altogether is the subject of other requirements."""
-    attempts = ((each.pair, attempt) for each in exchanges for attempt in each.attempts)
-    return count_cells((pair, each.lost, each.sent) for pair, each in attempts if each.outcome == "answered")
+    attempts = ((exchange.pair, attempt) for exchange in exchanges for attempt in exchange.attempts)
+    return count_cells(
+        (pair, attempt.lost, attempt.sent) for pair, attempt in attempts if attempt.outcome == "answered"
+    )
 
 
 def _loss_between_members(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
@@ -537,7 +549,7 @@ def _may_share_client(to_service: Finding, to_pod: Finding) -> bool:
     (client,), others = locate(to_service.subject).places, locate(to_pod.subject).places
     if not (client.node and others):
         return True
-    return any(each.region == client.region and each.node in ("", client.node) for each in others)
+    return any(other.region == client.region and other.node in ("", client.node) for other in others)
 
 
 def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Finding]:
@@ -558,10 +570,15 @@ def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Findin
 def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Yield a gap per pod, port and source region for the failures that do not depend on the segment size."""
     failures = {}
-    for each in exchanges:
-        if _shortfall(each) and not each.size_dependent:
-            key = PodRef(each.pair.target[0], each.pod), each.port, each.pair.source[0], _declines_tls(each)
-            failures[key] = _shortfall(each)
+    for exchange in exchanges:
+        if _shortfall(exchange) and not exchange.size_dependent:
+            key = (
+                PodRef(exchange.pair.target[0], exchange.pod),
+                exchange.port,
+                exchange.pair.source[0],
+                _declines_tls(exchange),
+            )
+            failures[key] = _shortfall(exchange)
     for (pod, port, source, declines_tls), outcome in failures.items():
         gap = Finding(PathRef(RegionRef(source), pod), "a response", f"port {port}: {outcome}")
         if declines_tls:
@@ -577,17 +594,17 @@ def _declines_tls(exchange: PayloadExchange) -> bool:
 
 def _small_responses(exchanges: Sequence[PayloadExchange]) -> list[str]:
     ports = set()
-    for each in exchanges:
-        if not _shortfall(each) and each.attempts[-1].received < each.attempts[-1].mss:
-            ports.add(each.port)
+    for exchange in exchanges:
+        if not _shortfall(exchange) and exchange.attempts[-1].received < exchange.attempts[-1].mss:
+            ports.add(exchange.port)
     return [f"the response of port {port} does not fill a segment" for port in sorted(ports)]
 
 
 def _describe_payloads(answered: Sequence[PayloadAttempt]) -> str:
-    acked = min((each.acked for each in answered), default=0)
-    received = min((each.received for each in answered), default=0)
-    lost = sum(each.lost for each in answered)
-    sent = sum(each.sent for each in answered)
+    acked = min((attempt.acked for attempt in answered), default=0)
+    received = min((attempt.received for attempt in answered), default=0)
+    lost = sum(attempt.lost for attempt in answered)
+    sent = sum(attempt.sent for attempt in answered)
     return f"at least {acked} bytes sent and {received} received; {lost} of {sent} small segments lost"
 
 
@@ -606,13 +623,16 @@ def _shortfall(exchange: PayloadExchange) -> str:
 def _lost_full_size_segments(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     for direction, unacked in (("to", True), ("from", False)):
         stalls = count_cells(
-            (each.pair, each.size_dependent and each.attempts[2].unacked == unacked, 1) for each in exchanges
+            (exchange.pair, exchange.size_dependent and exchange.attempts[2].unacked == unacked, 1)
+            for exchange in exchanges
         )
         for place in localize(stalls):
             pods = _format_servers(place, exchanges)
             observed = f"full-size segments {direction} port {port} of {pods} are lost; small ones arrive"
             sizes = {
-                each.attempts[2].lost_size for each in exchanges if each.size_dependent and each.pair in place.pairs
+                exchange.attempts[2].lost_size
+                for exchange in exchanges
+                if exchange.size_dependent and exchange.pair in place.pairs
             }
             if all(sizes):
                 lengths = format_list(sorted(sizes))
@@ -623,16 +643,22 @@ def _lost_full_size_segments(port: int, exchanges: Sequence[PayloadExchange]) ->
 
 def _format_servers(place: Place, exchanges: Sequence[PayloadExchange]) -> str:
     pairs = set(place.pairs)
-    return format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in exchanges if each.pair in pairs}))
+    return format_list(
+        sorted({PodRef(exchange.pair.target[0], exchange.pod) for exchange in exchanges if exchange.pair in pairs})
+    )
 
 
 def _blocked_clients(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Another node of the same region is the positive control: policy and firewalls treat the two alike."""
-    reached = {(e.pair.source[0], e.pair.target, e.pod) for e in exchanges if e.attempts[0].outcome == "answered"}
+    reached = {
+        (exchange.pair.source[0], exchange.pair.target, exchange.pod)
+        for exchange in exchanges
+        if exchange.attempts[0].outcome == "answered"
+    }
     blocked = count_cells(
-        (each.pair, _outcomes(each) == ["unreachable"], 1)
-        for each in exchanges
-        if (each.pair.source[0], each.pair.target, each.pod) in reached
+        (exchange.pair, _outcomes(exchange) == ["unreachable"], 1)
+        for exchange in exchanges
+        if (exchange.pair.source[0], exchange.pair.target, exchange.pod) in reached
     )
     for place in localize(blocked):
         pods = _format_servers(place, exchanges)
@@ -642,7 +668,9 @@ def _blocked_clients(port: int, exchanges: Sequence[PayloadExchange]) -> Iterato
 
 
 def _loss_to_port(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    lost = count_cells((each.pair, attempt.lost, attempt.sent) for each in exchanges for attempt in each.attempts)
+    lost = count_cells(
+        (exchange.pair, attempt.lost, attempt.sent) for exchange in exchanges for attempt in exchange.attempts
+    )
     for place in localize(lost, plan.budgets.loss):
         pods = _format_servers(place, exchanges)
         observed = f"{place.failures} of {place.trials} segments to port {port} of {pods} lost"
@@ -659,47 +687,51 @@ def _learned_mtu(exchange: PayloadExchange) -> int:
 def _veth_mtu_mismatches(exchanges: Sequence[PayloadExchange]) -> list[Finding]:
     """Between two pods of one node, only the node's end of the target's veth can be too small for the agreed MSS."""
     local = {
-        (each.pair, each.pod): each for each in exchanges if each.pair.source == each.pair.target and _learned_mtu(each)
+        (exchange.pair, exchange.pod): exchange
+        for exchange in exchanges
+        if exchange.pair.source == exchange.pair.target and _learned_mtu(exchange)
     }
     return [
         Finding(
-            PodRef(each.pair.target[0], each.pod),
+            PodRef(exchange.pair.target[0], exchange.pod),
             "the same MTU at both ends of its veth",
-            f"its node forwards at most {_learned_mtu(each)} bytes to it, but the pod agrees to larger segments",
+            f"its node forwards at most {_learned_mtu(exchange)} bytes to it, but the pod agrees to larger segments",
             cause="the node's end of the veth has the smaller MTU, and drops replies that nearly fill one segment",
             layer=Layer.MTU,
         )
-        for each in local.values()
+        for exchange in local.values()
     ]
 
 
 def _pmtu_discovery_remarks(exchanges: Sequence[PayloadExchange]) -> list[str]:
-    pods = {PodRef(each.pair.target[0], each.pod): mtu for each in exchanges if (mtu := _learned_mtu(each))}
+    pods = {
+        PodRef(exchange.pair.target[0], exchange.pod): mtu for exchange in exchanges if (mtu := _learned_mtu(exchange))
+    }
     return [f"connections to {pod} rely on PMTU discovery, which found {mtu} bytes" for pod, mtu in pods.items()]
 
 
 def _needs_small_hello(exchange: PayloadExchange) -> bool:
-    return [each.outcome == "completed" for each in exchange.dials] == [False, True, False, True]
+    return [dial.outcome == "completed" for dial in exchange.dials] == [False, True, False, True]
 
 
 def _always_times_out(exchange: PayloadExchange) -> bool:
-    return [each.outcome for each in exchange.dials] == ["timeout"] * 4
+    return [dial.outcome for dial in exchange.dials] == ["timeout"] * 4
 
 
 def _dial_seconds(exchange: PayloadExchange) -> float | None:
     """Return how long the connection with a large ClientHello took; None if there was none."""
-    return next((each.seconds for each in exchange.dials[::2] if each.outcome == "completed"), None)
+    return next((dial.seconds for dial in exchange.dials[::2] if dial.outcome == "completed"), None)
 
 
 def _failed_tls_handshakes(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Name the paths on which a Go client would not complete its TLS handshake with a port."""
-    dialled = [each for each in exchanges if each.port == port and each.dials]
+    dialled = [exchange for exchange in exchanges if exchange.port == port and exchange.dials]
     yield from _rejected_large_hellos(port, dialled)
     yield from _dial_timeouts(port, dialled, _prompt_clients(exchanges))
 
 
 def _rejected_large_hellos(port: int, dialled: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    for place in localize(count_cells((each.pair, _needs_small_hello(each), 1) for each in dialled)):
+    for place in localize(count_cells((exchange.pair, _needs_small_hello(exchange), 1) for exchange in dialled)):
         observed = f"TLS to port {port} fails with a ClientHello of 1.5 kB, as Go sends it, and works with a small one"
         cause = "a firewall or proxy that inspects TLS, and expects the ClientHello in one segment"
         yield Finding(place.name, "a TLS handshake", observed, cause=cause)
@@ -707,14 +739,16 @@ def _rejected_large_hellos(port: int, dialled: Sequence[PayloadExchange]) -> Ite
 
 def _prompt_clients(exchanges: Sequence[PayloadExchange]) -> set[NodeKey]:
     """The control for a timeout is a prompt handshake of the same client, which is therefore not short of CPU."""
-    times = ((each.pair.source, _dial_seconds(each)) for each in exchanges)
+    times = ((exchange.pair.source, _dial_seconds(exchange)) for exchange in exchanges)
     return {node for node, seconds in times if seconds is not None and seconds < DIAL_TIMEOUT_S / 2}
 
 
 def _dial_timeouts(port: int, dialled: Sequence[PayloadExchange], prompt: set[NodeKey]) -> Iterator[Finding]:
-    late = count_cells((each.pair, _always_times_out(each), 1) for each in dialled if each.pair.source in prompt)
+    late = count_cells(
+        (exchange.pair, _always_times_out(exchange), 1) for exchange in dialled if exchange.pair.source in prompt
+    )
     silent, timeouts = set(_silent_servers(dialled)), filter(_always_times_out, dialled)
-    to_other_servers = {each.pair for each in timeouts if (each.pair.target[0], each.pod) not in silent}
+    to_other_servers = {exchange.pair for exchange in timeouts if (exchange.pair.target[0], exchange.pod) not in silent}
     for place in localize(late):
         observed = f"TCP and TLS to port {port} took over {DIAL_TIMEOUT_S:g} s, four times in a row"
         cause = "a proxy or filter that delays new connections, or an overloaded server"
@@ -727,18 +761,23 @@ def _dial_timeouts(port: int, dialled: Sequence[PayloadExchange], prompt: set[No
 
 def _silent_servers(dialled: Sequence[PayloadExchange]) -> Iterator[tuple[str, str]]:
     """Yield (region, pod) if all its clients time out, also one whose packets cross no network between nodes."""
-    for server, own in grouped(((each.pair.target[0], each.pod), each) for each in dialled).items():
-        if all(map(_always_times_out, own)) and any(each.pair.source == each.pair.target for each in own):
+    for server, own in grouped(((exchange.pair.target[0], exchange.pod), exchange) for exchange in dialled).items():
+        if all(map(_always_times_out, own)) and any(exchange.pair.source == exchange.pair.target for exchange in own):
             yield server
 
 
 def _unfinished_tls_handshakes(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
     """Yield the gaps. A port that also rejects a small ClientHello has no TLS for this client, as SEC-TLS reports."""
-    for each in exchanges:
-        outcomes = [dial.outcome for dial in each.dials]
-        if outcomes and _dial_seconds(each) is None and outcomes[-1] != "rejected" and not _needs_small_hello(each):
-            path = PathRef(qualify_name(each.pair.source), PodRef(each.pair.target[0], each.pod))
-            yield Finding(path, "a TLS handshake", f"port {each.port}: {', '.join(outcomes)}")
+    for exchange in exchanges:
+        outcomes = [dial.outcome for dial in exchange.dials]
+        if (
+            outcomes
+            and _dial_seconds(exchange) is None
+            and outcomes[-1] != "rejected"
+            and not _needs_small_hello(exchange)
+        ):
+            path = PathRef(qualify_name(exchange.pair.source), PodRef(exchange.pair.target[0], exchange.pod))
+            yield Finding(path, "a TLS handshake", f"port {exchange.port}: {', '.join(outcomes)}")
 
 
 def _describe_dials(exchanges: Sequence[PayloadExchange]) -> str:
@@ -757,13 +796,13 @@ def _check_rtts(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple
     limits = exchange_rtt_limits(budgets, exchanges)
     delayed = delayed_exchanges(budgets, limits)
     violations, gaps = [], []
-    for port, timed in sorted(grouped((each.port, each) for each in limits).items()):
+    for port, timed in sorted(grouped((exchange.port, exchange) for exchange in limits).items()):
         # From client to server: most nodes have no database pod, so an undirected link would be a single connection.
-        for place in localize(count_cells((each.pair, each in delayed, 1) for each in timed)):
+        for place in localize(count_cells((exchange.pair, exchange in delayed, 1) for exchange in timed)):
             if place.failures < MIN_DELAYED_CONNECTIONS:
                 continue
-            slow = [each for each in delayed.intersection(timed) if each.pair in place.pairs]
-            confirmed = {each: limits[each] for each in slow if each.later_rtts_us}
+            slow = [exchange for exchange in delayed.intersection(timed) if exchange.pair in place.pairs]
+            confirmed = {exchange: limits[exchange] for exchange in slow if exchange.later_rtts_us}
             if len(confirmed) < MIN_DELAYED_CONNECTIONS:
                 observed = f"{place.failures} connections to port {port} were slow, and could not be timed again"
                 gaps.append(Finding(place.name, "a second measurement of the RTT", observed))
@@ -774,8 +813,8 @@ def _check_rtts(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple
 
 def _confirmed_delay(budgets: Budgets, place: Place, port: int, limits: Mapping[PayloadExchange, float]) -> Finding:
     """`limits` has the connections that were slow again, each with the RTT that its peers allow."""
-    slowest = max(each.rtt_us for each in limits) / 1000
-    declared = any(_exceeds_declared_limit(budgets, each.rtt_us, limit) for each, limit in limits.items())
+    slowest = max(exchange.rtt_us for exchange in limits) / 1000
+    declared = any(_exceeds_declared_limit(budgets, exchange.rtt_us, limit) for exchange, limit in limits.items())
     return Finding(
         place.name,
         "the RTT of other ports and pods",
@@ -795,13 +834,14 @@ def _exceeds_declared_limit(budgets: Budgets, rtt_us: int, peer_limit_us: float)
 def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Verdict:
     """Verify that each node forwards packets for a database pod as it does for its neighbours (NET-POD-023)."""
     lookups = _meaningful_lookups(database_routes.lookups)
-    all_ports = {port for each in lookups for port in each.ports}
-    overridden = grouped((each.pair.source, each) for each in lookups if _is_overridden(each))
+    all_ports = {port for lookup in lookups for port in lookup.ports}
+    overridden = grouped((lookup.pair.source, lookup) for lookup in lookups if _is_overridden(lookup))
     return conclude(
         expected="the kernel of every node selects the CNI's route for each database pod and port",
         examined=len(lookups),
         what="route lookups",
-        measured=f"{len({each.pair.source for each in lookups})} nodes, {len({each.address for each in lookups})} pods",
+        measured=f"{len({lookup.pair.source for lookup in lookups})} nodes, "
+        f"{len({lookup.address for lookup in lookups})} pods",
         violations=[_overridden_route(node, found, all_ports) for node, found in overridden.items()],
         gaps=gap_findings(database_routes.gaps),
         warnings=_ignored_lookup_remarks(set(database_routes.lookups).difference(lookups)),
@@ -809,14 +849,14 @@ def test_kernel_selects_route_to_database(database_routes: DatabaseRoutes) -> Ve
 
 
 def _ignored_lookup_remarks(ignored: set[RouteLookup]) -> list[str]:
-    nodes = format_list(sorted({qualify_name(each.pair.source) for each in ignored}))
+    nodes = format_list(sorted({qualify_name(lookup.pair.source) for lookup in ignored}))
     return [f"not verified for the pods of {nodes}: the kernel discards all their lookups"] if ignored else []
 
 
 def _meaningful_lookups(lookups: Sequence[RouteLookup]) -> list[RouteLookup]:
     """Where an eBPF data path bypasses the FIB, the kernel may refuse every lookup for a pod's packet."""
-    forwarding = {each.pair.source for each in lookups if each.origin and not each.discarded}
-    return [each for each in lookups if not each.origin or each.pair.source in forwarding]
+    forwarding = {lookup.pair.source for lookup in lookups if lookup.origin and not lookup.discarded}
+    return [lookup for lookup in lookups if not lookup.origin or lookup.pair.source in forwarding]
 
 
 def _is_overridden(lookup: RouteLookup) -> bool:
@@ -827,9 +867,9 @@ def _is_overridden(lookup: RouteLookup) -> bool:
 
 def _overridden_route(node: NodeKey, lookups: Sequence[RouteLookup], all_ports: set[int]) -> Finding:
     first = lookups[0]
-    ports = {port for each in lookups for port in each.ports}
+    ports = {port for lookup in lookups for port in lookup.ports}
     traffic = (Traffic("TCP", port, only_port=True) for port in sorted(ports) if ports != all_ports)
-    targets = format_list(sorted({PodRef(each.pair.target[0], each.pod) for each in lookups}))
+    targets = format_list(sorted({PodRef(lookup.pair.target[0], lookup.pod) for lookup in lookups}))
     origin = f"from {first.origin} " if first.origin else ""
     return Finding(
         extend_location(PathRef(qualify_name(node), targets), *traffic),

@@ -63,7 +63,7 @@ def _with_paths(verdict: Verdict, matrix: ReachabilityMatrix, scope: ProbeScope)
     traffic = (Traffic("TCP"), Traffic("UDP"))  # it is met even if ping is filtered
     paths = []
     for source, reached in targets.items():
-        paths.append(Location((nodes[source],), tuple(nodes[each] for each in reached), traffic=traffic))
+        paths.append(Location((nodes[source],), tuple(nodes[index] for index in reached), traffic=traffic))
     return replace(verdict, paths=tuple(paths))
 
 
@@ -78,10 +78,10 @@ def check_each_family(
     ipv6 = replace(ipv6, findings=_mark(ipv6.findings), gaps=_mark(ipv6.gaps))
     worse, better = sorted((ipv4, ipv6), key=lambda verdict: -verdict.outcome.rank)
     gaps = (*_gaps(ipv4), *_gaps(ipv6))
-    violations = (each for each in (*ipv4.findings, *ipv6.findings) if each not in gaps)
+    violations = (finding for finding in (*ipv4.findings, *ipv6.findings) if finding not in gaps)
     return replace(
         worse,
-        observed="; ".join(f"{'IPv4' if each is ipv4 else 'IPv6'}: {each.observed}" for each in (worse, better)),
+        observed="; ".join(f"{'IPv4' if result is ipv4 else 'IPv6'}: {result.observed}" for result in (worse, better)),
         findings=(*violations, *gaps),
         gaps=gaps if worse.outcome is Outcome.VIOLATED else (),
         examined=ipv4.examined + ipv6.examined,
@@ -91,7 +91,7 @@ def check_each_family(
 
 def _mark(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Give IPv6 findings their own subjects, so that a waiver can cover one family."""
-    return tuple(replace(each, subject=each.subject + " (IPv6)") for each in findings)
+    return tuple(replace(finding, subject=finding.subject + " (IPv6)") for finding in findings)
 
 
 def _gaps(verdict: Verdict) -> tuple[Finding, ...]:
@@ -121,8 +121,8 @@ def check_between_clusters(plan: Plan, inventory: Inventory, matrix: Reachabilit
 
 def _nodes_without_probe_pod(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Iterator[Finding]:
     with_pods = {(end.region, end.node) for end in matrix.endpoints if not end.on_host}
-    for each in planned_nodes(plan, inventory):
-        node = each.region, each.name
+    for planned in planned_nodes(plan, inventory):
+        node = planned.region, planned.name
         if node not in with_pods:
             yield Finding("node " + qualify_name(node), "a probe pod on the node", "no probe pod")
 

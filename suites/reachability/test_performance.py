@@ -232,7 +232,7 @@ def _describe_transfers(performance: PathPerformance, samples: Mapping[NodePair,
         f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
         for name, values in rates.items()
     )
-    compared = sum(each.compared for each in performance.payloads if not each.pair.on_host)
+    compared = sum(payload.compared for payload in performance.payloads if not payload.pair.on_host)
     return "with slow start, " + figures + describe_compared(compared)
 
 
@@ -254,7 +254,9 @@ def _throughput_findings(
 ) -> Iterator[Finding]:
     """Describe each slow place. It is in the underlay if transfers between the nodes themselves are slow too."""
     samples = {sample.pair: sample for sample in performance.transfers}
-    hosts = {replace(each.pair, on_host=False): each for each in performance.transfers if each.pair.on_host}
+    hosts = {
+        replace(transfer.pair, on_host=False): transfer for transfer in performance.transfers if transfer.pair.on_host
+    }
     for place in places:
         found = [samples[pair] for pair in place.pairs]
         underlay = any(hosts[pair].ceiling < limits[pair] for pair in place.pairs if pair in hosts)
@@ -358,7 +360,7 @@ def _mb(bytes_per_second: float) -> str:
 def _describe_slow_path(samples: Iterable[ThroughputSample], harmless: set[Rewrite]) -> str:
     """Return the likely cause, with the header rewrites that all `samples` show and no fast path does."""
     common = set(Rewrite).intersection(*map(rewrites, samples)) - harmless
-    suspects = [each.value for each in Rewrite if each in common]
+    suspects = [rewrite.value for rewrite in Rewrite if rewrite in common]
     cause = "traffic shaping, a saturated link or packet loss"
     if suspects:
         cause += f"; unlike faster ones, this path {format_list(suspects)}"

@@ -119,10 +119,10 @@ def _stale_nodes(plan: Plan, paths: Paths) -> list[Finding]:
 
     Without that measurement, kube-proxy proves nothing: clusters that have replaced it often keep it on no node.
     """
-    stale = [each for each in paths.propagation if each.failure and not each.control_failure]
+    stale = [trial for trial in paths.propagation if trial.failure and not trial.control_failure]
     findings = []
     for down in paths.down:
-        if any(each.region == down.region and down.node in ("", each.node) for each in stale):
+        if any(trial.region == down.region and down.node in ("", trial.node) for trial in stale):
             subject = NodeRef(down.region, down.node) if down.node else RegionRef(down.region)
             findings.append(down_finding(subject, down, symptom_of=_NODE_NETWORK))
     return [*findings, *stale_followers(plan, paths.propagation)]

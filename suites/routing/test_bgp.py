@@ -126,7 +126,9 @@ def test_clusters_have_reflectors(plan: Plan, inventory: Inventory, configuratio
 
 
 def _cluster_ids(configuration: MeshConfiguration) -> dict[NodeKey, str | None]:
-    return {(each.region, each.node): each.reflector_cluster_id for each in configuration.node_overrides}
+    return {
+        (override.region, override.node): override.reflector_cluster_id for override in configuration.node_overrides
+    }
 
 
 def _describe_cluster_ids(ids: Mapping[NodeKey, str | None]) -> str:
@@ -198,7 +200,7 @@ def test_reflectors_are_redundant(plan: Plan, inventory: Inventory) -> Verdict:
         examined=len(observed),
         what="clusters",
         measured=format_values(
-            n.name for each in observed for n in list_reflectors(plan, inventory, each.name) if n.ready
+            n.name for region in observed for n in list_reflectors(plan, inventory, region.name) if n.ready
         ),
         violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
@@ -226,7 +228,9 @@ def test_ibgp_sessions_are_established(
     peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     expected = f"every node has an Established iBGP session with each {peer} of its cluster"
     index = _SessionIndex(Peerings(plan, inventory, configuration), routing)
-    sessions = [each for each in expected_ibgp_sessions(plan, inventory) if routing.sampled([each.node, each.peer])]
+    sessions = [
+        session for session in expected_ibgp_sessions(plan, inventory) if routing.sampled([session.node, session.peer])
+    ]
     faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for session in sessions:
@@ -240,7 +244,7 @@ def test_ibgp_sessions_are_established(
         measured=_describe_sessions(plan, inventory, routing, internal=True),
         warnings=_age_remarks(plan, inventory, routing, internal=True),
         violations=[
-            *(down_finding(NodeRef(each.region, each.node), each) for each in routing.down),
+            *(down_finding(NodeRef(down.region, down.node), down) for down in routing.down),
             *_group_findings(faults, inventory),
         ],
         gaps=[
@@ -296,8 +300,8 @@ def _check_peering(
     plan: Plan, index: _SessionIndex, sessions: Sequence[ExpectedSession]
 ) -> tuple[list[_SessionFault], list[Node]]:
     """Unless one session is Established at both ends, return the faults, or the unread nodes that could decide."""
-    errors = {each: index.check(each) for each in sessions if index.is_observed(each.node)}
-    up = [each for each, error in errors.items() if error is None]
+    errors = {session: index.check(session) for session in sessions if index.is_observed(session.node)}
+    up = [session for session, error in errors.items() if error is None]
     if not up and len(errors) == len(sessions):
         return list(filter(None, errors.values())), []
     # One end stays Established until its hold timer expires, so the other must confirm it.
@@ -316,24 +320,26 @@ def _check_remote_ends(
     plan: Plan, index: _SessionIndex, sessions: Iterable[ExpectedSession]
 ) -> list[_SessionFault | None]:
     """Return the fault of each remote end that was read; None for one that is Established."""
-    reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in sessions]
-    return [index.check(each) for each in reverse if index.is_observed(each.node)]
+    reverse = [
+        ExpectedSession(session.peer, session.node, plan.region(session.node.region).as_number) for session in sessions
+    ]
+    return [index.check(session) for session in reverse if index.is_observed(session.node)]
 
 
 def _unread_ends(index: _SessionIndex, sessions: Iterable[ExpectedSession]) -> list[Node]:
-    return [node for each in sessions for node in (each.node, each.peer) if not index.is_observed(node)]
+    return [node for session in sessions for node in (session.node, session.peer) if not index.is_observed(node)]
 
 
 def _connection_findings(
     plan: Plan, inventory: Inventory, index: _SessionIndex, faults: Iterable[_SessionFault]
 ) -> Iterator[Finding]:
     """Report the faulty sessions, then the pairs of clusters whose sessions are up but carry no routes."""
-    by_pair = grouped(((each.node.region, each.peer.region), each) for each in dict.fromkeys(faults))
+    by_pair = grouped(((fault.node.region, fault.peer.region), fault) for fault in dict.fromkeys(faults))
     down = _pairs_without_session(index, by_pair)
     filtered = {pair: via for pair, via in transit_only(plan, inventory, index.routing) if pair not in down}
     disconnected = down | filtered.keys()
     refutes = {pair: refuted_questions(plan, pair, disconnected) for pair in (*by_pair, *filtered)}
-    judged = (replace(each, refutes=refutes[pair]) for pair, group in by_pair.items() for each in group)
+    judged = (replace(finding, refutes=refutes[pair]) for pair, group in by_pair.items() for finding in group)
     yield from _group_findings(judged, inventory)
     for (local, remote), via in filtered.items():
         yield Finding(
@@ -372,7 +378,9 @@ def _cluster_peerings(plan: Plan, index: _SessionIndex) -> Iterator[list[Expecte
 
 def _configured_sessions(index: _SessionIndex, candidates: list[ExpectedSession]) -> list[ExpectedSession]:
     """Return the candidates that exist or were not read, or all of them if there is no such one."""
-    return [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
+    return [
+        session for session in candidates if index.find(session) or not index.is_observed(session.node)
+    ] or candidates
 
 
 @requirement("NET-ROUTE-007", needs=["bgp"])
@@ -417,7 +425,11 @@ def _cross_cluster_peerings(
     plan: Plan, configuration: MeshConfiguration, owners: Mapping[IPv4Address, Node]
 ) -> list[BgpPeering]:
     planned = {region.name for region in plan.regions}
-    return [each for each in configuration.peerings if each.region in planned and _is_cross_cluster(plan, each, owners)]
+    return [
+        peering
+        for peering in configuration.peerings
+        if peering.region in planned and _is_cross_cluster(plan, peering, owners)
+    ]
 
 
 def _check_peer_ips(
@@ -445,7 +457,7 @@ def _observed_regions(inventory: Inventory, configuration: MeshConfiguration) ->
 
 def _named_pairs(peerings: Iterable[BgpPeering], owners: Mapping[IPv4Address, Node]) -> set[RegionPair]:
     """Return the pairs of regions of which the first has a BGPPeer for any node of the second."""
-    addressed = ((each.region, each.peer_ip) for each in peerings if each.peer_ip)
+    addressed = ((peering.region, peering.peer_ip) for peering in peerings if peering.peer_ip)
     return {(region, owners[address].region) for region, address in addressed if address in owners}
 
 
@@ -572,14 +584,20 @@ class _SessionIndex:
     ) -> _SessionFault:
         """Add the cause and the advice to a fault, given the end that has the wrong ASN for its peer."""
         cause = f"the peer ASN is {configured}, but {planned} is planned"
-        wrong = [each for each in self._peerings if each.as_number == configured and peer_covers(each, node, peer)]
-        where = f"the BGPPeer {format_list(each.name for each in wrong)} in {node.region}"
+        wrong = [
+            peering
+            for peering in self._peerings
+            if peering.as_number == configured and peer_covers(peering, node, peer)
+        ]
+        where = f"the BGPPeer {format_list(peering.name for peering in wrong)} in {node.region}"
         if wrong:
             cause += f": see spec.asNumber of {where}"
         remote = self._topology.configuration.identity(peer.region)
         if not (wrong and remote and remote.as_number == planned):  # the BGPPeer may be right, and the plan wrong
             return replace(fault, cause=cause, advice=_COMPARE_AS)
-        commands = chain.from_iterable(self._topology.patch_command(each, {"asNumber": planned}) for each in wrong)
+        commands = chain.from_iterable(
+            self._topology.patch_command(peering, {"asNumber": planned}) for peering in wrong
+        )
         return replace(
             fault,
             cause=cause,
@@ -609,8 +627,8 @@ class _SessionIndex:
 
     def _configured_as(self, node: Node, peer: Node) -> int | None:
         """Return the ASN in the BGPPeers for the peer's address, if they agree."""
-        to_peer = [each for each in self._peerings if each.peer_ip == peer.internal_ip]
-        numbers = {each.as_number for each in to_peer if is_local(each, node)}
+        to_peer = [peering for peering in self._peerings if peering.peer_ip == peer.internal_ip]
+        numbers = {peering.as_number for peering in to_peer if is_local(peering, node)}
         return numbers.pop() if len(numbers) == 1 else None
 
 

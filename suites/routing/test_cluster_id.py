@@ -138,7 +138,7 @@ def _shared_identifiers(plan: Plan, clusters_by_id: Mapping[tuple[str, str], set
 
 
 def _differing_max_connected_clusters(identities: list[MeshIdentity]) -> Iterator[Finding]:
-    limits = {each.region: each.max_clusters for each in identities if each.max_clusters}
+    limits = {identity.region: identity.max_clusters for identity in identities if identity.max_clusters}
     for limit, _ in Counter(limits.values()).most_common()[1:]:
         yield Finding(
             format_list(ClusterRef(region) for region in limits if limits[region] == limit),

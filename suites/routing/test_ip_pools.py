@@ -130,7 +130,7 @@ def _wrong_pool_settings(
     deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=owner)
     spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, owner, addressing))
     if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
-        return [_with_pool_patch(each, pool, spec) for each in deviations]
+        return [_with_pool_patch(deviation, pool, spec) for deviation in deviations]
     return list(deviations)
 
 
@@ -378,7 +378,9 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
 
 def _describe_tunnel_sources(configuration: MeshConfiguration) -> str:
     identities = configuration.identities
-    return format_groups((each.region, cidr) for each in identities for cidr in each.accepted_tunnel_sources)
+    return format_groups(
+        (identity.region, cidr) for identity in identities for cidr in identity.accepted_tunnel_sources
+    )
 
 
 _SourceSets = dict[NodeKey, dict[str, list[IPv4Network]]]
@@ -396,7 +398,7 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         sets: defaultdict[str, list[IPv4Network]] = defaultdict(list)
         for row in rows:
             if row.name == CALICO_BPF_HOSTS:
-                sets[row.name] += (each for each in row.members if each not in public)
+                sets[row.name] += (member for member in row.members if member not in public)
             elif row.name in names:
                 sets[row.name] += row.members
         return sets
@@ -405,7 +407,7 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         """Members in the local subnets cannot, and differ between nodes, because none lists itself."""
         if row.name not in names or row.region not in remote:
             return False
-        local = all(covers(plan.region(row.region).node_cidrs, each) for each in row.members)
+        local = all(covers(plan.region(row.region).node_cidrs, member) for member in row.members)
         return not (row.members and local) or overlaps(remote[row.region], *row.members)
 
     return node_tables(forwarding.filter_sets, merge, can_deviate)
@@ -446,7 +448,7 @@ def _node_setting_deviations(
                 effect="replaces the list of FelixConfiguration default on that node",
             )
             if found := _source_deviations(NodeRef(identity.region, node), accepted, plan, inventory, identity.region):
-                yield (identity.region, node), [replace(each, setting=setting) for each in found]
+                yield (identity.region, node), [replace(deviation, setting=setting) for deviation in found]
 
 
 def _packet_filter_deviations(

@@ -42,7 +42,7 @@ def test_nodes_receive_updates_of_remote_clusters(
         expected=f"every node receives the updates of all {len(plan.regions) - 1} remote clusters",
         examined=len(trials) * (len(plan.regions) - 1),
         what="updates from a remote cluster" + (f" (sampled: {unsampled} nodes not tested)" if unsampled > 0 else ""),
-        measured=format_groups(((each.region, name) for each in trials for name, _ in each.served_by), "served by"),
+        measured=format_groups(((trial.region, name) for trial in trials for name, _ in trial.served_by), "served by"),
         violations=updates.violations,
         gaps=[*gaps, *updates.gaps, *gap_findings([*inventory.gaps, *federation.gaps_in("balance")])],
         reference_gaps=_service_gaps(plan, federation),
@@ -149,7 +149,7 @@ def test_published_nodes_are_current_and_reached(
         examined=len(nodes),
         what="CiliumNodes",
         measured=format_groups(
-            (each.region, address) for each in federation.published_nodes for address in each.addresses
+            (node.region, address) for node in federation.published_nodes for address in node.addresses
         ),
         violations=published.violations,
         gaps=gaps,
@@ -158,7 +158,7 @@ def test_published_nodes_are_current_and_reached(
 
 def _check_published_addresses(nodes: Sequence[Node], federation: Federation) -> Findings:
     """Compare the addresses in each CiliumNode with the InternalIP of its Node."""
-    published = {(each.region, each.name): each.addresses for each in federation.published_nodes}
+    published = {(node.region, node.name): node.addresses for node in federation.published_nodes}
     found = Findings()
     for node in nodes:
         addresses = published.get((node.region, node.name))

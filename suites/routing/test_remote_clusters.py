@@ -46,10 +46,10 @@ def test_clustermesh_apiserver_is_redundant(plan: Plan, inventory: Inventory, co
 
     A single replica has a subject of its own, so that a waiver for it does not cover a cluster that has none.
     """
-    deployments = [item for item in components.components if item.name == CLUSTERMESH_APISERVER]
-    desired = {item.region: item.desired for item in deployments}
+    deployments = [component for component in components.components if component.name == CLUSTERMESH_APISERVER]
+    desired = {deployment.region: deployment.desired for deployment in deployments}
     unread = {gap.region for gap in components.gaps} - desired.keys()
-    observed = {item.region for item in components.components} - unread
+    observed = {component.region for component in components.components} - unread
     known = [region.name for region in plan.regions if region.name in observed]
     deployed = _check_apiserver_deployed(known, desired)
     spread = _check_replica_spread(deployments, inventory)
@@ -79,7 +79,7 @@ def test_clusters_have_several_addresses_of_a_node_port(
     regions = regions_by_mesh_name(plan)
     configured = [
         *federation.alias_addresses,
-        *((item.region, item.remote, item.addresses) for item in federation.settings),
+        *((config.region, config.remote, config.addresses) for config in federation.settings),
     ]
     registered = {node.internal_ip for node in inventory.registered_nodes}
     violations = []
@@ -140,14 +140,14 @@ def _check_apiserver_deployed(regions: Sequence[str], desired: Mapping[str, int 
 
 
 def _too_few_replicas(deployments: Sequence[Component]) -> Iterator[Finding]:
-    for item in deployments:
-        if item.desired and not _is_replicated(item):
+    for deployment in deployments:
+        if deployment.desired and not _is_replicated(deployment):
             yield Finding(
-                f"single {CLUSTERMESH_APISERVER} of " + RegionRef(item.region)
-                if item.desired == 1
-                else ClusterRef(item.region),
+                f"single {CLUSTERMESH_APISERVER} of " + RegionRef(deployment.region)
+                if deployment.desired == 1
+                else ClusterRef(deployment.region),
                 f"{RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
-                f"{item.ready or 0} of {item.desired} replicas ready, expected {RECOMMENDED_REPLICAS}",
+                f"{deployment.ready or 0} of {deployment.desired} replicas ready, expected {RECOMMENDED_REPLICAS}",
                 cause="remote clusters receive no updates while no replica is running",
             )
 
@@ -159,18 +159,20 @@ def _is_replicated(deployment: Component) -> bool:
 def _check_replica_spread(deployments: Sequence[Component], inventory: Inventory) -> Findings:
     replicas = grouped((pod.region, pod) for pod in inventory.pods if ("k8s-app", CLUSTERMESH_APISERVER) in pod.labels)
     found = Findings()
-    for item in filter(_is_replicated, deployments):
-        pods = replicas.get(item.region, [])
+    for deployment in filter(_is_replicated, deployments):
+        pods = replicas.get(deployment.region, [])
         nodes = {pod.node for pod in pods if pod.node and pod.ready and not pod.terminating}
         if len(nodes) >= RECOMMENDED_REPLICAS:
             continue
-        if not nodes or len(pods) < (item.ready or 0):  # the inventory omits the pods of some excluded nodes
-            observed = f"only {len(pods)} of {item.ready} pods were listed" if nodes else "no ready pod was listed"
-            found.gaps.append(Finding(ClusterRef(item.region), f"the nodes of {CLUSTERMESH_APISERVER}", observed))
+        if not nodes or len(pods) < (deployment.ready or 0):  # the inventory omits the pods of some excluded nodes
+            observed = (
+                f"only {len(pods)} of {deployment.ready} pods were listed" if nodes else "no ready pod was listed"
+            )
+            found.gaps.append(Finding(ClusterRef(deployment.region), f"the nodes of {CLUSTERMESH_APISERVER}", observed))
         else:
             found.violations.append(
                 Finding(
-                    ClusterRef(item.region),
+                    ClusterRef(deployment.region),
                     f"ready replicas of {CLUSTERMESH_APISERVER} on {RECOMMENDED_REPLICAS} nodes",
                     f"all ready replicas are on {format_list(nodes)}",
                     cause="the chart only prefers different nodes; "
@@ -183,7 +185,7 @@ def _check_replica_spread(deployments: Sequence[Component], inventory: Inventory
 @requirement("NET-ROUTE-005", needs=["cilium"])
 def test_agents_are_healthy(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that every Cilium agent is healthy and connected to its own cluster's control plane (NET-ROUTE-005)."""
-    agents = {(item.region, item.node): item for item in components.components if item.node}
+    agents = {(component.region, component.node): component for component in components.components if component.node}
     nodes = planned_nodes(plan, inventory)
     known = [node for node in nodes if (node.region, node.name) in agents]
     return conclude(
@@ -296,8 +298,10 @@ def _group_connection_failures(
     plan: Plan, inventory: Inventory, failures: Sequence[_ConnectionFailure]
 ) -> Iterator[Finding]:
     """Yield one finding per remote cluster and problem, with the error of the first agent that has it."""
-    links = grouped(((each.remote, each.problem), each.link) for each in failures)
-    for nodes, problems in group_by_location((each.agent, (each.remote, each.problem)) for each in failures):
+    links = grouped(((failure.remote, failure.problem), failure.link) for failure in failures)
+    for nodes, problems in group_by_location(
+        (failure.agent, (failure.remote, failure.problem)) for failure in failures
+    ):
         for remote, problem in problems:
             link = links[remote, problem][0]
             message = _error_of(link) if link else ""
@@ -348,8 +352,10 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
         expected="every remote cluster endpoint has current addresses and the port of that cluster's kvstore",
         examined=len(settings),
         what="remote cluster endpoints",
-        measured=format_groups((each.remote, f"{ip}:{each.port}") for each in settings for ip in each.addresses),
-        violations=(replace(each, refutes=()) for each in found.violations),  # another address may still work
+        measured=format_groups(
+            (config.remote, f"{ip}:{config.port}") for config in settings for ip in config.addresses
+        ),
+        violations=(replace(finding, refutes=()) for finding in found.violations),  # another address may still work
         gaps=found.gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
         reference_gaps=inventory.in_listed_regions(inventory.gaps),
     )
@@ -357,7 +363,11 @@ def test_remote_endpoints_are_current(plan: Plan, inventory: Inventory, federati
 
 def _remote_configs(federation: Federation, regions: Mapping[str, RegionPlan]) -> list[RemoteClusterConfig]:
     """Return the configurations that name another planned cluster."""
-    return [each for each in federation.settings if each.remote in regions and regions[each.remote].name != each.region]
+    return [
+        config
+        for config in federation.settings
+        if config.remote in regions and regions[config.remote].name != config.region
+    ]
 
 
 def _check_endpoint_addresses(

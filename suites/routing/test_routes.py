@@ -562,7 +562,7 @@ class _Fib:
         for _, device in route.gateways:
             if (key := (nodes[0], len(nodes), device)) not in self._outside:
                 found = ((node, device, self.device_kinds.get((*node, device))) for node in nodes)
-                self._outside[key] = [each for each in found if each[2] not in planned]
+                self._outside[key] = [row for row in found if row[2] not in planned]
             outside += self._outside[key]
         return outside
 
@@ -671,11 +671,11 @@ class _Fib:
         """Yield the borrowed addresses, as blocks, that follow another node's route."""
         borrowed = self._borrowed_addresses()
         for nodes in self._groups(self._routes):
-            for each in borrowed[nodes[0][0]]:
-                route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
-                if text := self._unrouted_address(nodes[0], each, route):
-                    setting = self.settings.withholding(nodes, each.cidr, each.region)
-                    yield from product(nodes, [(each, _Problem(text, setting=setting, advice=FOLLOW_ROUTE))])
+            for block in borrowed[nodes[0][0]]:
+                route = _lowest_metric(self.tables[nodes[0]].longest(block.cidr))
+                if text := self._unrouted_address(nodes[0], block, route):
+                    setting = self.settings.withholding(nodes, block.cidr, block.region)
+                    yield from product(nodes, [(block, _Problem(text, setting=setting, advice=FOLLOW_ROUTE))])
 
     def _borrowed_addresses(self) -> defaultdict[str, list[RemoteBlock]]:
         """Return, by local region, the remote addresses that are hosted outside their block's node."""
@@ -812,7 +812,7 @@ class _Fib:
         """Return the setting because of which nodes of one region have no route to a prefix of `origin`."""
         if setting := self.settings.withholding(nodes, prefix, origin):
             return setting
-        region = next((each for each in (nodes[0][0], origin) if each in self._routed_by_felix), None)
+        region = next((region for region in (nodes[0][0], origin) if region in self._routed_by_felix), None)
         return self._felix_settings[region] if region else None
 
     @cached_property
@@ -1042,7 +1042,7 @@ class _PlannedPrefixes:
         self, plan: Plan, inventory: Inventory, addressing: Addressing, configuration: MeshConfiguration
     ) -> None:
         self._plan = plan
-        self._external = {each.region: each.advertised_external_cidrs for each in configuration.identities}
+        self._external = {identity.region: identity.advertised_external_cidrs for identity in configuration.identities}
         self._as_numbers = {region.name: region.as_number for region in plan.regions}
         self._owned = PrefixTable((block.cidr, block) for block in addressing.blocks if block.node is not None)
         self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
@@ -1051,7 +1051,7 @@ class _PlannedPrefixes:
 
     def may_belong_to_unlisted_region(self, prefix: IPv4Network) -> bool:
         """Return whether only the blocks or the settings of an unreachable cluster could justify a prefix."""
-        return any(covers(each.pod_cidrs, prefix) or self.is_external(prefix) for each in self._unlisted)
+        return any(covers(region.pod_cidrs, prefix) or self.is_external(prefix) for region in self._unlisted)
 
     def validate(self, route: RibRoute, origin: int | None) -> str | None:
         """Return the reason why the route must not be advertised; None if it is valid."""
@@ -1066,7 +1066,9 @@ class _PlannedPrefixes:
     def is_external(self, prefix: IPv4Network) -> bool:
         """Return whether a route to the prefix would attract no traffic of pods, ClusterIPs or nodes."""
         regions = self._plan.regions
-        return not any(overlaps((*each.pod_cidrs, each.service_cidr, *each.node_cidrs), prefix) for each in regions)
+        return not any(
+            overlaps((*region.pod_cidrs, region.service_cidr, *region.node_cidrs), prefix) for region in regions
+        )
 
     def owners(self, prefix: IPv4Network) -> list[NodeRef]:
         """Return the nodes whose block contains the prefix."""
@@ -1115,7 +1117,7 @@ def _lowest_metric(routes: Sequence[FibRoute]) -> FibRoute | None:
 
 def _terminating_addresses(inventory: Inventory) -> set[IPv4Address | None]:
     addresses = {pod.ip for pod in inventory.pods if pod.terminating}
-    addresses.update(*(each.addresses for each in inventory.other_pods if each.terminating))
+    addresses.update(*(pod.addresses for pod in inventory.other_pods if pod.terminating))
     return addresses
 
 
@@ -1126,7 +1128,7 @@ def _describe_kind(route: FibRoute) -> str:
 def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
     """An IPv6 gateway counts as unresolved, because nodes are known by their IPv4 addresses."""
     gateways = [gateway for gateway, _ in route.gateways if gateway is not None]
-    return route.tunnel_endpoints or [each if isinstance(each, IPv4Address) else None for each in gateways]
+    return route.tunnel_endpoints or [gateway if isinstance(gateway, IPv4Address) else None for gateway in gateways]
 
 
 def _kernel_imports(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:

@@ -177,10 +177,10 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
     names = regions_by_mesh_name(plan)
     known: defaultdict[NodeKey, dict[str, int]] = defaultdict(dict)
     deviations: list[tuple[NodeKey, _IdentityProblem]] = []
-    for item in federation.identities:
-        key = (item.region, item.node)
-        known[key][item.cluster] = item.identities
-        deviations += product([key], _wrong_identities(item, names))
+    for listing in federation.identities:
+        key = (listing.region, listing.node)
+        known[key][listing.cluster] = listing.identities
+        deviations += product([key], _wrong_identities(listing, names))
     nodes = planned_nodes(plan, inventory)
     examined = 0
     for node in nodes:
@@ -192,7 +192,9 @@ def test_identities_are_synchronized(plan: Plan, inventory: Inventory, federatio
         expected=f"every agent has all identities of the clusters {format_list(names, limit=8)}",
         examined=examined,
         what="per-cluster identity lists of agents",
-        measured=format_groups(((item.cluster, item.identities) for item in federation.identities), "identity count"),
+        measured=format_groups(
+            ((listing.cluster, listing.identities) for listing in federation.identities), "identity count"
+        ),
         violations=_identity_findings(plan, inventory, deviations),
         gaps=[
             *gap_findings(inventory.gaps),
@@ -242,14 +244,14 @@ def _identity_findings(
 def _unconfirmed_shortfalls(plan: Plan, federation: Federation) -> Iterator[Finding]:
     """Yield a gap for each agent with fewer identities than another, unless a second sample rules out churn."""
     highest: defaultdict[str, int] = defaultdict(int)
-    for item in federation.identities:
-        highest[item.cluster] = max(highest[item.cluster], item.identities)
-    for item in federation.identities:
-        if item.missing is None and item.identities < highest[item.cluster]:
+    for listing in federation.identities:
+        highest[listing.cluster] = max(highest[listing.cluster], listing.identities)
+    for listing in federation.identities:
+        if listing.missing is None and listing.identities < highest[listing.cluster]:
             yield Finding(
-                "agent on " + NodeRef(item.region, item.node) + ": " + remote_ref(plan, item.cluster),
+                "agent on " + NodeRef(listing.region, listing.node) + ": " + remote_ref(plan, listing.cluster),
                 "as many identities as other agents list",
-                f"{item.identities} of {highest[item.cluster]}, in a single sample",
+                f"{listing.identities} of {highest[listing.cluster]}, in a single sample",
             )
 
 

@@ -118,7 +118,7 @@ def _check_continuity(plan: Plan, relevant: Sequence[Outage], expected: str, reg
             if not new_gaps and stall - excused > limit:
                 subject = outage.about(availability.subject)
                 finding = Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s")
-                parts = (worst_stall(outage, availability.region, availability.work, *each) for each in undisturbed)
+                parts = (worst_stall(outage, availability.region, availability.work, *period) for period in undisturbed)
                 if max(parts, default=0) - excused > limit:
                     violations.append(finding)
                 else:

@@ -123,7 +123,7 @@ def _count_quorate_ranges(
 ) -> int:
     """Count the ranges that keep their quorum in at least one of the outages."""
     return count_ranges(
-        group for group in ranges if any(not loses_quorum(plan, database, group, each.regions) for each in outages)
+        group for group in ranges if any(not loses_quorum(plan, database, group, outage.regions) for outage in outages)
     )
 
 

@@ -61,11 +61,18 @@ def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
 def _check_service(plan: Plan, result: WatchResult) -> Verdict:
     """A change may take any number of nodes down while the others serve, provided that they return."""
     totals = result.totals
-    redundancy = [each for each in totals.indicators if each.kind is Kind.REDUNDANCY]
-    found = check_service(plan, (replace(x, seconds=0) if x in redundancy else x for x in totals.indicators))
+    redundancy = [indicator for indicator in totals.indicators if indicator.kind is Kind.REDUNDANCY]
+    found = check_service(
+        plan,
+        (replace(indicator, seconds=0) if indicator in redundancy else indicator for indicator in totals.indicators),
+    )
     found.add(_check_final_health(plan, result))
     not_returned = check_end_state(redundancy)
-    remarks = [f"{each.subject}: {each.describe()}" for each in redundancy if each.seconds and not each.worse]
+    remarks = [
+        f"{indicator.subject}: {indicator.describe()}"
+        for indicator in redundancy
+        if indicator.seconds and not indicator.worse
+    ]
     downtime = _total_downtime(totals)
     limit = plan.budgets.rto.total_seconds()
     return conclude(
@@ -81,7 +88,9 @@ def _check_service(plan: Plan, result: WatchResult) -> Verdict:
 
 def _total_downtime(totals: Totals) -> float:
     """Return the seconds of the availability indicator that was down for longest."""
-    return max((each.seconds for each in totals.indicators if each.kind is Kind.AVAILABILITY), default=0.0)
+    return max(
+        (indicator.seconds for indicator in totals.indicators if indicator.kind is Kind.AVAILABILITY), default=0.0
+    )
 
 
 def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
@@ -90,7 +99,7 @@ def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
         return Findings()
     expected = f"healthy within {plan.budgets.rejoin.total_seconds():g} s of the change"
     finding = Finding("the database", expected, f"not healthy at the end: {result.unhealthy}")
-    unobserved = result.totals.unobserved or any(each.unknown for each in result.totals.indicators)
+    unobserved = result.totals.unobserved or any(indicator.unknown for indicator in result.totals.indicators)
     if result.overdue and not unobserved:
         return Findings(violations=[finding])
     return Findings(gaps=[finding])
@@ -109,7 +118,7 @@ def _check_downtime(totals: Totals, service: Service, budget: timedelta) -> Verd
     series = totals.series[service]
     violations = []
     gaps = _unobserved_gaps(totals)
-    for subject, total in sorted(series.items(), key=lambda each: each[1].downtime, reverse=True):
+    for subject, total in sorted(series.items(), key=lambda pair: pair[1].downtime, reverse=True):
         if total.downtime > limit:
             observed = (
                 f"unavailable for {total.downtime:.1f} s from {datetime.fromtimestamp(total.began, UTC):%H:%M:%S} UTC "

@@ -48,7 +48,9 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
         expected=expected,
         examined=sum(bool(handshake.chain) for handshake in handshakes),
         what="TLS handshakes with the console port",
-        measured=format_values(f"{each.version} issued by {each.chain[0].issuer}" for each in handshakes if each.chain),
+        measured=format_values(
+            f"{handshake.version} issued by {handshake.chain[0].issuer}" for handshake in handshakes if handshake.chain
+        ),
         violations=_insecure_consoles(tls, declared, plain),
         gaps=_console_gaps(plan, tls, handshakes, plain),
         warnings=list(_console_remarks(tls, handshakes, declared)),
@@ -76,7 +78,7 @@ def _console_gaps(plan: Plan, tls: Tls, handshakes: list[PresentedChain], plain:
 
 def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
     """Return whether a port presents another certificate than a node's, to which `ca_file` applies."""
-    sql_chains = [each.chain for each in tls.presented if each.port is DatabasePort.SQL]
+    sql_chains = [handshake.chain for handshake in tls.presented if handshake.port is DatabasePort.SQL]
     of_nodes = {chain[0].fingerprint for chain in sql_chains if chain}
     return bool(handshake.chain) and handshake.chain[0].fingerprint not in of_nodes
 
@@ -95,8 +97,8 @@ def _console_defect(tls: Tls, handshake: PresentedChain) -> str:
 
 def _console_remarks(tls: Tls, handshakes: list[PresentedChain], declared: list[PresentedChain]) -> Iterator[str]:
     """Describe each defect of a separate certificate once. The database works regardless."""
-    separate = [each for each in handshakes if each not in declared]
-    for defect, affected in grouped((_console_defect(tls, each), each) for each in separate).items():
+    separate = [handshake for handshake in handshakes if handshake not in declared]
+    for defect, affected in grouped((_console_defect(tls, handshake), handshake) for handshake in separate).items():
         if not defect:
             continue
         advice = "to verify it, set database.access.console_ca_file"

@@ -94,8 +94,8 @@ def _ca_bundles(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Sequence[Certi
 
 def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
     anchors = {ca.key for ca in tls.trusted_cas}
-    handshakes = [each for each in tls.presented if each.port is DatabasePort.SQL]
-    chains = {(each.region, each.pod): each.chain for each in handshakes if each.chain}
+    handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.SQL]
+    chains = {(handshake.region, handshake.pod): handshake.chain for handshake in handshakes if handshake.chain}
     foreign = {pod: chain for pod, chain in chains.items() if not chains_to(chain, anchors)}
     return conclude(
         expected="every database pod presents a certificate from the planned CA",
@@ -164,7 +164,9 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
         expected="every node certificate is valid for the names that peers and clients dial",
         examined=found.examined,
         what="node certificates",
-        measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
+        measured=format_values(
+            name for _, _, certificate in _node_certificates(plan, tls) for name in certificate.names
+        ),
         violations=[*found.violations, *verified.violations, *rejected_by_go(tls)],
         warnings=[*_left_out(tls), *found.warnings],
         gaps=gaps + verified.gaps,
@@ -173,7 +175,9 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
 
 def _dialled_names_by_pod(plan: Plan, tls: Tls, workloads: Workloads) -> dict[PlannedMember, set[str]]:
     """Cover the planned pods and those that exist."""
-    pods = {(pod.region, pod.name) for pod in workloads.pods} | {(each.region, each.pod) for each in tls.presented}
+    pods = {(pod.region, pod.name) for pod in workloads.pods} | {
+        (handshake.region, handshake.pod) for handshake in tls.presented
+    }
     existing = (PlannedMember(region, pod, database_of(plan).pod_fqdn(region, pod)) for region, pod in pods)
     return dialled_names(plan, workloads, (*planned_members(plan, pods), *existing))
 
@@ -200,9 +204,9 @@ def _check_pod_name_verification(plan: Plan, tls: Tls) -> Findings:
 def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
     """Return the pods that a certificate must cover: all, unless some serve it and others serve their own."""
     served = {
-        (each.region, each.pod): each.chain[0].fingerprint
-        for each in tls.presented
-        if each.port is DatabasePort.SQL and each.chain
+        (handshake.region, handshake.pod): handshake.chain[0].fingerprint
+        for handshake in tls.presented
+        if handshake.port is DatabasePort.SQL and handshake.chain
     }
     observed = [member for member in members if (member.region, member.pod) in served]
     own = [member for member in observed if served[member.region, member.pod] == certificate.fingerprint]
@@ -244,7 +248,7 @@ def _usual_san_remarks(plan: Plan, location: str, region: str, certificate: Cert
 
 def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:
     """Return whether issuer, validity or key usage explains a failed verification; other requirements cover these."""
-    valid = all(each.not_before <= tls.at <= each.not_after for each in (*chain, *tls.trusted_cas))
+    valid = all(certificate.not_before <= tls.at <= certificate.not_after for certificate in (*chain, *tls.trusted_cas))
     wrong_usage = not chain[0].server and not tls.handshakes_only  # SEC-TLS-007 needs the Secrets
     return not chains_to(chain, {ca.key for ca in tls.trusted_cas}) or not valid or wrong_usage
 
@@ -263,7 +267,9 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
         expected="every region has its own node key, and no SAN matches another region's names",
         examined=len(certificates) + len(impersonations),
         what="node certificates and impersonation attempts",
-        measured=format_groups(((region, each.key[:16]) for _, region, each in certificates), "public key digest"),
+        measured=format_groups(
+            ((region, certificate.key[:16]) for _, region, certificate in certificates), "public key digest"
+        ),
         warnings=_left_out(tls),
         violations=[
             *_sans_of_other_regions(plan, tls, certificates),
@@ -335,7 +341,7 @@ def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads)
         examined=found.examined,
         what="node and client certificates",
         measured=format_counts(
-            f"CN={each.certificates[0].subject}" for each in _planned_entries(plan, tls) if each.certificates
+            f"CN={entry.certificates[0].subject}" for entry in _planned_entries(plan, tls) if entry.certificates
         ),
         violations=found.violations,
         gaps=found.gaps,
@@ -473,7 +479,7 @@ def _check_secrets(database: DatabasePlan, tls: Tls, region: str) -> Findings:
     unread = gap_findings(gap for gap in tls.gaps_in("files") if gap.region == region)
     found = Findings()
     for secret, stem in zip(secret_names(database, tls.secrets, region), (NODE, f"client.{ROOT}"), strict=True):
-        entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
+        entries = {entry.entry: entry for entry in tls.secrets if (entry.region, entry.secret) == (region, secret)}
         location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)
         if entries:
             found.violations += _secret_defects(location, entries, stem, needs_ca=not (mounts_ca or unread))
@@ -620,8 +626,8 @@ def _renewal_remarks(tls: Tls, budget: timedelta) -> Iterator[str]:
 
 def _unread_pods(tls: Tls) -> list[Finding]:
     """Return a gap for each pod whose SQL port did not present its certificate."""
-    failed = (each for each in tls.presented if each.port is DatabasePort.SQL and not each.chain)
-    details = {PodRef(each.region, each.pod): each.detail for each in failed}
+    failed = (handshake for handshake in tls.presented if handshake.port is DatabasePort.SQL and not handshake.chain)
+    details = {PodRef(handshake.region, handshake.pod): handshake.detail for handshake in failed}
     return [Finding(pod, "a certificate to be presented", detail) for pod, detail in details.items()]
 
 
@@ -679,7 +685,9 @@ def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
 def _unread_regions(plan: Plan, tls: Tls, read: set[str], what: str) -> list[Finding]:
     """Without the Secrets, only the SQL port shows a certificate."""
     port = database_of(plan).sql_port
-    closed = [each.name for each in plan.regions if tls.handshakes_only and not client_regions(plan, each.name, port)]
+    closed = [
+        region.name for region in plan.regions if tls.handshakes_only and not client_regions(plan, region.name, port)
+    ]
     untried = [closed_port_gap(RegionRef(region), port) for region in closed]
     return [*missing_region_gaps(plan, read.union(closed), what), *untried]
 
@@ -742,6 +750,6 @@ def _mounted_node_secret(leaves: Sequence[tuple[SecretEntry, Certificate]], *, d
 
 def _root_client_secret(leaves: Sequence[tuple[SecretEntry, Certificate]], node_secret: str, *, default: str) -> str:
     issuers = {leaf.issuer for entry, leaf in leaves if entry.secret == node_secret}
-    preferred = sorted(leaves, key=lambda each: (not each[0].mounted, each[1].issuer not in issuers))
+    preferred = sorted(leaves, key=lambda leaf: (not leaf[0].mounted, leaf[1].issuer not in issuers))
     names = (entry.secret for entry, leaf in preferred if leaf.subject == ROOT and entry.secret != node_secret)
     return next(names, default)

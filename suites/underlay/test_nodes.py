@@ -230,7 +230,11 @@ def test_required_ports_are_unfiltered(
     warnings = port_plan.warnings
     if refused := sum(outcome is ProbeOutcome.REFUSED for _, outcome in outcomes):
         warnings.append(f"{refused} of the connections were refused: unfiltered port, but no listener")
-    coverage = coverage_note({(each.source, each.target) for each in results}) if underlay.node_sample else ""
+    coverage = (
+        coverage_note({(connection.source, connection.target) for connection in results})
+        if underlay.node_sample
+        else ""
+    )
     return conclude(
         expected="the ports of Kubernetes, the CNI and the mesh control plane are not filtered between nodes",
         examined=len(outcomes),
@@ -303,7 +307,7 @@ def _controlled_pod_probes(underlay: Underlay) -> dict["_Connection", tuple[Prob
     """Return the conclusive results of the pods that reach at least one remote mesh control plane."""
     probes = [probe for probe in underlay.pod_port_probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     controlled = {probe.source for probe in probes if probe.outcome in UNFILTERED}
-    return {_Connection.of(each): (each.outcome, each.detail) for each in probes if each.source in controlled}
+    return {_Connection.of(probe): (probe.outcome, probe.detail) for probe in probes if probe.source in controlled}
 
 
 def _blame_dead_paths(
@@ -314,8 +318,12 @@ def _blame_dead_paths(
 ) -> list[Finding]:
     """Name lost pod traffic as the cause, if it explains every failed connection."""
     if plan.cni is Cni.CILIUM_CLUSTERMESH and _needs_dead_paths(results, dead):
-        return [_as_symptom_of_pod_traffic(each) for each in violations]
-    failed = {(each.source, each.target) for each, (outcome, _) in results.items() if outcome not in UNFILTERED}
+        return [_as_symptom_of_pod_traffic(finding) for finding in violations]
+    failed = {
+        (connection.source, connection.target)
+        for connection, (outcome, _) in results.items()
+        if outcome not in UNFILTERED
+    }
     if failed.issubset(dead):
         return [replace(finding, cause=_PATH_DOWN, advice=_CHECK_PATH) for finding in violations]
     return violations
@@ -323,8 +331,8 @@ def _blame_dead_paths(
 
 def _needs_dead_paths(results: Mapping["_Connection", PairResult], dead: Collection[NodePair]) -> bool:
     """Return whether each node whose NodePort fails has no pod traffic with a node of its cluster that answers."""
-    answering = {each.target for each, result in results.items() if result and result[0] in UNFILTERED}
-    silent = {each.target for each in results} - answering
+    answering = {connection.target for connection, result in results.items() if result and result[0] in UNFILTERED}
+    silent = {connection.target for connection in results} - answering
     return bool(silent) and all(
         any(node[0] == other[0] and (node, other) in dead for other in answering) for node in silent
     )
@@ -358,15 +366,19 @@ def _port_results(
     bgp_outcome: Callable[[UnderlayPortProbe], ProbeOutcome],
 ) -> dict[_Connection, PairResult]:
     """Match each required connection with its probe. Only border nodes need to reach the BGP port."""
-    observed = {(each.source.address, each.target.address, each.role, each.port): each for each in underlay.port_probes}
+    observed = {
+        (probe.source.address, probe.target.address, probe.role, probe.port): probe for probe in underlay.port_probes
+    }
     probed: defaultdict[PortRole, set[NodePair]] = defaultdict(set)
     for probe in underlay.port_probes:
         probed[probe.role].add(((probe.source.region, probe.source.node), (probe.target.region, probe.target.node)))
     results: dict[_Connection, PairResult] = {}
-    for each in port_plan.connections:
-        pairs = required_pairs(underlay.node_sample, list(each.sources), list(each.targets), probed[each.role])
-        is_bgp = each.role is PortRole.BGP
-        for spec in each.probe_specs(pair for pair in pairs if not is_bgp or pair[0] in border_nodes):
+    for connection in port_plan.connections:
+        pairs = required_pairs(
+            underlay.node_sample, list(connection.sources), list(connection.targets), probed[connection.role]
+        )
+        is_bgp = connection.role is PortRole.BGP
+        for spec in connection.probe_specs(pair for pair in pairs if not is_bgp or pair[0] in border_nodes):
             source, target = spec.source, spec.target
             key = _Connection((source.region, source.node), (target.region, target.node), spec.role, spec.port)
             found = observed.get((source.address, target.address, spec.role, spec.port))
@@ -387,7 +399,7 @@ def _filtered_ports(
             failed[connection.role, connection.label].append((connection.source, (connection.target, result[0])))
     with_backend = {pod.region for pod in inventory.pods if pod.ready and ("k8s-app", KVSTORE) in pod.labels}
     for (role, port), failures in failed.items():
-        required = ((each.source, each.target) for each in results if each.label == port)
+        required = ((connection.source, connection.target) for connection in results if connection.label == port)
         for sources, targets, outcome in _group_failures(failures, underlay.node_sample, required):
             finding = Finding(
                 PathRef(describe_nodes(sources, inventory), describe_nodes(targets, inventory) + f" ({port})"),
@@ -419,7 +431,9 @@ def _bgp_outcomes(
     one of them reaches some BGP port.
     """
     md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
-    established = {(each.region, each.node, each.peer_address) for each in routing.sessions if each.established}
+    established = {
+        (session.region, session.node, session.peer_address) for session in routing.sessions if session.established
+    }
     non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
     for probe in underlay.port_probes:
         if probe.role is PortRole.BGP and (probe.source.region, probe.source.node) not in border_nodes:
@@ -436,7 +450,9 @@ def _bgp_outcomes(
         if admits_non_peers and (others := non_peer_outcomes[source.region, target.address]):
             if UNFILTERED & set(others):
                 return ProbeOutcome.OPEN
-            return next((each for each in others if each is not ProbeOutcome.INCONCLUSIVE), ProbeOutcome.INCONCLUSIVE)
+            return next(
+                (other for other in others if other is not ProbeOutcome.INCONCLUSIVE), ProbeOutcome.INCONCLUSIVE
+            )
         session = (source.region, source.node, target.address), (target.region, target.node, source.address)
         return ProbeOutcome.OPEN if established & set(session) else ProbeOutcome.INCONCLUSIVE
 

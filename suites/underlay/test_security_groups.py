@@ -108,17 +108,17 @@ def test_security_groups_allow_required_ports(
     local = port_ingress(plan, port_plan, cross_region=False)
     local += local_bgp_ingress(plan) if local else ()
     required = []
-    for each in (*port_ingress(plan, port_plan, cross_region=True), *local):
-        sources = [each.region] if each in local else [other.name for other in plan.others(each.region)]
-        effects = blocked_port_effects(plan, routing, each.role, sources=sources, targets=[each.region])
-        required.append(replace(each, effects=effects))
+    for ingress in (*port_ingress(plan, port_plan, cross_region=True), *local):
+        sources = [ingress.region] if ingress in local else [other.name for other in plan.others(ingress.region)]
+        effects = blocked_port_effects(plan, routing, ingress.role, sources=sources, targets=[ingress.region])
+        required.append(replace(ingress, effects=effects))
     gaps = [*gap_findings(inventory.gaps), *port_plan.gaps]
     if port_plan.connections and not required and not gaps:
         reason = "needs a NodePort: the Service has only load balancers"
         return not_tested(f"security groups allow {traffic}", reason, opt_in=True)
     verdict = _check_ingress(plan, inventory, node_networks, required, traffic, gaps)
     warnings = [*verdict.warnings, *port_plan.warnings]
-    if any(each.via_load_balancer for each in port_plan.connections):
+    if any(connection.via_load_balancer for connection in port_plan.connections):
         warnings.append("the nodes' security groups do not cover load balancers")
     return replace(verdict, warnings=tuple(warnings))
 
@@ -160,7 +160,7 @@ def _check_ingress(
             [ingress for ingress in required for attached in attachments if attached.region == ingress.region]
         ),
         what="required ingress flows",
-        measured=format_values((each.rule.name for each in decisions if each.rule), "allowed by"),
+        measured=format_values((decision.rule.name for decision in decisions if decision.rule), "allowed by"),
         violations=blocked_flows(attachments, required),
         gaps=[*gaps, *extra_gaps],
     )

@@ -59,12 +59,12 @@ class _Findings:
     def add(
         self, subject: str, expected: str, problems: Iterable[PathProblem], correction: Correction | None = None
     ) -> None:
-        for each in problems:
-            if each.unknown:
-                self.gaps.append(Finding(subject, expected, each.observed, cause=each.cause))
+        for problem in problems:
+            if problem.unknown:
+                self.gaps.append(Finding(subject, expected, problem.observed, cause=problem.cause))
             else:
                 self.violations.append(
-                    Finding(subject, expected, each.observed, cause=each.cause, correction=correction)
+                    Finding(subject, expected, problem.observed, cause=problem.cause, correction=correction)
                 )
 
 
@@ -280,7 +280,7 @@ def _is_best_match(table: RouteTable, route: CloudRoute, cidrs: Iterable[IPv4Net
 
 
 def _overlaps_unencapsulated_traffic(plan: Plan, route: CloudRoute) -> bool:
-    cluster_cidrs = [*plan.pod_cidrs, *(each.service_cidr for each in plan.regions)]
+    cluster_cidrs = [*plan.pod_cidrs, *(region.service_cidr for region in plan.regions)]
     return plan.encapsulation is Encapsulation.NONE and overlaps(cluster_cidrs, route.destination)
 
 
@@ -303,7 +303,9 @@ def test_source_dest_check_permits_pod_traffic(
         expected="the source/destination check is off on every node, or every pool of its cluster always encapsulates",
         examined=found.examined,
         what="instances",
-        measured=format_counts(f"check {'off' if each.ip_forwarding else 'on'}" for each in node_networks.instances),
+        measured=format_counts(
+            f"check {'off' if instance.ip_forwarding else 'on'}" for instance in node_networks.instances
+        ),
         violations=found.violations,
         gaps=found.gaps,
     )
@@ -311,7 +313,7 @@ def test_source_dest_check_permits_pod_traffic(
 
 def _mesh_pools(plan: Plan, addressing: Addressing, region: RegionPlan) -> list[AddressPool]:
     """Disabled pools count too: they determine the encapsulation of packets sent to their CIDR."""
-    cidrs = [cidr for each in plan.regions for cidr in (*each.pod_cidrs, each.service_cidr)]
+    cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
     return [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
 
 

@@ -14,14 +14,14 @@ from meshproof.provision.incluster.network_set_sync import addresses
 
 def objects(plan: Plan, region: RegionPlan) -> list[KubeObject]:
     """Return an empty network set for each role in each other region, and the region's policy."""
-    sets = (each for remote in plan.others(region.name) for each in network_sets(plan, remote).values())
-    return [each | {"apiVersion": GLOBAL_SETS.api_version} for each in (*sets, *policies(plan, region))]
+    sets = (network_set for remote in plan.others(region.name) for network_set in network_sets(plan, remote).values())
+    return [manifest | {"apiVersion": GLOBAL_SETS.api_version} for manifest in (*sets, *policies(plan, region))]
 
 
 async def sync_network_sets(plan: Plan, remote: RegionPlan, *, source: ApiClient, target: ApiClient) -> None:
     """Until cancelled, copy the addresses of the pods of `remote` from its cluster, `source`, to those sets."""
     pods, sets = Reflector(source, PODS), Reflector(target, GLOBAL_SETS)
-    names = {role: each["metadata"]["name"] for role, each in network_sets(plan, remote).items()}
+    names = {role: network_set["metadata"]["name"] for role, network_set in network_sets(plan, remote).items()}
 
     async def update() -> None:
         for role, name in names.items():

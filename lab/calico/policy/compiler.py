@@ -143,7 +143,7 @@ class PolicyCompiler:
         if id(term) not in self._selector_cache:
             assert callable(term)
             self._selector_cache[id(term)] = frozenset(
-                net for item in self._selectables if term(item.labels) for net in item.nets
+                net for selectable in self._selectables if term(selectable.labels) for net in selectable.nets
             )
         return self._selector_cache[id(term)]
 

@@ -39,10 +39,12 @@ def status(state: AgentState) -> str:
             "cluster-mesh": {"clusters": [_remote(remote) for remote in state.remotes]},
             "controllers": [
                 {
-                    "name": each.name,
-                    "status": _omit_empty(consecutive_failure_count=each.failures, last_failure_msg=each.last_error),
+                    "name": controller.name,
+                    "status": _omit_empty(
+                        consecutive_failure_count=controller.failures, last_failure_msg=controller.last_error
+                    ),
                 }
-                for each in state.controllers
+                for controller in state.controllers
             ],
             "identity-range": {
                 "min-identity": state.cluster_id << bits or 256,
@@ -127,7 +129,7 @@ def services(state: AgentState) -> str:
         [
             {
                 "spec": {
-                    "backend-addresses": [{"ip": str(each.address)} for each in service.backends],
+                    "backend-addresses": [{"ip": str(backend.address)} for backend in service.backends],
                     "flags": {"name": service.name, "namespace": service.namespace},
                 }
             }

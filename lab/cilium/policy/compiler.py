@@ -226,7 +226,7 @@ class _ChainBuilder:
             return None
         groups = [self._compile_rule(rule, pod) for rule in sorted(rules, key=lambda rule: not rule.deny)]
         return FilterChain(
-            tuple(item for group in groups for item in group),
+            tuple(rule for group in groups for rule in group),
             FilterAction.DROP if default_deny else FilterAction.ACCEPT,
         )
 

@@ -109,7 +109,7 @@ class CreateNode:
         def items(path: str) -> list[KubeObject]:
             return list((control.get(self.region, path) or {})["items"])
 
-        desired: list[int] = [each["status"]["desiredNumberScheduled"] for each in items("/apis/apps/v1/daemonsets")]
+        desired: list[int] = [item["status"]["desiredNumberScheduled"] for item in items("/apis/apps/v1/daemonsets")]
         for pod in items("/api/v1/pods?fieldSelector=status.phase=Pending"):
             if f"'{self.name}'" in str(pod["spec"].get("affinity")):
                 control.delete(self.region, "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"]))

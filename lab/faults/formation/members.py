@@ -37,7 +37,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-FORM-001",
         SuspendMember(third.name),
         confirm=lambda control: (
-            sum(each.get("state") in ("running", "streaming") for each in list_members(control)) < 3
+            sum(member.get("state") in ("running", "streaming") for member in list_members(control)) < 3
         ),
         follows=DATABASE_POD_DOWN,
     )

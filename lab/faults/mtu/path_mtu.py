@@ -39,7 +39,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     )
     rule = "icmp type destination-unreachable icmp code frag-needed counter drop"
     filters = (
-        NftFilter(router_location(each), chain("output", rule) + chain("forward", rule)) for each in (first, second)
+        NftFilter(router_location(region), chain("output", rule) + chain("forward", rule)) for region in (first, second)
     )
     yield Fault(
         name="frag-needed-filtered",

@@ -84,7 +84,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-012",
         steps=tuple(
-            TunRelay(each, tunnel.selector_to(second), timedelta(milliseconds=delay_ms)) for each in first.nodes
+            TunRelay(node, tunnel.selector_to(second), timedelta(milliseconds=delay_ms)) for node in first.nodes
         ),
         confirm=_rtt_exceeds(neighbour, second.nodes[0], milliseconds=0.75 * delay_ms),
         follows=frozenset({"NET-POD-013"}),
@@ -94,7 +94,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         summary=f"the tunnel devices in {first.name} are limited to 2 Mbit/s",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-013",
-        steps=tuple(limit_rate(node_location(each), tunnel.device, "2mbit") for each in first.nodes),
+        steps=tuple(limit_rate(node_location(node), tunnel.device, "2mbit") for node in first.nodes),
         follows=frozenset({"NET-POD-012", "NET-MTU-003"}),
     )
 

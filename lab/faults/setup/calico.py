@@ -29,7 +29,9 @@ def _sessions(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     is_down = session_is_down(first.nodes[0], third.nodes[0])
     # A stateful rule that is missing at one end is not enough: that end opens the session itself.
-    closed = [edit_security_group(lab, each, with_sources("bgp", str(each.plan.node_cidr))) for each in (first, third)]
+    closed = [
+        edit_security_group(lab, region, with_sources("bgp", str(region.plan.node_cidr))) for region in (first, third)
+    ]
     rule = f"allow TCP 179 .*from {third.plan.node_cidr} to {first.plan.node_cidr}"
     steps: tuple[Step, ...] = (*closed, *restart_sessions(first, third))
     yield left_out("bgp-firewall", SetupStep.BGP_FIREWALL, steps, rule, confirm=is_down)
@@ -47,7 +49,7 @@ def _sessions(lab: LabTopology) -> Iterator[Fault]:
     demoted = Patch(third.name, node_path(third.nodes[0]), {"metadata": plain})
     yield left_out("reflectors", SetupStep.ROUTE_REFLECTORS, (demoted,), third.nodes[0].name, confirm=is_down)
 
-    unpeered = tuple(Delete(first.name, f"{CALICO}/bgppeers/remote-rr-{each.name}") for each in (second, third))
+    unpeered = tuple(Delete(first.name, f"{CALICO}/bgppeers/remote-rr-{region.name}") for region in (second, third))
     yield left_out("bgp-peers", SetupStep.BGP_PEERS, unpeered, f"Give {first.name} a BGPPeer", confirm=is_down)
 
     mistyped = Patch(first.name, peer, {"spec": {"peerIP": str(third.plan.node_cidr[99])}})

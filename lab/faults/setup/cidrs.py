@@ -18,7 +18,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         name, region, pool = "overlapping-pools", second, next(first.plan.pod_cidr.subnets(prefixlen_diff=2))
     else:
         name, region, pool = "pool-overlaps-node-subnet", third, second.plan.node_cidr
-    fault = next(each for each in discover_faults("meshproof.lab.faults.addressing", lab) if each.name == name)
+    fault = next(fault for fault in discover_faults("meshproof.lab.faults.addressing", lab) if fault.name == name)
     yield replace(
         fault,
         name="setup-cidrs",

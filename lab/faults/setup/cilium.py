@@ -98,7 +98,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
     """Peered networks are allowed unless a rule denies them. The restart ends the connections that predate it."""
-    remote = tuple(each.plan.node_cidr for each in lab.regions if each is not region)
+    remote = tuple(other.plan.node_cidr for other in lab.regions if other is not region)
     rule = SecurityRule("Deny", False, TCP, remote, (region.kvstore_port, region.kvstore_port), priority=400)
     return WithRestart(add_rule(lab, region, rule), region.name, KVSTORE)
 
@@ -157,7 +157,7 @@ class UseOwnCa:
         cluster = str(self.region.plan.cluster_name)
         with TemporaryDirectory() as folder:
             secrets = mesh_secrets(create_mesh_pki(Path(folder), [cluster]), cluster, {})
-        data = {each["metadata"]["name"]: each["data"] for each in secrets}
+        data = {secret["metadata"]["name"]: secret["data"] for secret in secrets}
         patches = [
             Patch(self.region.name, f"{SYSTEM}/secrets/{name}", {"data": data[name]})
             for name in (SERVER_SECRET, ADMIN_SECRET, REMOTE_SECRET)

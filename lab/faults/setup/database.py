@@ -48,7 +48,9 @@ def _missing_secret(lab: LabTopology) -> Fault:
     def cannot_mount(control: Control) -> bool:
         uid = (control.get(region, pod) or {}).get("metadata", {}).get("uid")
         events = (control.get(region, f"/api/v1/namespaces/{namespace}/events") or {})["items"]
-        return any((each["involvedObject"].get("uid"), each.get("reason")) == (uid, "FailedMount") for each in events)
+        return any(
+            (event["involvedObject"].get("uid"), event.get("reason")) == (uid, "FailedMount") for event in events
+        )
 
     return Fault(
         name="setup-certificates",
@@ -90,6 +92,6 @@ def _wrong_certificates(lab: LabTopology) -> Iterator[Fault]:
 
 def _missing_policy(lab: LabTopology) -> Fault:
     known = discover_faults("meshproof.lab.faults.policy", lab)
-    fault = next(each for each in known if each.name.startswith("policy-missing-in-"))
+    fault = next(fault for fault in known if fault.name.startswith("policy-missing-in-"))
     names = (f"In {lab.regions[2].name}, apply .* policy that selects the database pods",)
     return replace(fault, name="setup-policy", database=True, left_out=SetupStep.POLICY, names=names)

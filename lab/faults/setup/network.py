@@ -44,6 +44,6 @@ def _close_tunnel(lab: LabTopology, region: LabRegion) -> Step:
     if lab.cloud != AZURE:
         return edit_security_group(lab, region, with_sources("ipip", str(region.plan.node_cidr)))
     tunnel = tunnel_of(lab)
-    remote = tuple(each.plan.node_cidr for each in lab.regions if each is not region)
+    remote = tuple(other.plan.node_cidr for other in lab.regions if other is not region)
     ports = (tunnel.port, tunnel.port) if tunnel.port else None
     return add_rule(lab, region, SecurityRule("Deny", False, tunnel.protocol, remote, ports, priority=400))

@@ -127,7 +127,7 @@ def _copy_to_program(command: str) -> str:
 
 def serve_plaintext_console(plan: DatabasePlan, region: LabRegion, clients: Iterable[LabRegion]) -> tuple[Step, ...]:
     """Return steps that serve plain HTTP on a member's console port to some regions, like a TLS-terminating proxy."""
-    location, sources = pod_location(plan, region.name), ", ".join(str(each.plan.pod_cidr) for each in clients)
+    location, sources = pod_location(plan, region.name), ", ".join(str(client.plan.pod_cidr) for client in clients)
     rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
     redirect = NftFilter(location, chain("prerouting", rule, kind="nat", priority=-100))
     return RunProcess(location, lambda _: python(_PLAIN_SERVER)), redirect
@@ -300,11 +300,11 @@ class FilterStandby:
     def apply(self, control: Control) -> str:
         """Load the filter and return its location."""
         standbys = standby_regions(control)
-        region = next((item.name for item in reversed(control.plan.regions) if item.name in standbys), None)
+        region = next((region.name for region in reversed(control.plan.regions) if region.name in standbys), None)
         if region is None:
             raise FaultError("the database has no standby")
         location = f"{region}/{database_of(control.plan).namespace(region)}/{self.pod}"
-        remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region))
+        remote_cidrs = ", ".join(str(other.pod_cidr) for other in control.plan.others(region))
         rules = "; ".join(f"ip daddr {{ {remote_cidrs} }} {match} drop" for match in self.matches)
         NftFilter(location, chain("output", rules)).apply(control)
         return location
@@ -363,18 +363,18 @@ class BlockClientFailover:
     def apply(self, control: Control) -> tuple[NftFilter, ...]:
         """Load a filter on every node of the primary's region and return the filters."""
         region = self.lab.region(primary_region(control))
-        remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region.name))
+        remote_cidrs = ", ".join(str(other.pod_cidr) for other in control.plan.others(region.name))
         clients = f"ip saddr {region.plan.pod_cidr} ip saddr != {pod_address(control, region.name)}"
         port = database_of(control.plan).sql_port
         filters = drop_in_region(region, f"{clients} ip daddr {{ {remote_cidrs} }} tcp dport {port} {SYN}")
-        for each in filters:
-            each.apply(control)
+        for step in filters:
+            step.apply(control)
         return filters
 
     def heal(self, control: Control, saved: tuple[NftFilter, ...]) -> None:
         """Remove the filters."""
-        for each in saved:
-            each.heal(control, None)
+        for step in saved:
+            step.heal(control, None)
 
 
 def kill_on_peer_loss(plan: DatabasePlan, region: str, other: str) -> RunProcess:

@@ -127,8 +127,8 @@ def has_failed_over(lost: str) -> Confirm:
             return True
         other = next(region.name for region in control.plan.regions if region.name != lost)
         members = call_patroni(control, other, "/cluster").get("members", ())
-        roles = {each.get("role") for each in members if each.get("state") in _HEALTHY_STATES}
-        is_listed = any(_region_of(each) == lost for each in members)
+        roles = {member.get("role") for member in members if member.get("state") in _HEALTHY_STATES}
+        is_listed = any(_region_of(member) == lost for member in members)
         return not is_listed and roles >= {"leader", "sync_standby"}
 
     return confirm

@@ -79,7 +79,7 @@ async def _get(client: EtcdClient, key: str) -> None:
 
 async def _restore_addresses(client: EtcdClient) -> None:
     current = await client.get_prefix(ADDRESSES)
-    known, restored = {item.key: item.value for item in current.items}, set()
+    known, restored = {entry.key: entry.value for entry in current.items}, set()
     try:
         await client.put(_RUNNING, b"true")
         async for events in client.watch([ADDRESSES], current.revision + 1):

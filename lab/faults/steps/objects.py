@@ -186,9 +186,11 @@ class FillCpu:
         """Create the pod."""
         region = self.node.region
         pods = (control.get(region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})["items"]
-        requests = (each["resources"].get("requests", {}) for pod in pods for each in pod["spec"]["containers"])
+        requests = (
+            container["resources"].get("requests", {}) for pod in pods for container in pod["spec"]["containers"]
+        )
         allocatable = (control.get(region, node_path(self.node)) or {})["status"]["allocatable"]["cpu"]
-        free = parse_quantity(allocatable) - sum(parse_quantity(each.get("cpu", 0)) for each in requests)
+        free = parse_quantity(allocatable) - sum(parse_quantity(request.get("cpu", 0)) for request in requests)
         pod = pause_pod(self.node, self.node.name)
         pod["spec"]["containers"][0]["resources"] = {"requests": {"cpu": f"{int(free * 1000) - FREE_MILLICORES}m"}}
         control.create(region, PODS, pod)

@@ -145,7 +145,7 @@ class OnDatabasePod:
     def apply(self, control: Control) -> tuple[Step, Any]:
         """Apply the step, and return it with its state."""
         pod = control.get(self.region.name, pod_path(database_of(control.plan), self.region.name)) or {}
-        node = next(each for each in self.region.nodes if each.name == pod["spec"]["nodeName"])
+        node = next(node for node in self.region.nodes if node.name == pod["spec"]["nodeName"])
         location, address = node_location(node), pod["status"]["podIP"]
         device = json.loads(control.run(location, ["ip", "-j", "route", "get", address]).out)[0]["dev"]
         mtu = json.loads(control.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]

@@ -80,7 +80,9 @@ class Kubelet:
     async def _start(self, key: tuple[str, str], spec: KubeObject) -> KubeObject:
         node = int((await self._request("GET", f"nodes/{spec['nodeName']}"))["metadata"]["labels"][NODE_NUMBER])
         candidates = (self._region.pod_address(node, host) for host in count(FIRST_HOST))
-        self._addresses[key] = address = next(each for each in candidates if each not in self._addresses.values())
+        self._addresses[key] = address = next(
+            address for address in candidates if address not in self._addresses.values()
+        )
         network.add_pod(address)
         return running_status(spec, address, self._region.node_address(node), f"{datetime.now(UTC):%FT%TZ}")
 

@@ -114,7 +114,7 @@ def running_status(spec: KubeObject, address: str, node_address: str, since: str
         "podIPs": [{"ip": address}],
         "hostIP": node_address,
         "startTime": since,
-        "conditions": [{"type": each, "status": "True", "lastTransitionTime": since} for each in conditions],
+        "conditions": [{"type": condition, "status": "True", "lastTransitionTime": since} for condition in conditions],
         "containerStatuses": containers,
     }
 
@@ -220,7 +220,7 @@ def _with_pods(region: Region, owner: KubeObject, places: Iterable[tuple[int, st
 def _managed_fields(value: object) -> KubeObject:
     """These make up much of a real pod's size."""
     if isinstance(value, dict):
-        return {f"f:{key}": _managed_fields(each) for key, each in value.items()}
+        return {f"f:{key}": _managed_fields(child) for key, child in value.items()}
     items = value if isinstance(value, list) else []
-    named = (each for each in items if isinstance(each, dict) and "name" in each)
-    return {f'k:{{"name":"{each["name"]}"}}': _managed_fields(each) for each in named}
+    named = (item for item in items if isinstance(item, dict) and "name" in item)
+    return {f'k:{{"name":"{item["name"]}"}}': _managed_fields(item) for item in named}

@@ -123,7 +123,7 @@ async def _wait_for(api: aiohttp.ClientSession, url: str, server: subprocess.Pop
 
 async def _store(region: Region, objects: Iterable[KubeObject]) -> None:
     """Write to etcd, because the API server would need minutes for 10,000 pods."""
-    puts = ({"requestPut": _etcd_entry(region, each)} for each in objects)
+    puts = ({"requestPut": _etcd_entry(region, manifest)} for manifest in objects)
     while batch := list(islice(puts, _PUTS_PER_TRANSACTION)):
         async with aiohttp.request("POST", f"{_ETCD}/v3/kv/txn", json={"success": batch}, raise_for_status=True):
             pass

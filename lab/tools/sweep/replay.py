@@ -93,7 +93,7 @@ def _baseline(recording: SweepRecording) -> dict[Check, ReplayedVerdict]:
 def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
     """Fail each request of a family in turn, and evaluate again the checks that read it."""
     plan, result = recording.fleet.plan, SweepResult()
-    baseline = {check: each for check, each in _baseline(recording).items() if family in each.families}
+    baseline = {check: baseline for check, baseline in _baseline(recording).items() if family in baseline.families}
     recent = deque([(recording.facts[family], baseline)], maxlen=4)
     for point, facts in _observations(recording, family, result, sample):
         evaluated = next((verdicts for known, verdicts in recent if known == facts), {})

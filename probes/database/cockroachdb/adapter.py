@@ -164,7 +164,7 @@ class CockroachDB:
                 errors.append(error)
                 continue
             if strict and session.setup_errors:
-                errors += (SessionError(f"{host}: {each}", each.code) for each in session.setup_errors.values())
+                errors += (SessionError(f"{host}: {error}", error.code) for error in session.setup_errors.values())
             elif not local or session.node_region == region:
                 return session
             else:  # a global Service or a load balancer
@@ -305,7 +305,7 @@ class CockroachDB:
         except DatabaseError as error:
             gaps.append(Gap.of("", "the nodes", error, ("nodes",)))
         # An unverified reply can prevent an outage, but cannot show that a node is live.
-        replies = self._console.readiness(self._members, verify=not nodes or any(x.live is None for x in nodes))
+        replies = self._console.readiness(self._members, verify=not nodes or any(node.live is None for node in nodes))
         health = tuple(HealthResponse(member.region, member.pod, console.READY, status) for member, status in replies)
         # Only its SQL port tells a region that has died from one whose HTTP port is blocked.
         silent = {reply.region for reply in health} - {reply.region for reply in health if reply.status}
@@ -445,7 +445,11 @@ class CockroachDB:
         read_at = datetime.now(UTC)
         health = self._console.health(self._members, console.HEALTH, console.READY)
         counts, metrics, gaps = self._console.metrics(self._members)
-        offsets = {node: x[console.CLOCK_OFFSET] / 1e9 for node, x in metrics.items() if console.CLOCK_OFFSET in x}
+        offsets = {
+            node: values[console.CLOCK_OFFSET] / 1e9
+            for node, values in metrics.items()
+            if console.CLOCK_OFFSET in values
+        }
         gateways = tuple(self._gateway(region, gaps) for region in self._open_regions)
         facts = DatabaseFacts(
             COCKROACHDB,
@@ -453,7 +457,9 @@ class CockroachDB:
             counts=counts,
             health=health,
             pods=self._members.pods,
-            licence_expiry=min((x[console.LICENCE] for x in metrics.values() if console.LICENCE in x), default=None),
+            licence_expiry=min(
+                (values[console.LICENCE] for values in metrics.values() if console.LICENCE in values), default=None
+            ),
             gaps=tuple(gaps),
             read_at=read_at,
         )
@@ -482,7 +488,9 @@ class CockroachDB:
             version=collect("version", partial(read_release, query), ""),
             counts=status.complete(counts),
             regions=collect("regions", partial(statements.read_regions, query, nodes), empty),
-            nodes=tuple(replace(x, clock_offset=offsets.get(x.name, status.offsets.get(x.name))) for x in nodes),
+            nodes=tuple(
+                replace(node, clock_offset=offsets.get(node.name, status.offsets.get(node.name))) for node in nodes
+            ),
             links=status.links,
             goals=tuple(goal for goal in goals if not temporary.is_temporary(goal.database)),
             zones=collect("zones", partial(statements.read_zones, query), empty),
@@ -555,7 +563,7 @@ class CockroachDB:
             large = tuple(rows.probe_large_rows(self._open_regions, sessions, connect, small))
         except DatabaseError as error:
             gap = Gap.of("", "the temporary database", error, WRITE_PARTS)
-            gateways = tuple(item.with_error(str(error), error.code) for item in facts.gateways)
+            gateways = tuple(gateway.with_error(str(error), error.code) for gateway in facts.gateways)
             return replace(facts, gateways=gateways, gaps=(*facts.gaps, gap))
         finally:
             for session in sessions.values():
@@ -567,8 +575,8 @@ class CockroachDB:
 
         def with_results(gateway: Gateway) -> Gateway:
             region = gateway.region
-            reads = [item for item in small if item.read_in == region and item.written_in not in errors]
-            read = any(item.seen is not None for item in reads) if reads else gateway.read
+            reads = [canary for canary in small if canary.read_in == region and canary.written_in not in errors]
+            read = any(canary.seen is not None for canary in reads) if reads else gateway.read
             if failure := errors.get(region):
                 gateway = gateway.with_error(str(failure), failure.code)
             elif reads and not read:
@@ -578,7 +586,7 @@ class CockroachDB:
         return replace(
             facts,
             gateways=tuple(map(with_results, facts.gateways)),
-            cross_region_reads=tuple(_allow_for_follower_reads(each, sessions) for each in small),
+            cross_region_reads=tuple(_allow_for_follower_reads(canary, sessions) for canary in small),
             large_rows=large,
             accepts_region_goal=None if goal_error and goal_error.code not in REGION_GOAL_ERRORS else not goal_error,
             licence_notices=tuple(dict.fromkeys(text for text in notices if "throttl" in text.lower())),
@@ -593,7 +601,11 @@ class CockroachDB:
             primary = self._user_primary(self._status_query(session)) or self._regions[0]
             goal = (
                 f'CREATE DATABASE {self.database} PRIMARY REGION "{primary}"',
-                *(f'ALTER DATABASE {self.database} ADD REGION "{each}"' for each in self._regions if each != primary),
+                *(
+                    f'ALTER DATABASE {self.database} ADD REGION "{region}"'
+                    for region in self._regions
+                    if region != primary
+                ),
                 f"ALTER DATABASE {self.database} SURVIVE REGION FAILURE",
             )
             try:
@@ -631,7 +643,7 @@ class CockroachDB:
     def _any_session(self, database: str, **options: str) -> SqlSession:
         """Prefer a region with a ready node. An isolated one takes the majority for dead."""
         errors: list[SessionError] = []
-        for region in sorted(self._open_regions, key=lambda each: each not in self._ready_regions):
+        for region in sorted(self._open_regions, key=lambda region: region not in self._ready_regions):
             try:
                 return self._session(region, self._service_hosts[region], database, CONNECT_TIMEOUT, **options)
             except SessionError as error:

@@ -40,11 +40,11 @@ def try_endpoints(client: console.ConsoleClient, members: Sequence[PlannedMember
     if not members:
         return
     for path in (console.HEALTH, console.READY):
-        failed = (each for each in client.health(members, path) if each.status != console.OK)
-        errors = (f"{each.region}/{each.pod}: {each.describe()}" for each in failed)
+        failed = (reply for reply in client.health(members, path) if reply.status != console.OK)
+        errors = (f"{reply.region}/{reply.pod}: {reply.describe()}" for reply in failed)
         yield Attempt(f"GET {path}", "the pods' health", next(errors, ""))
     _, metrics, gaps = client.metrics(members)
-    absent = [name for name in console.EXPECTED_METRICS if any(name not in each for each in metrics.values())]
+    absent = [name for name in console.EXPECTED_METRICS if any(name not in values for values in metrics.values())]
     error = f"no metric {format_list(absent)}" if absent else ""
     yield Attempt(f"GET {console.METRICS}", "range counts and clock offsets", gaps[0].error if gaps else error)
 

@@ -31,7 +31,11 @@ class Usage(NamedTuple):
 def read_live_nodes(query: QueryFunction) -> list[str]:
     """Return the IDs of the live nodes. Raises DatabaseError unless each of them is an active member."""
     records = read_liveness(query)
-    live = {node: x.membership for node, x in records.items() if x.live and x.membership != "decommissioned"}
+    live = {
+        node: record.membership
+        for node, record in records.items()
+        if record.live and record.membership != "decommissioned"
+    }
     for node, membership in live.items():
         if membership != "active":
             raise DatabaseError(f"the membership of node {node} is {membership}, not active")
@@ -44,7 +48,9 @@ def parse_usage(pages: Iterable[str]) -> dict[str, Usage]:
     for page in pages:
         total, available = parse_series(page, "capacity"), parse_series(page, "capacity_available")
         cpu = next(iter(parse_series(page, CPU_METRIC).values()), None)
-        usage[parse_node_id(page)] = Usage(cpu, [(available.get(x), total.get(x)) for x in total | available])
+        usage[parse_node_id(page)] = Usage(
+            cpu, [(available.get(store), total.get(store)) for store in total | available]
+        )
     return usage
 
 

@@ -25,7 +25,9 @@ class NodeLocator:
         """Return the nodes with `pod` set where possible. Asks the pods if a node is new, or its pod was renamed."""
         running = {self._pods.get(node.name) for node in nodes if node.live is not False}
         if not running.issubset(self._members.pods):
-            self._pods |= {node: (x.region, x.pod) for node, x in self._console.identify(self._members).items()}
+            self._pods |= {
+                node: (member.region, member.pod) for node, member in self._console.identify(self._members).items()
+            }
         self._nodes = tuple(replace(node, pod=self._pods.get(node.name)) for node in nodes)
         return self._nodes
 

@@ -109,7 +109,7 @@ class RangeReader:
 
     def read_again(self, known: Ranges, ids: Collection[int]) -> Ranges:
         """Return the current state of some ranges, and of others in their tables. A range that was merged is absent."""
-        tables = {known[each].table for each in ids}
+        tables = {known[range_id].table for range_id in ids}
         if all(tables) and len(tables) <= MAX_TABLES:
             try:
                 return self.read_tables(known, sorted(tables))
@@ -128,7 +128,7 @@ class RangeReader:
             for row in self._query(f"SELECT {_REPLICA_SET}, {_AGGREGATES} FROM {source} GROUP BY {_REPLICA_SET}"):
                 replicas = _replicas(row, self._nodes)
                 # This listing has no names. A range that is new was split from another one of the table.
-                for state, ids in by_state({each: known.get(each, example) for each in row["range_ids"]}):
+                for state, ids in by_state({range_id: known.get(range_id, example) for range_id in row["range_ids"]}):
                     placement = replace(state.placement, replicas=replicas, moving=bool(row["learner_replicas"]))
                     ranges |= dict.fromkeys(ids, RangeState(placement, state.table))
         return ranges
@@ -219,7 +219,7 @@ def _parse_ranges(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool = Fals
         for range_id in row.get("range_ids") or [row["range_id"]]:
             rows_by_range.setdefault(int(range_id), []).append(index)
     ranges: Ranges = {}
-    for indexes, ids in grouped((tuple(indexes), each) for each, indexes in rows_by_range.items()).items():
+    for indexes, ids in grouped((tuple(indexes), range_id) for range_id, indexes in rows_by_range.items()).items():
         ranges |= dict.fromkeys(ids, _parse_range([rows[index] for index in indexes], nodes, sees_all=sees_all))
     return ranges
 

@@ -38,7 +38,10 @@ def await_healthy_ranges(
         counts, gaps = read()
         # A failing connection stands until a new value clears it.
         known = {count.node: count.broken_links for count in facts.counts}
-        counts = tuple(replace(x, broken_links=known.get(x.node)) if x.broken_links is None else x for x in counts)
+        counts = tuple(
+            replace(count, broken_links=known.get(count.node)) if count.broken_links is None else count
+            for count in counts
+        )
         return replace(facts, counts=counts, gaps=(*other_gaps, *gaps))
 
     if has_no_symptom(facts):
@@ -84,7 +87,7 @@ def _update(ranges: Ranges, pending: Iterable[int], current: Ranges) -> None:
     for range_id in pending:  # it is either in `current`, or was merged into a range that is
         del ranges[range_id]
     for new, ids in by_state(current):
-        for old, same in by_state({each: ranges.get(each, new) for each in ids}):
+        for old, same in by_state({range_id: ranges.get(range_id, new) for range_id in ids}):
             ranges.update(dict.fromkeys(same, min(new, old, key=_rank)))
 
 

@@ -257,7 +257,7 @@ class PatroniClient:
 
     def _request_members(self, preferred: Collection[str]) -> tuple[patroni.PatroniMember, ...]:
         errors = []
-        for member in sorted(self.members, key=lambda each: each.name not in preferred):
+        for member in sorted(self.members, key=lambda member: member.name not in preferred):
             try:
                 return patroni.parse_cluster(self.request(member, patroni.CLUSTER))
             except (ValueError, KeyError) as error:
@@ -272,7 +272,7 @@ class PatroniClient:
                 return sql_status.read_report(session, member.pod, LOGIN_TIMEOUT)
 
         results = [result for _, result in map_concurrently(read, tuple(self.members), catch=DatabaseError)]
-        if reports := [each for each in results if not isinstance(each, DatabaseError)]:
+        if reports := [result for result in results if not isinstance(result, DatabaseError)]:
             return reports
         raise DatabaseError("no member reports its status: " + "; ".join(map(str, results)))
 

@@ -151,7 +151,7 @@ def _read_statuses(database: PatroniClient) -> dict[str, tuple[patroni.MemberSta
     if database.has_api:
         return _parse_statuses(database.request_all(database.members, patroni.MEMBER))
     with ignore_errors("reading the statuses", DatabaseError):  # `_links` leaves the gap
-        return {each.member.host: (each.status, each.uptime) for each in database.read_reports()}
+        return {report.member.host: (report.status, report.uptime) for report in database.read_reports()}
     return {}
 
 

@@ -77,12 +77,14 @@ def list_members(reports: Sequence[MemberReport]) -> tuple[PatroniMember, ...]:
     Raises:
         DatabaseError: a member replicates but has not reported, so that it would be taken for dead.
     """
-    primaries = [each for each in reports if each.member.role is NodeRole.PRIMARY]
+    primaries = [report for report in reports if report.member.role is NodeRole.PRIMARY]
     replicating = {name for primary in primaries for name in primary.status.senders}
-    if silent := replicating - {each.member.name for each in reports}:
+    if silent := replicating - {report.member.name for report in reports}:
         raise DatabaseError(f"the standby {min(silent)} accepts no session")
-    if not primaries and any(each.status.streaming for each in reports):
+    if not primaries and any(report.status.streaming for report in reports):
         raise DatabaseError("the primary accepts no session")
     synchronous = {primary.standbys.strip('"') for primary in primaries}  # the stand-in has one
-    members = (each.member for each in reports)
-    return tuple(replace(each, role=NodeRole.SYNCHRONOUS) if each.name in synchronous else each for each in members)
+    members = (report.member for report in reports)
+    return tuple(
+        replace(member, role=NodeRole.SYNCHRONOUS) if member.name in synchronous else member for member in members
+    )

@@ -52,7 +52,7 @@ def read_pool(region: str, item: KubeObject, blocks: Sequence[IpamBlock] = ()) -
     modes = {kind: mode for kind in ("ipip", "vxlan") if (mode := spec.get(f"{kind}Mode") or "Never") != "Never"}
     encapsulation, mode = "+".join(modes) or "none", next(iter(modes.values()), "Never")
     cidr, load_balancer = IPv4Network(spec["cidr"]), spec.get("allowedUses") == ["LoadBalancer"]
-    idle = blocks and _is_manual(spec) and not load_balancer and not any(cidr.overlaps(each.cidr) for each in blocks)
+    idle = blocks and _is_manual(spec) and not load_balancer and not any(cidr.overlaps(block.cidr) for block in blocks)
     return AddressPool(
         region=region,
         name=item["metadata"]["name"],

@@ -39,7 +39,7 @@ def observe_components(clusters: Clusters, probe_set: ProbeSet) -> Components:
         components += result[0]
         pools[region] = result[1]
     by_region = clusters.observe_regions(partial(_configured_datapaths, pools), gaps, "calico-node's settings")
-    configured = tuple(each for datapaths in by_region.values() for each in datapaths)
+    configured = tuple(datapath for datapaths in by_region.values() for datapath in datapaths)
     if Capability.NODE_PROBES not in clusters.fleet.effective_capabilities:
         return Components(tuple(components), configured, tuple(gaps), configured_only=True)
     kernels = observe_kernels(clusters, probe_set, NO_TABLE)
@@ -55,11 +55,11 @@ def _configured_datapaths(pools: Mapping[str, list[AddressPool]], cluster: Clust
         return []
     agents = calico_agents(cluster)
     datapaths = [configured_datapath(cluster.region, agent.node, pools[cluster.region]) for agent in agents]
-    if all(each.encapsulation != "vxlan" for each in datapaths):
+    if all(datapath.encapsulation != "vxlan" for datapath in datapaths):
         return datapaths
     items = calico_objects(cluster, calico_group(cluster), "felixconfigurations")
     specs = {item["metadata"]["name"]: item.get("spec") or {} for item in items}
-    return [with_vxlan_settings(each, specs, agent.pod) for each, agent in zip(datapaths, agents, strict=True)]
+    return [with_vxlan_settings(datapath, specs, agent.pod) for datapath, agent in zip(datapaths, agents, strict=True)]
 
 
 def with_vxlan_settings(datapath: Datapath, specs: Mapping[str, KubeObject], pod: KubeObject) -> Datapath:

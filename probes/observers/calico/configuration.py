@@ -40,7 +40,7 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
     bgp = calico_objects(cluster, group, "bgpconfigurations")
     identity = replace(
         read_identity(cluster.region, _default_spec(bgp), _default_spec(felix), environment),
-        has_bgp_configuration=any(each["metadata"]["name"] == "default" for each in bgp),
+        has_bgp_configuration=any(item["metadata"]["name"] == "default" for item in bgp),
         api_version=api_version_of(next(iter(felix + bgp), {})),
         bgp_resource_version=_default_resource_version(bgp),
         felix_resource_version=_default_resource_version(felix),
@@ -101,8 +101,8 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     if override and override.lower() == "none":  # Felix's notation for an empty value
         sources = []
     is_incomplete = {
-        "serviceClusterIPs": any(":" in each.get("cidr", "") for each in bgp.get("serviceClusterIPs") or ()),
-        "externalNodesList": bool(override) or any(":" in each for each in sources),
+        "serviceClusterIPs": any(":" in entry.get("cidr", "") for entry in bgp.get("serviceClusterIPs") or ()),
+        "externalNodesList": bool(override) or any(":" in source for source in sources),
     }
     return MeshIdentity(
         region=region,

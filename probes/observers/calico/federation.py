@@ -186,9 +186,11 @@ def _observe(cluster: Cluster) -> _ClusterState:
     group = calico_group(cluster)
     names = tuple(item["metadata"]["name"] for item in remote_configurations(cluster, group))
     served = {"", *served_groups(cluster)}
-    writes = [each for each in WRITE_PERMISSIONS if each[0] in served]
+    writes = [permission for permission in WRITE_PERMISSIONS if permission[0] in served]
     permissions = (*READ_PERMISSIONS, *writes)
-    allowed = dict(map_concurrently(lambda each: _is_allowed(cluster, *each), permissions, limit=IDLE_CONNECTIONS))
+    allowed = dict(
+        map_concurrently(lambda permission: _is_allowed(cluster, *permission), permissions, limit=IDLE_CONNECTIONS)
+    )
     return _ClusterState(
         names=names,
         connections=read_typha_connections(cluster) if names else {},

@@ -48,7 +48,9 @@ def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
 
     def read_node(cluster: Cluster, agent: AgentPod) -> Buckets[FilterSet]:
         def parse(bucket: str) -> Iterator[FilterSet]:
-            return (row(region, "", name, each) for name, members in read_sets(bucket) for each in ((), *zip(members)))
+            return (
+                row(region, "", name, member) for name, members in read_sets(bucket) for member in ((), *zip(members))
+            )
 
         region, metadata = agent.region, agent.pod["metadata"]
         known = shared[region].known()
@@ -65,7 +67,7 @@ def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
 
     tables = node_results(clusters.each(agents, lambda agent: agent.region, read_node), gaps, "Felix IP sets")
     sets = [((agent.region, agent.node), table) for agent, table in tables]
-    return collect_rows(sets, lambda each: (each.name, each.members)), gaps
+    return collect_rows(sets, lambda ip_set: (ip_set.name, ip_set.members)), gaps
 
 
 def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
@@ -84,8 +86,8 @@ def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
         elif words[1:3] == ["remote", "host"] and not {"in-pool", "tunneled"} & set(words):  # not a tunnel address
             members.setdefault(CALICO_BPF_HOSTS, []).append(IPv4Network(words[0].removesuffix(":")))
         elif line.startswith("{"):
-            for item in json.loads(line).get("nftables", ()):
-                nft_set = item.get("set") or {}
+            for entry in json.loads(line).get("nftables", ()):
+                nft_set = entry.get("set") or {}
                 if str(nft_set.get("name", "")).startswith(SET_PREFIX):
                     networks = (_nft_networks(element) for element in nft_set.get("elem") or ())
                     members.setdefault(nft_set["name"], []).extend(network for group in networks for network in group)

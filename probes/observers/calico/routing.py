@@ -90,9 +90,9 @@ def _key(session: BgpSession) -> tuple[str, str, str]:
 
 
 def _with_peer_ages(sessions: Sequence[BgpSession], agents: Sequence[AgentPod]) -> list[BgpSession]:
-    by_node = {(each.region, each.node): each.daemon_age for each in sessions}
+    by_node = {(session.region, session.node): session.daemon_age for session in sessions}
     by_address = {_address(agent): by_node.get((agent.region, agent.node)) for agent in agents}
-    return [replace(each, peer_daemon_age=by_address.get(str(each.peer_address))) for each in sessions]
+    return [replace(session, peer_daemon_age=by_address.get(str(session.peer_address))) for session in sessions]
 
 
 def watch_sessions(
@@ -118,15 +118,15 @@ def watch_sessions(
 
     poll(read_pending, within=WATCH_TIMEOUT, wait=READING_INTERVAL)
     restarts = {key: watch.restarts for key, watch in watches.items()}
-    return [replace(each, restarts=restarts.get(_key(each), 0)) for each in sessions]
+    return [replace(session, restarts=restarts.get(_key(session), 0)) for session in sessions]
 
 
 def _read_again(
     clusters: Clusters, agents: Sequence[AgentPod], sessions: Sequence[BgpSession], read: SessionReader
 ) -> dict[tuple[str, str, str], BgpSession]:
     """Read the nodes at both ends of the sessions. One that fails, as during a rollout, is left out."""
-    nodes = {(each.region, each.node) for each in sessions}
-    peers = {str(each.peer_address) for each in sessions}
+    nodes = {(session.region, session.node) for session in sessions}
+    peers = {str(session.peer_address) for session in sessions}
     ends = [agent for agent in agents if (agent.region, agent.node) in nodes or _address(agent) in peers]
     readings: list[BgpSession] = []
     for agent, result in clusters.each(ends, lambda agent: agent.region, read):
@@ -134,7 +134,7 @@ def _read_again(
             log.info("no longer watching the BGP sessions of %s: %s", agent.node, result)
         else:
             readings += result
-    return {_key(each): each for each in _with_peer_ages(readings, ends)}
+    return {_key(session): session for session in _with_peer_ages(readings, ends)}
 
 
 def _read_sessions(cluster: Cluster, agent: AgentPod) -> list[BgpSession]:

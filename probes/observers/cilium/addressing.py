@@ -131,4 +131,4 @@ def _allocations(ipam: KubeObject, mode: str) -> list[tuple[str, str]]:
 
 def _endpoint_addresses(endpoint: KubeObject) -> list[IPv4Address | None]:
     networking = (endpoint.get("status") or {}).get("networking") or {}
-    return [parse_ipv4(item.get("ipv4")) for item in networking.get("addressing") or ()]
+    return [parse_ipv4(pair.get("ipv4")) for pair in networking.get("addressing") or ()]

@@ -178,7 +178,7 @@ def _observe(clusters: Clusters, probe_set: ProbeSet, test_service: GlobalTestSe
         services, service_gaps = observe_services(clusters, agent_by_region, [row for row, _ in distinct_rows(nodes)])
         balance, balance_gaps = balance_future.result()
     missing = identity_future.result()
-    withheld = {mesh_name(each): exports.withheld_database(each.name) for each in plan.regions}
+    withheld = {mesh_name(region): exports.withheld_database(region.name) for region in plan.regions}
     for agent, sample in health_future.result():
         facts.add_health(agent, sample)
     remotes, reconnect_gaps = reconnect_future.result()
@@ -341,13 +341,17 @@ def _compare(plan: Plan, listings: Listings, is_needed: IsNeeded) -> Missing:
     for region in plan.regions:
         cluster = mesh_name(region)
         known = {
-            agent: {item.number for item in listed if item.cluster == cluster} for agent, listed in listings.items()
+            agent: {identity.number for identity in listed if identity.cluster == cluster}
+            for agent, listed in listings.items()
         }
         local = [numbers for agent, numbers in known.items() if agent[0] == region.name and numbers]
         votes = Counter(number for numbers in local for number in numbers)
         allocated = {number for number, agents in votes.items() if 2 * agents >= len(local)}
         namespaces = {
-            item.number: item.namespace for listed in listings.values() for item in listed if item.cluster == cluster
+            identity.number: identity.namespace
+            for listed in listings.values()
+            for identity in listed
+            if identity.cluster == cluster
         }
         for agent, numbers in known.items():
             if local and numbers:

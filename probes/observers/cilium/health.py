@@ -99,7 +99,7 @@ def _read_policies(cluster: Cluster) -> PolicySnapshot:
     kind = {"apiVersion": f"{CILIUM_GROUP}/v2", "kind": "CiliumClusterwideNetworkPolicy"}
     policies = cilium_objects(cluster, "ciliumclusterwidenetworkpolicies")
     options = read_options(config_map(cluster, CILIUM_CONFIG), EngineOptions())
-    objects = (ApiObject(cluster.region, kind | each, rejection=rejection_of(each)) for each in policies)
+    objects = (ApiObject(cluster.region, kind | policy, rejection=rejection_of(policy)) for policy in policies)
     return snapshot_from(Engine.CILIUM, objects, options=options)
 
 

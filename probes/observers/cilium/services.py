@@ -53,7 +53,8 @@ def observe_services(
         owners = [node for node in known_nodes if node.region == cluster.region]
         if ipam_mode(config) not in POD_CIDR_MODES:  # the node list does not show where pods get their addresses
             owners = [
-                KnownNode("", "", mesh_name(each), "", None, each.pod_cidrs) for each in clusters.fleet.plan.regions
+                KnownNode("", "", mesh_name(region), "", None, region.pod_cidrs)
+                for region in clusters.fleet.plan.regions
             ]
         result = global_services(cluster.region, declared, entries, owners)
         return [replace(service, keeps_stale_backends=not has_ttl) for service in result]
@@ -87,8 +88,8 @@ def observe_offered_services(clusters: Clusters) -> tuple[list[GlobalService], l
 
 
 def _with_shared_backends(service: GlobalService, local: Iterable[GlobalService]) -> GlobalService:
-    peers = (each for each in local if (each.namespace, each.name) == (service.namespace, service.name))
-    shared = (row for each in peers if each.annotated and each.shared for row in each.backends)
+    peers = (peer for peer in local if (peer.namespace, peer.name) == (service.namespace, service.name))
+    shared = (row for peer in peers if peer.annotated and peer.shared for row in peer.backends)
     return replace(service, backends=tuple(sorted({*service.backends, *shared})))
 
 
@@ -97,8 +98,8 @@ def _count_ready_endpoints(cluster: Cluster) -> Counter[tuple[str, str]]:
     counts: Counter[tuple[str, str]] = Counter()
     for item in cluster.items(ENDPOINT_SLICES, labelSelector=OWN_SLICES):
         key = item["metadata"]["namespace"], item["metadata"]["labels"][SERVICE_NAME_LABEL]
-        conditions = (each.get("conditions") or {} for each in item.get("endpoints") or ())
-        counts[key] += sum(each.get("ready") is not False for each in conditions)
+        conditions = (endpoint.get("conditions") or {} for endpoint in item.get("endpoints") or ())
+        counts[key] += sum(condition.get("ready") is not False for condition in conditions)
     return counts
 
 
@@ -162,7 +163,9 @@ def _global_manifests(service: KubeObject) -> list[KubeObject]:
 def _known_backends(cluster: Cluster, pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
     """Return the backends that the agent on the pod's node reports. Raises ProbeError."""
     entries = query_agent(cluster, find_agent(cluster, pod.node), SERVICES)["services"].read(parse_services)
-    return {address for item in entries if (item.namespace, item.name) == _key(service) for address in item.backends}
+    return {
+        address for entry in entries if (entry.namespace, entry.name) == _key(service) for address in entry.backends
+    }
 
 
 GLOBAL = GlobalServiceKind(_global_manifests, _known_backends)

@@ -213,7 +213,7 @@ def observe_kvstore_clients(
         else:
             pods += ((region, pod) for pod in replicas)
     for (region, pod), result in clusters.each(
-        pods, lambda item: item[0], lambda cluster, item: _query(clusters, cluster, item[1])
+        pods, lambda pair: pair[0], lambda cluster, pair: _query(clusters, cluster, pair[1])
     ):
         if isinstance(result, ProbeError):
             gaps.append(_kvstoremesh_gap(region, result))
@@ -249,7 +249,9 @@ def _query(
 
     connections = run(timedelta(0), "status", "-o", "json").read(parse_remotes)
     return connections, troubleshoot(
-        clusters, lambda timeout, option: run(timeout, "troubleshoot", option), [each.name for each in connections]
+        clusters,
+        lambda timeout, option: run(timeout, "troubleshoot", option),
+        [connection.name for connection in connections],
     )
 
 

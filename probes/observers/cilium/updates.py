@@ -71,7 +71,7 @@ def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTest
         published_nodes=tuple(node for nodes in published.values() for node in nodes),
         gaps=(*gaps, *clients.gaps),
         without_agents=True,
-        aliases=tuple((region, tuple(host.partition(".")[0] for host in each)) for region, each in hosts.items()),
+        aliases=tuple((region, tuple(host.partition(".")[0] for host in names)) for region, names in hosts.items()),
         alias_addresses=tuple(
             (region, host.partition(".")[0], addresses)
             for region, aliases in hosts.items()
@@ -84,7 +84,7 @@ def _published_nodes(cluster: Cluster) -> list[PublishedNode]:
     nodes = []
     for item in cilium_objects(cluster, "ciliumnodes"):
         listed = (item.get("spec") or {}).get("addresses") or ()
-        addresses = (parse_ipv4(each.get("ip")) for each in listed if each.get("type") == "InternalIP")
+        addresses = (parse_ipv4(address.get("ip")) for address in listed if address.get("type") == "InternalIP")
         nodes.append(PublishedNode(cluster.region, item["metadata"]["name"], tuple(filter(None, addresses))))
     return nodes
 
@@ -162,7 +162,10 @@ def _served_certificates(
         endpoints += _cluster_ip_endpoints(cluster, mesh_name(plan.region(pod.region)))
         if not endpoints:
             return []
-        targets = [TlsTarget(each.address, each.port, f"{each.remote}.{DOMAIN}", request=b"") for each in endpoints]
+        targets = [
+            TlsTarget(endpoint.address, endpoint.port, f"{endpoint.remote}.{DOMAIN}", request=b"")
+            for endpoint in endpoints
+        ]
         handshakes = run_operation(cluster, pod, tls_operation(targets))["targets"]
         return [
             dates.of_datastore(regions[endpoint.remote].name, pod.region, target.name)
@@ -171,7 +174,7 @@ def _served_certificates(
         ]
 
     results = clusters.each(first_pods(pods), lambda pod: pod.region, fetch)
-    return tuple(each for _, served in results if not isinstance(served, ProbeError) for each in served)
+    return tuple(certificate for _, served in results if not isinstance(served, ProbeError) for certificate in served)
 
 
 def _read_dates(handshake: Handshake) -> CertificateCheck | None:

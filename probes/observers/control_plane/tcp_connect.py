@@ -40,7 +40,7 @@ def select_endpoints(
     """Return the endpoints for each node to probe. A datastore behind a NodePort can have one per remote node."""
     chosen: dict[NodeKey, list[DatastoreEndpoint]] = {node: [] for node in nodes}
     for region, listed in endpoints.items():
-        targets = {(each.remote, f"{each.address}:{each.port}"): each for each in listed}
+        targets = {(endpoint.remote, f"{endpoint.address}:{endpoint.port}"): endpoint for endpoint in listed}
         for node, target in select_pairs(sample, [node for node in nodes if node[0] == region], list(targets)):
             chosen[node].append(targets[target])
     return chosen
@@ -71,11 +71,13 @@ def probe_datastores(
 
 def connect_from(cluster: Cluster, pod: ProbePod, endpoints: Sequence[DatastoreEndpoint]) -> list[DatastoreProbe]:
     """Open a TCP connection from a probe pod to each endpoint. Raises ProbeError."""
-    targets = [(str(each.address), each.port, "") for each in endpoints]
+    targets = [(str(endpoint.address), endpoint.port, "") for endpoint in endpoints]
     operation = ops.probe(batches=[BatchSpec(kind="connect", targets=targets, timeout=CONNECT_TIMEOUT_S)])
     batch = run_operation(cluster, pod, operation)["batches"][0]
     rows = zip(endpoints, column(batch, "outcome"), column(batch, "detail"), strict=True)
     return [
-        DatastoreProbe(pod.region, pod.node, each.remote, each.address, each.port, ProbeOutcome(outcome), detail or "")
-        for each, outcome, detail in rows
+        DatastoreProbe(
+            pod.region, pod.node, endpoint.remote, endpoint.address, endpoint.port, ProbeOutcome(outcome), detail or ""
+        )
+        for endpoint, outcome, detail in rows
     ]

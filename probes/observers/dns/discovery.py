@@ -66,7 +66,7 @@ class ClusterDns:
         selector = (service["spec"].get("selector") or {}).items()
         labels = (self.selector, *map(_labels, self.pods))
         local = service["metadata"]["namespace"] == self.namespace
-        return bool(local and selector) and any(selector <= each.items() for each in labels)
+        return bool(local and selector) and any(selector <= pod_labels.items() for pod_labels in labels)
 
     @property
     def endpoint(self) -> IPv4Address | None:
@@ -82,8 +82,10 @@ class ClusterDns:
 
 def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> ClusterDns:
     """Find the Service on port 53 with this ClusterIP, or else the one marked as cluster DNS. Raises ApiError."""
-    services = [each for each in cluster.items("/api/v1/services") if _is_dns_service(each, address)]
-    services.sort(key=lambda each: (cluster_ipv4(each["spec"]) != address, each["metadata"]["name"] != "kube-dns"))
+    services = [service for service in cluster.items("/api/v1/services") if _is_dns_service(service, address)]
+    services.sort(
+        key=lambda service: (cluster_ipv4(service["spec"]) != address, service["metadata"]["name"] != "kube-dns")
+    )
     metadata, spec = (services[0]["metadata"], services[0]["spec"]) if services else ({}, {})
     namespace, selector = metadata.get("namespace", DnsPlan.namespace), spec.get("selector", DEFAULT_SELECTOR)
     pods = tuple(
@@ -100,10 +102,12 @@ def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> Cl
 
 def _target_port(service_spec: KubeObject, pods: Iterable[KubeObject]) -> int:
     """Unprivileged servers listen on a port such as 1053 or 5353, which a Service targets by number or by name."""
-    targets = (each.get("targetPort", DNS_PORT) for each in service_spec.get("ports") or () if each["port"] == DNS_PORT)
+    targets = (port.get("targetPort", DNS_PORT) for port in service_spec.get("ports") or () if port["port"] == DNS_PORT)
     target = next(targets, DNS_PORT)
     containers = (container for pod in pods for container in pod["spec"].get("containers") or ())
-    named = {port.get("name"): port["containerPort"] for each in containers for port in each.get("ports") or ()}
+    named = {
+        port.get("name"): port["containerPort"] for container in containers for port in container.get("ports") or ()
+    }
     return target if isinstance(target, int) else int(named.get(target, DNS_PORT))
 
 
@@ -124,7 +128,9 @@ def find_node_cache(pods: Iterable[KubeObject]) -> KubeObject | None:
 def server_container(pod: KubeObject) -> KubeObject:
     """Return the container that reads the DNS configuration; by default the first."""
     containers = pod["spec"].get("containers") or [{}]
-    return next((each for each in containers if any(_flag(each, name) for name in _CONFIG_FLAGS)), containers[0])
+    return next(
+        (container for container in containers if any(_flag(container, name) for name in _CONFIG_FLAGS)), containers[0]
+    )
 
 
 def server_flag(pod: KubeObject, name: str) -> str:
@@ -189,7 +195,7 @@ def read_mounted_configuration(cluster: Cluster, pod: KubeObject) -> DnsConfigur
     main = paths[path]
     mounted = (file for file in _files(config_maps).items() if file[0] in paths.values())
     files = tuple(sorted(mounted, key=lambda file: file[0] != main))
-    reconcilers = {name: _reconciler(each) for name, each in config_maps.items()}
+    reconcilers = {name: _reconciler(config_map) for name, config_map in config_maps.items()}
     reconciler = reconcilers.pop(files[0][0].partition("/")[0]) if files else ""
     mounts = tuple(({path: main} | paths).items())
     return DnsConfiguration(
@@ -251,8 +257,8 @@ def _read_config_map(cluster: Cluster, namespace: str, source: KubeObject) -> Ku
 def _files(config_maps: Mapping[str, KubeObject]) -> dict[str, str]:
     return {
         f"{name}/{key}": text
-        for name, each in config_maps.items()
-        for key, text in sorted((each.get("data") or {}).items())
+        for name, config_map in config_maps.items()
+        for key, text in sorted((config_map.get("data") or {}).items())
     }
 
 

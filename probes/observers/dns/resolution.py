@@ -156,12 +156,12 @@ class DnsObjects:
     def active_servers(self) -> list[DnsServer]:
         """The servers that are Ready, have an address and are not terminating."""
         leaving = {pod["metadata"]["name"] for pod in self.dns.pods if pod["metadata"].get("deletionTimestamp")}
-        return [each for each in self.servers if each.ready and each.address and each.pod not in leaving]
+        return [server for server in self.servers if server.ready and server.address and server.pod not in leaving]
 
     @property
     def has_no_endpoints(self) -> bool:
         """Whether cluster DNS is a Service, none of whose pods is Ready."""
-        return bool(self.dns.address) and not any(each.ready for each in self.servers)
+        return bool(self.dns.address) and not any(server.ready for server in self.servers)
 
 
 def _rules(scope: RbacScope) -> list[RbacRule]:
@@ -274,7 +274,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
         if isinstance(error, MissingConfigMapError):
             missing_config_maps.append((cluster.region, error.name))
     reload_s = reload_interval(load_configuration(configuration)) if configuration else RELOAD_S
-    balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in exposing}
+    balancers = {service["metadata"]["name"]: balancer_addresses(service) for service in exposing}
     logs = [_fetch_log_errors(cluster, pod, reload_s) for pod in servers]
     return DnsObjects(
         dns=dns,
@@ -342,7 +342,7 @@ def _address_owners(
 ) -> Iterator[AddressOwner]:
     """A pod that has terminated keeps its IP in its status, and can stay in an EndpointSlice."""
     database = database_of(plan)
-    headless = [each for each in services if each["metadata"]["name"] == database.service_in(region)]
+    headless = [service for service in services if service["metadata"]["name"] == database.service_in(region)]
     for pod in pods:
         metadata = pod["metadata"]
         if metadata["namespace"] != database.namespace(region) or not (address := ipv4_of(pod)):
@@ -350,7 +350,7 @@ def _address_owners(
         terminating = bool(metadata.get("deletionTimestamp"))
         if terminating or not is_member(pod, database, region):
             state = "Terminating" if terminating else pod["status"].get("phase", "Unknown")
-            is_endpoint = state in ("Pending", "Running") and any(service_selects(each, pod) for each in headless)
+            is_endpoint = state in ("Pending", "Running") and any(service_selects(service, pod) for service in headless)
             non_member = is_endpoint and is_non_member(pod, plan.database, region)
             yield AddressOwner(region, metadata["namespace"], metadata["name"], address, state, non_member)
 
@@ -432,8 +432,8 @@ def read_frontends(
     addresses = [
         address
         for node in nodes
-        for item in node.get("status", {}).get("addresses") or []
-        if item["type"] == "InternalIP" and (address := parse_ipv4(item["address"]))
+        for entry in node.get("status", {}).get("addresses") or []
+        if entry["type"] == "InternalIP" and (address := parse_ipv4(entry["address"]))
     ]
     for service in services:
         spec, name = service["spec"], service["metadata"]["name"]
@@ -490,7 +490,7 @@ def _query_from_pods(
 
         def make_queries() -> list[DnsQuery]:
             queries = build_queries(plan, pod.region, by_region, databases=databases)
-            return [each for each in queries if lost.isdisjoint((each.region, each.server_region))]
+            return [query for query in queries if lost.isdisjoint((query.region, query.server_region))]
 
         return query_with_retry(
             lambda queries: send_queries(cluster, pod, queries),
@@ -516,9 +516,9 @@ def send_queries(
     Raises:
         ProbeError: the agent or its positive control failed.
     """
-    operation = ops.dns(queries=[each.spec for each in queries], timeout=timeout, tries=TRIES)
+    operation = ops.dns(queries=[query.spec for query in queries], timeout=timeout, tries=TRIES)
     responses = run_operation(cluster, pod, operation)["answers"]
-    return [read_dns_response(pod, each, result) for each, result in zip(queries, responses, strict=True)]
+    return [read_dns_response(pod, query, result) for query, result in zip(queries, responses, strict=True)]
 
 
 def query_with_retry(
@@ -547,7 +547,7 @@ def query_with_retry(
 
     first = send(make_queries())
     responses = list(first)
-    pending = [index for index, each in enumerate(first) if has_failed(each) and not is_on_dead_path(each)]
+    pending = [index for index, response in enumerate(first) if has_failed(response) and not is_on_dead_path(response)]
     undisturbed = 0
     for _ in range(MAX_REPETITIONS):
         if not pending:
@@ -612,7 +612,7 @@ def service_paths(
     facts = merge_objects(by_region)
     for region, objects in by_region.items():
         client, sources = plan.region(region), [node for node in nodes if node[0] == region]
-        servers = [(each, each.address) for each in objects.active_servers if each.address]
+        servers = [(server, server.address) for server in objects.active_servers if server.address]
         local = {"": client.api_service_name}
         remote = {
             other.name: f"absent-*.{remote_zone(plan, facts, region, other.name)}" for other in plan.others(region)
@@ -659,7 +659,9 @@ def _database_queries(
     plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
 ) -> Iterator[DnsQuery]:
     database, zone = database_of(plan), zone_of(plan, owner)
-    services = (each for each in facts.services if (each.region, each.name) == (owner, database.service_in(owner)))
+    services = (
+        service for service in facts.services if (service.region, service.name) == (owner, database.service_in(owner))
+    )
     port_name = next((name for service in services if service.headless for name, _ in service.ports if name), None)
     for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
         query = partial(local, owner=owner, protocol=protocol)
@@ -884,7 +886,11 @@ def outside_targets(
     known = {region for region, _, _ in targets}
     frontends = merge_objects(by_region).frontends
     targets += sorted(
-        {(each.region, each.address, each.port) for each in frontends if each.balancer and each.address.is_global}
+        {
+            (frontend.region, frontend.address, frontend.port)
+            for frontend in frontends
+            if frontend.balancer and frontend.address.is_global
+        }
     )
     return targets, [replace(gap, parts=("outside",)) for gap in networks.gaps if gap.region not in known]
 

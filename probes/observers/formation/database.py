@@ -86,9 +86,9 @@ def without_clients(facts: Database, region: str, error: Exception) -> Database:
     gap = Gap.of(region, "the database's clients", error, ("gateways", "health", "canaries", "pods"))
     return replace(
         facts,
-        gateways=tuple(each for each in facts.gateways if each.region != region),
-        health=tuple(each for each in facts.health if each.region != region),
-        canaries=tuple(each for each in facts.canaries if each.region != region),
+        gateways=tuple(gateway for gateway in facts.gateways if gateway.region != region),
+        health=tuple(reply for reply in facts.health if reply.region != region),
+        canaries=tuple(canary for canary in facts.canaries if canary.region != region),
         gaps=(*facts.gaps, gap),
     )
 

@@ -64,9 +64,9 @@ def _desired_replicas(cluster: Cluster, members: Sequence[KubeObject]) -> int:
     counts = Counter(map(controller_of, members))
     if any(kind == STATEFUL_SET for kind, _ in counts):
         with suppress_status(HTTPStatus.FORBIDDEN):
-            for each in cluster.items(f"/apis/apps/v1/namespaces/{members[0]['metadata']['namespace']}/statefulsets"):
-                if (owner := (STATEFUL_SET, each["metadata"]["name"])) in counts:
-                    counts[owner] = each["spec"].get("replicas") or counts[owner]
+            for item in cluster.items(f"/apis/apps/v1/namespaces/{members[0]['metadata']['namespace']}/statefulsets"):
+                if (owner := (STATEFUL_SET, item["metadata"]["name"])) in counts:
+                    counts[owner] = item["spec"].get("replicas") or counts[owner]
     return counts.total()
 
 
@@ -109,7 +109,7 @@ def _has_operator(cluster: Cluster, pod: KubeObject) -> bool:
     if kind == STATEFUL_SET:
         with suppress_status(HTTPStatus.FORBIDDEN):
             stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{pod['metadata']['namespace']}/statefulsets")
-            return any(each["metadata"]["name"] == name and controller_of(each)[0] for each in stateful_sets)
+            return any(item["metadata"]["name"] == name and controller_of(item)[0] for item in stateful_sets)
     return kind not in ("", STATEFUL_SET)
 
 

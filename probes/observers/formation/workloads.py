@@ -168,7 +168,11 @@ def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the names and ports of the Services that select a database pod. Raises ApiError."""
     pods = list_database_pods(cluster, database)
     services = cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/services")
-    selecting = {each["metadata"]["name"]: each for each in services if any(service_selects(each, pod) for pod in pods)}
+    selecting = {
+        service["metadata"]["name"]: service
+        for service in services
+        if any(service_selects(service, pod) for pod in pods)
+    }
     return Workloads(
         services=tuple((cluster.region, name) for name in selecting),
         service_ports=tuple(
@@ -185,11 +189,11 @@ def read_non_members(cluster: Cluster, plan: Plan) -> Workloads:
     database, region = database_of(plan), cluster.region
     names = database.service_in(region), database.public_service_in(region)
     listed = cluster.items(f"/api/v1/namespaces/{database.namespace(region)}/services")
-    services = [each for each in listed if each["metadata"]["name"] in names]
+    services = [item for item in listed if item["metadata"]["name"] in names]
     found = []
     for pod in filter(_is_active, cluster.items("/api/v1/pods")):
         metadata, has_role = pod["metadata"], has_database_role(pod, plan)
-        selecting = tuple(each["metadata"]["name"] for each in services if service_selects(each, pod))
+        selecting = tuple(service["metadata"]["name"] for service in services if service_selects(service, pod))
         if (selecting or has_role) and OWNED not in metadata.get("labels", ()) and is_non_member(pod, database, region):
             found.append(NonMember(region, metadata["namespace"], metadata["name"], selecting, has_role))
     return Workloads(non_members=tuple(found))

@@ -35,7 +35,7 @@ def observe_database_pods(clusters: Clusters, probe_set: ProbeSet) -> tuple[tupl
         if not pod.host_network
     }
     results = clusters.each(
-        [item for item in peers.items() if item[1]], lambda item: item[0].region, partial(_measure, clusters, probe_set)
+        [pair for pair in peers.items() if pair[1]], lambda pair: pair[0].region, partial(_measure, clusters, probe_set)
     )
     gaps += (
         Gap.of(pod.region, f"MTU of {pod.name}", result, PARTS)
@@ -54,7 +54,7 @@ def _measure(
         raise ProbeError(f"no probe pod on node {pod.node} may enter it")
     inside, database = host.inside(pod.name, pod.address), database_of(clusters.fleet.plan)
     read = ops.link_mtus(address=str(peers[0].address))
-    in_pod, on_node = (run_operation(cluster, each, read, within=AGENT_TIMEOUT) for each in (inside, host))
+    in_pod, on_node = (run_operation(cluster, probe_pod, read, within=AGENT_TIMEOUT) for probe_pod in (inside, host))
     if in_pod["interface_mtu"] is None:
         raise ProbeError(in_pod["detail"])
     node_ends = ((name, mtu) for index, (name, mtu) in on_node["links"].items() if int(index) in in_pod["peers"])

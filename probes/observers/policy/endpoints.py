@@ -94,7 +94,7 @@ def discover_endpoints(clusters: Clusters, probe_set: ProbeSet) -> Endpoints:
     if Capability.WORKLOAD_PROBES in clusters.fleet.capabilities:
         gaps += (
             Gap(pod.region, f"flows from {pod.name}", f"no probe pod on node {pod.node} may enter it", ("trials",))
-            for pod in (each.participant for each in endpoints if each.pod is None)
+            for pod in (endpoint.participant for endpoint in endpoints if endpoint.pod is None)
             if pod.role == DATABASE
         )
     return Endpoints(tuple(endpoints), (*gaps, *unread), families)
@@ -172,7 +172,9 @@ def listening_in_database_pods(
     ports = unprivileged_ports(policy)
     allowed = Capability.WORKLOAD_LISTENERS in clusters.fleet.capabilities
     chosen = [
-        each for each in endpoints if allowed and each.pod and each.pod.workload and each.participant.role == DATABASE
+        endpoint
+        for endpoint in endpoints
+        if allowed and endpoint.pod and endpoint.pod.workload and endpoint.participant.role == DATABASE
     ]
 
     def listen(cluster: Cluster, endpoint: FlowEndpoint) -> FlowEndpoint:
@@ -193,16 +195,16 @@ def listening_in_database_pods(
         run_probe(cluster, endpoint.pod, [ops.stop(name=name) for name in names])
 
     try:
-        results = clusters.each(chosen, lambda each: each.participant.region, listen)
-        started = {each: result for each, result in results if isinstance(result, FlowEndpoint)}
+        results = clusters.each(chosen, lambda endpoint: endpoint.participant.region, listen)
+        started = {endpoint: result for endpoint, result in results if isinstance(result, FlowEndpoint)}
         gaps = [
-            Gap.of(each.participant.region, f"listeners in {each.participant.name}", result, ("trials",))
-            for each, result in results
-            if each not in started
+            Gap.of(endpoint.participant.region, f"listeners in {endpoint.participant.name}", result, ("trials",))
+            for endpoint, result in results
+            if endpoint not in started
         ]
-        yield tuple(started.get(each, each) for each in endpoints), gaps
+        yield tuple(started.get(endpoint, endpoint) for endpoint in endpoints), gaps
     finally:
-        clusters.each(chosen, lambda each: each.participant.region, stop)
+        clusters.each(chosen, lambda endpoint: endpoint.participant.region, stop)
 
 
 def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:

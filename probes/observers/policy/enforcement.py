@@ -70,7 +70,7 @@ def observe_enforcement(clusters: Clusters, probe_set: ProbeSet) -> Enforcement:
     budget = read_scan_budget(clusters, probe_set, policies)
     existing = use_existing_pods(clusters, probe_set, matrix, policies, budget)
     differences = ProbeTraffic(clusters.fleet, policies).test_pod_differences()
-    needs = {region: replace(each, database=region not in differences) for region, each in existing.needs.items()}
+    needs = {region: replace(needs, database=region not in differences) for region, needs in existing.needs.items()}
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
         # This scan takes longest, so it neither waits for the test pods nor keeps them running.
         scan_job = pool.submit(scan_ingress, clusters, existing.matrix, budget, existing.scan_sources)
@@ -91,9 +91,9 @@ def _probe_with_test_pods(
     budget: ScanBudget,
 ) -> Enforcement:
     """Run all probes except the scans from probe pods. The existing endpoints keep their indexes."""
-    plan, started = clusters.fleet.plan, [to_flow_endpoint(each) for each in test_pods]
+    plan, started = clusters.fleet.plan, [to_flow_endpoint(test_pod) for test_pod in test_pods]
     unused = _unrepresentative(plan, policies, [*existing.matrix.endpoints, *started])
-    matrix = existing.matrix.extended(each for each in started if each not in unused)
+    matrix = existing.matrix.extended(endpoint for endpoint in started if endpoint not in unused)
     _await_test_pods(clusters, matrix, policies)
     to_scan = {target: pod for target, pod in no_role_sources(matrix).items() if target not in existing.scan_sources}
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="scan") as pool:
@@ -104,9 +104,9 @@ def _probe_with_test_pods(
         witnesses = probe_witnesses(clusters, probe_set, matrix, policies)
         relabelling = probe_relabelling(clusters, matrix, facts.trials)
         facts = _with_scans(facts, scan_job.result())
-    unused_gaps = _unused_gaps((each.participant.region, reason) for each, reason in unused.items())
+    unused_gaps = _unused_gaps((endpoint.participant.region, reason) for endpoint, reason in unused.items())
     ipv4 = Enforcement(
-        participants=(*facts.participants, *(each.participant for each in unused)),
+        participants=(*facts.participants, *(endpoint.participant for endpoint in unused)),
         trials=(*facts.trials, *relabelling.trials),
         sweeps=facts.sweeps,
         gaps=(*facts.gaps, *relabelling.gaps, *unused_gaps),
@@ -184,8 +184,8 @@ def _policies(clusters: Clusters) -> Policies:
 
 def _unrepresentative(plan: Plan, policies: Policies, endpoints: Sequence[FlowEndpoint]) -> dict[FlowEndpoint, str]:
     """Return the database test pods that policy treats differently from the real ones, each with the difference."""
-    predictor = PolicyPredictor(plan, policies, tuple(each.participant for each in endpoints))
-    return {each: reason for each in endpoints if (reason := predictor.difference(each.participant))}
+    predictor = PolicyPredictor(plan, policies, tuple(endpoint.participant for endpoint in endpoints))
+    return {endpoint: reason for endpoint in endpoints if (reason := predictor.difference(endpoint.participant))}
 
 
 def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies) -> None:
@@ -194,19 +194,23 @@ def _await_test_pods(clusters: Clusters, matrix: FlowMatrix, policies: Policies)
     flows = [
         flow
         for flow in matrix.declared_flows()
-        for each in [unsent(matrix.endpoints, flow)]
-        if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
+        for trial in [unsent(matrix.endpoints, flow)]
+        if PeerKind.ROLE in (trial.source.kind, trial.target.kind) and not predictor.denies(trial)
     ]
     await_flows(clusters, matrix.endpoints, flows, within=clusters.fleet.plan.budgets.pod_ready)
 
 
 def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget: ScanBudget) -> Enforcement:
     """Probe between the endpoints that have an IPv6 address. A test pod without one becomes a gap."""
-    candidates = [each for each in ipv4.endpoints if each.listener_name or each.participant.ipv6_address]
-    results = clusters.each(candidates, lambda each: each.participant.region, partial(_over_ipv6, clusters.fleet.plan))
+    candidates = [
+        endpoint for endpoint in ipv4.endpoints if endpoint.listener_name or endpoint.participant.ipv6_address
+    ]
+    results = clusters.each(
+        candidates, lambda endpoint: endpoint.participant.region, partial(_over_ipv6, clusters.fleet.plan)
+    )
     gaps = [
-        Gap.of(each.participant.region, f"IPv6 listeners of {each.participant.name}", result, ("trials",))
-        for each, result in results
+        Gap.of(endpoint.participant.region, f"IPv6 listeners of {endpoint.participant.name}", result, ("trials",))
+        for endpoint, result in results
         if isinstance(result, ProbeError)
     ]
     ready = [result for _, result in results if isinstance(result, FlowEndpoint)]
@@ -226,8 +230,8 @@ def probe_ipv6(clusters: Clusters, ipv4: FlowMatrix, policies: Policies, budget:
 def merge_families(ipv4: Enforcement, ipv6: Enforcement) -> Enforcement:
     """Append the IPv6 participants and their results to those of IPv4."""
     offset = len(ipv4.participants)
-    trials = (replace(each, source=each.source + offset, target=each.target + offset) for each in ipv6.trials)
-    sweeps = (replace(each, source=each.source + offset, target=each.target + offset) for each in ipv6.sweeps)
+    trials = (replace(trial, source=trial.source + offset, target=trial.target + offset) for trial in ipv6.trials)
+    sweeps = (replace(sweep, source=sweep.source + offset, target=sweep.target + offset) for sweep in ipv6.sweeps)
     return replace(
         ipv4,
         participants=ipv4.participants + ipv6.participants,

@@ -65,12 +65,14 @@ def _database_nodes(matrix: FlowMatrix, *, except_for: Container[int] = ()) -> s
 
 def _is_represented(matrix: FlowMatrix, role: str, region: str) -> bool:
     real = (pod.endpoint for pod in matrix.select(PeerKind.MEMBER, role, region))
-    return any(each.pod if role == DATABASE else each.replaces_test_pod for each in real)
+    return any(endpoint.pod if role == DATABASE else endpoint.replaces_test_pod for endpoint in real)
 
 
 def _further_probe_pods(clusters: Clusters, probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[FlowEndpoint]:
     """Yield a probe pod for each node of a database pod on which the matrix has none."""
-    nodes = _database_nodes(matrix) - {each.pod.node_key for each in matrix.endpoints if each.pod and each.unrestricted}
+    nodes = _database_nodes(matrix) - {
+        endpoint.pod.node_key for endpoint in matrix.endpoints if endpoint.pod and endpoint.unrestricted
+    }
     for pod in first_on_each_node(probe_set):
         if pod.node_key in nodes:
             endpoint = to_flow_endpoint(as_policy_pod(clusters.fleet, probe_set, pod))
@@ -96,7 +98,9 @@ def _with_real_pods_as_test_pods(
 
 def _replaced(matrix: FlowMatrix, peers: Iterable[Peer]) -> FlowMatrix:
     endpoints = {peer.index: peer.endpoint for peer in peers}
-    return replace(matrix, endpoints=tuple(endpoints.get(index, each) for index, each in enumerate(matrix.endpoints)))
+    return replace(
+        matrix, endpoints=tuple(endpoints.get(index, endpoint) for index, endpoint in enumerate(matrix.endpoints))
+    )
 
 
 def _candidates(probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[Peer]:

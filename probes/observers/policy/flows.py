@@ -121,7 +121,9 @@ class TrialBatch:
 
     def participants(self, endpoints: Sequence[FlowEndpoint]) -> tuple[Participant, ...]:
         """Return the endpoints as facts, each with its health."""
-        return tuple(replace(each.participant, healthy=i not in self.unhealthy) for i, each in enumerate(endpoints))
+        return tuple(
+            replace(endpoint.participant, healthy=i not in self.unhealthy) for i, endpoint in enumerate(endpoints)
+        )
 
 
 def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
@@ -133,7 +135,7 @@ def probe_flows(clusters: Clusters, endpoints: Sequence[FlowEndpoint], flows: Se
         for index, (flow, observed) in enumerate(zip(flows, results, strict=True))
         if flow.must_pass or observed.result is not FlowResult.PASSED
         if _needs_retry(flow, observed.trial, first.listener_errors)
-        if not any(is_on_dead_path(clusters, endpoints, each) for each in (flow, *flow.controls))
+        if not any(is_on_dead_path(clusters, endpoints, probe) for probe in (flow, *flow.controls))
     ]
     if not retries:
         return first
@@ -230,7 +232,8 @@ def _try_once(
     received = {index: arrivals for index, arrivals in logs.items() if not isinstance(arrivals, ProbeError)}
     listener_errors = {index: str(arrivals) for index, arrivals in logs.items() if isinstance(arrivals, ProbeError)}
     passed = [
-        {flow for flow, result in each.items() if control_passed(flow, result.outcome)} for each in (before, after)
+        {flow for flow, result in outcomes.items() if control_passed(flow, result.outcome)}
+        for outcomes in (before, after)
     ]
     return TrialBatch(
         trials=tuple(
@@ -242,7 +245,7 @@ def _try_once(
                 results[flow].outcome,
                 flow.mode,
                 received=_was_received(endpoints, flow, results[flow], received.get(flow.target)),
-                control=all(set(flow.controls) <= each for each in passed) if flow.controls else None,
+                control=all(set(flow.controls) <= controls for controls in passed) if flow.controls else None,
                 detail=": ".join(
                     filter(
                         None, (_describe_node_port(flow), results[flow].detail, listener_errors.get(flow.target, ""))

@@ -67,7 +67,7 @@ def scan_ingress(
     if budget.width is SweepWidth.NONE:
         return SweepResults(())
     # Querying a listener resets its counters, which the concurrent probes need.
-    matrix = replace(matrix, endpoints=tuple(replace(each, listener_name="") for each in matrix.endpoints))
+    matrix = replace(matrix, endpoints=tuple(replace(endpoint, listener_name="") for endpoint in matrix.endpoints))
     sample = sample_ports(clusters, TCP_SAMPLE)
     batch = begin_scans(clusters, matrix, ((source, target) for target, source in sources.items()))
     scans = [
@@ -167,8 +167,8 @@ def _scan_ports(cluster: Cluster, matrix: FlowMatrix, scan: _Scan, ports: Sequen
     """Send one SYN to each port within a node if the source has a control of its own, and otherwise two."""
     pod = scan.source.endpoint.pod
     assert pod is not None
-    own = (each for each in scan.controls if each.source == scan.source.index and scan.source.shares_node(scan.target))
-    control = next(((str(matrix.endpoints[each.target].participant.ip), each.port) for each in own), None)
+    own = (flow for flow in scan.controls if flow.source == scan.source.index and scan.source.shares_node(scan.target))
+    control = next(((str(matrix.endpoints[flow.target].participant.ip), flow.port) for flow in own), None)
     operation = ops.port_scan(
         address=str(scan.target.participant.ip),
         ports=port_ranges(ports),

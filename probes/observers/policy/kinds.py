@@ -51,7 +51,7 @@ CILIUM_KINDS = {
 
 RESUBMITTED = {
     kind: plural
-    for plural, kind in (*(each[1:] for each in BUILT_IN_KINDS), *CALICO_KINDS.items(), *CILIUM_KINDS.items())
+    for plural, kind in (*(kind[1:] for kind in BUILT_IN_KINDS), *CALICO_KINDS.items(), *CILIUM_KINDS.items())
     if plural.endswith("policies") or plural == "globalnetworksets"
 }
 """Resource names by kind, for the dry run. Staged policies are included because they will be enforced later."""
@@ -77,7 +77,7 @@ def policy_rules(scope: RbacScope) -> Iterator[RbacRule]:
 def _all_rules(scope: RbacScope) -> Iterator[RbacRule]:
     purpose = "to read network policy, and the objects that it selects"
     built_in, others = (
-        [(each[0].partition("/")[0], each[1]) for each in kinds] for kinds in (BUILT_IN_KINDS, OTHER_POLICIES)
+        [(kind[0].partition("/")[0], kind[1]) for kind in kinds] for kinds in (BUILT_IN_KINDS, OTHER_POLICIES)
     )
     of_cnis = [*product(CALICO_GROUPS, CALICO_KINDS), *product([CILIUM_GROUP], CILIUM_KINDS)]
     resources = [*built_in, *of_cnis, *others, ("", "namespaces"), ("", "serviceaccounts")]

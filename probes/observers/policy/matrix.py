@@ -335,7 +335,9 @@ class FlowMatrix:
 
 def nodes_with_sctp(participants: Iterable[Participant]) -> set[NodeKey]:
     """Return the nodes on which an SCTP listener has started. The agent loads no kernel module for one."""
-    return {(each.region, each.node) for each in participants if "SCTP" in dict(each.listening)}
+    return {
+        (participant.region, participant.node) for participant in participants if "SCTP" in dict(participant.listening)
+    }
 
 
 def by_region(peers: Iterable[Peer]) -> list[list[Peer]]:

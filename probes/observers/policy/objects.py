@@ -97,7 +97,7 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
         return [_read_object(cluster.region, item, kind, version) for item in items if not is_temporary(item)]
 
     served = served_groups(cluster)
-    others = (each for each in OTHER_POLICIES if each[0].partition("/")[0] in served)
+    others = (kind for kind in OTHER_POLICIES if kind[0].partition("/")[0] in served)
     for _, objects in map_concurrently(read_built_in, (*BUILT_IN_KINDS, *others), limit=IDLE_CONNECTIONS):
         yield from objects
     if cni is Cni.CALICO_BGP or served.intersection(CALICO_GROUPS):
@@ -145,7 +145,7 @@ def _read_pods(cluster: Cluster, plan: Plan) -> Policies:
     ]
     endpoints = tuple(_read_endpoints(cluster, plan, pods))
     addresses = {ip for pod in pods if not pod["spec"].get("hostNetwork") for ip in (ipv4_of(pod), ipv6_of(pod)) if ip}
-    listed = {ip for each in endpoints for ip in (each.address, each.ipv6_address) if ip}
+    listed = {ip for endpoint in endpoints for ip in (endpoint.address, endpoint.ipv6_address) if ip}
     return Policies((), endpoints, transient=tuple(sorted(addresses - listed, key=int)))
 
 
@@ -187,8 +187,8 @@ def _read_endpoints(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Ite
 def _other_networks(annotations: Mapping[str, str]) -> tuple[str, ...]:
     """Return the networks that Multus reports for a pod or, without such a report, those that the pod requests."""
     try:
-        status = sorted(json.loads(annotations[_NETWORK_STATUS]), key=lambda each: not each.get("default"))
-        attached = [str(each["name"]) for each in status if each["name"] != status[0]["name"]]
+        status = sorted(json.loads(annotations[_NETWORK_STATUS]), key=lambda network: not network.get("default"))
+        attached = [str(network["name"]) for network in status if network["name"] != status[0]["name"]]
     except (AttributeError, KeyError, TypeError, ValueError):
         attached = []
     replaced = annotations.get("v1.multus-cni.io/default-network")

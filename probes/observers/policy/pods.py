@@ -174,7 +174,7 @@ def start_test_pods(
 ) -> tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]:
     """Create the pods and start their listeners. Return (running pods, gaps); the caller must delete the pods."""
     last_nodes = {pod.region: pod.node for pod in probe_set.on_pods()}
-    on_last_node = any(each.pod.node_key in last_nodes.items() for each in test_pods)
+    on_last_node = any(test_pod.pod.node_key in last_nodes.items() for test_pod in test_pods)
     with clusters.pod_ip_lock() if on_last_node else nullcontext():
         return _start_test_pods(clusters, probe_set, test_pods, ports)
 
@@ -234,7 +234,7 @@ def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> l
     """Build the test pods of every role, without creating them."""
     regions = dict.fromkeys(pod.region for pod in probe_set.on_pods())
     needs = RegionNeeds(roles_with_test_pods(policy))
-    planned = [each for region in regions for each in plan_test_pods(fleet, probe_set, region, needs)]
+    planned = [test_pod for region in regions for test_pod in plan_test_pods(fleet, probe_set, region, needs)]
     return [_manifest(fleet, policy, test_pod, probe_set.run, probe_set.expires) for test_pod in planned]
 
 
@@ -257,8 +257,8 @@ def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: Region
     no_role = replace(define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE), net_raw=may_spoof(fleet))
     database = replace(define_test_pod(fleet, region, node, DATABASE), relabelled=True)
     scanners = (
-        replace(define_test_pod(fleet, region, each, "", kind=PeerKind.NO_ROLE), scan_only=True)
-        for each in sorted(set(needs.scan_nodes) - {node})
+        replace(define_test_pod(fleet, region, scan_node, "", kind=PeerKind.NO_ROLE), scan_only=True)
+        for scan_node in sorted(set(needs.scan_nodes) - {node})
     )
     pods = [
         *(define_test_pod(fleet, region, other_node, role) for role in needs.roles),
@@ -266,7 +266,7 @@ def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: Region
         _with_node_ports(fleet, database, _exposed_ports(policy)),
         *scanners,
     ]
-    return pods if needs.database else [replace(each, exposed_ports=()) for each in pods if each.role != DATABASE]
+    return pods if needs.database else [replace(pod, exposed_ports=()) for pod in pods if pod.role != DATABASE]
 
 
 def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:

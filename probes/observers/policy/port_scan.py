@@ -174,7 +174,7 @@ def tcp_sweep(source: int, target: int, sample: Sequence[int], *passes: PortScan
         ports=tuple(sample),
         accepted=tuple(result["accepted"]),
         timed_out=result["timed_out"],
-        loss=tuple((each["lost_controls"], each["controls"]) for each in passes if each["controls"]),
+        loss=tuple((result["lost_controls"], result["controls"]) for result in passes if result["controls"]),
     )
 
 

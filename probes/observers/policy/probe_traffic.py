@@ -138,7 +138,7 @@ class ProbeTraffic:
         if role is None or any(map(self.unread, flows)):
             return {}
         decisions = {region: self._as_is.decide_direction(flow, Direction.INGRESS) for region, flow in flows.items()}
-        if any(each.allowed or each.unresolved for each in decisions.values()):
+        if any(decision.allowed or decision.unresolved for decision in decisions.values()):
             return {}
         admitting = [self._admitting_namespace(flow) for flow in flows.values()]
         misplaced = all(admitting)
@@ -168,7 +168,11 @@ class ProbeTraffic:
             return {}
         participants = tuple(self._sample.policy_participants())
         predictor = PolicyPredictor(self._fleet.plan, self._policies, participants)
-        return {each.region: difference for each in participants if (difference := predictor.difference(each))}
+        return {
+            participant.region: difference
+            for participant in participants
+            if (difference := predictor.difference(participant))
+        }
 
     def restricted(self, region: str) -> set[tuple[str, Direction]]:
         """Return the (namespace, direction) pairs in which the probes need the policies of `meshproof rbac`."""
@@ -176,25 +180,29 @@ class ProbeTraffic:
 
     def engine(self, region: str) -> Engine:
         """Return the engine whose policy kind to create. A managed Cilium may enforce only NetworkPolicy."""
-        versions = (each.api_version for each in self._policies.objects if each.region == region)
-        uses_cilium_kinds = self._snapshot.options.meshed or any(each.startswith(CILIUM_GROUP) for each in versions)
+        versions = (policy.api_version for policy in self._policies.objects if policy.region == region)
+        uses_cilium_kinds = self._snapshot.options.meshed or any(
+            version.startswith(CILIUM_GROUP) for version in versions
+        )
         if self._snapshot.engine is Engine.CILIUM and not uses_cilium_kinds:
             return Engine.KUBERNETES
         return self._snapshot.engine
 
     def overridden(self, region: str, manifest: Sequence[KubeObject]) -> dict[str, list[str]]:
         """Return the paths of the Deny rules over which our policies would take precedence, by that of their policy."""
-        own = [_as_fact(region, _in_comparable_kind(each)) for each in manifest]
-        names = {(each.namespace, each.name) for each in own}
+        own = [_as_fact(region, _in_comparable_kind(policy)) for policy in manifest]
+        names = {(policy.namespace, policy.name) for policy in own}
         pods = [
             pod
-            for namespace in sorted({each.namespace for each in own})
+            for namespace in sorted({policy.namespace for policy in own})
             for pod in self._sample.own_pods(region, namespace)
         ]
         snapshot = self._sample.restrict(self._snapshot_with(own))
         view = ClusterView(snapshot, region)
         paths = [
-            each.path for each in snapshot.policies if each.cluster == region and (each.namespace, each.name) in names
+            policy.path
+            for policy in snapshot.policies
+            if policy.cluster == region and (policy.namespace, policy.name) in names
         ]
         rules = {rule for pod, path in product(pods, paths) for rule in overridden_rules(view, pod, path)}
         return dict(grouped(sorted(rules)))
@@ -226,19 +234,19 @@ class ProbeTraffic:
 
     def _manifest_evaluator(self, *, overriding: bool) -> Evaluator:
         added: list[PolicyObject] = []
-        for region in (each.name for each in self._fleet.plan.regions):
+        for region in (region.name for region in self._fleet.plan.regions):
             only, engine = self.restricted(region), self.engine(region)
             manifest = network_policies(self._fleet, region, only=only, engine=engine, overriding=overriding)
-            added += (_as_fact(region, each) for each in manifest)
+            added += (_as_fact(region, policy) for policy in manifest)
         return self._sample.evaluator(self._snapshot_with(added))
 
     def _snapshot_with(self, own: Iterable[PolicyObject]) -> PolicySnapshot:
         """Return a snapshot in which `own` replaces the policies of this installation."""
         objects = list(own)
-        for each in self._policies.objects:
-            labels = ApiObject(each.region, json.loads(each.document)).labels
+        for policy in self._policies.objects:
+            labels = ApiObject(policy.region, json.loads(policy.document)).labels
             if labels.get(INSTALLATION) not in (self._fleet.probe_namespace, self._fleet.outage_namespace):
-                objects.append(each)
+                objects.append(policy)
         return snapshot_of(replace(self._policies, objects=tuple(objects)), self._fleet.plan)
 
 
@@ -251,8 +259,12 @@ def _in_comparable_kind(policy: KubeObject) -> KubeObject:
     """Widen a CiliumNetworkPolicy to a NetworkPolicy that allows everything. Both precede the baseline tier."""
     if not policy["apiVersion"].startswith(CILIUM_GROUP):
         return policy
-    rules: KubeObject = {each.value: [{}] for each in Direction if each.value in policy["spec"]}
-    spec = {"podSelector": policy["spec"]["endpointSelector"], "policyTypes": [each.title() for each in rules], **rules}
+    rules: KubeObject = {direction.value: [{}] for direction in Direction if direction.value in policy["spec"]}
+    spec = {
+        "podSelector": policy["spec"]["endpointSelector"],
+        "policyTypes": [direction.title() for direction in rules],
+        **rules,
+    }
     return policy | {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "spec": spec}
 
 
@@ -263,7 +275,7 @@ class _Sample:
         plan = fleet.plan
         self._fleet = fleet
         self._engine = snapshot.engine
-        self._taken = {each.address for each in snapshot.endpoints}
+        self._taken = {endpoint.address for endpoint in snapshot.endpoints}
         self._endpoints: list[Endpoint] = []
         regions = [region.name for region in plan.regions]
 
@@ -274,7 +286,8 @@ class _Sample:
         namespace = look_alike_namespace(fleet, None)
         self._test_pods = {name: self._pod("test pods", name, namespace, labels) for name in regions}
         self._nodes = [
-            Endpoint("nodes", EndpointKind.NODE, self._free_address(each.node_cidr), each.name) for each in plan.regions
+            Endpoint("nodes", EndpointKind.NODE, self._free_address(region.node_cidr), region.name)
+            for region in plan.regions
         ]
 
         members = {pod.address for pod in database_pods(plan, policies)} if plan.database else set()
@@ -320,7 +333,7 @@ class _Sample:
         yield from self._client_needs(region)
         if plan.policy and Capability.POLICY in self._fleet.capabilities:
             pod = self._test_pods[region]
-            remote = [each for each in self._test_pods.values() if each is not pod]
+            remote = [other for other in self._test_pods.values() if other is not pod]
             yield from _both_ways(pod, remote, ports[:1])
             tested = [(Protocol.TCP, port) for port in (*database_of(plan).ports, undeclared_port(plan.policy))]
             yield from _both_ways(pod, [*remote, *self._database.values()], tested, essential=False)
@@ -378,7 +391,7 @@ class _Sample:
         return pod
 
     def _free_address(self, cidr: IPv4Network) -> IPv4Address:
-        address = next((each for each in cidr if each not in self._taken), cidr[0])
+        address = next((address for address in cidr if address not in self._taken), cidr[0])
         self._taken.add(address)
         return address
 

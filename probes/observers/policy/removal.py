@@ -51,7 +51,7 @@ def observe_removal(clusters: Clusters, probe_set: ProbeSet, partitions: Partiti
     to_select = {test_pod.pod.region: test_pod.pod.name for test_pod in planned}.values()
     # A NetworkPolicy cannot deny what another policy allows.
     labels = ((NOT_ADMITTED, "true"),)
-    planned = [replace(each, labels=labels) if each.pod.name in to_select else each for each in planned]
+    planned = [replace(test_pod, labels=labels) if test_pod.pod.name in to_select else test_pod for test_pod in planned]
     ports = sorted({UNDECLARED_PORT, *database_of(clusters.fleet.plan).ports})
     try:
         test_pods, gaps = start_test_pods(clusters, probe_set, planned, [CONTROL_PORT, *ports])

@@ -90,7 +90,7 @@ class ScanBudget:
         return source == target and self._plane(source) is DataPlane.NETFILTER
 
     def _tables(self, node: NodeKey) -> list[ConntrackTable]:
-        return [each for each in self.conntrack.tables if (each.region, each.node) == node and each.tracks_tcp]
+        return [table for table in self.conntrack.tables if (table.region, table.node) == node and table.tracks_tcp]
 
     def _is_room_known(self, node: NodeKey) -> bool:
         has_gap = any((gap.region, gap.node) == node for gap in self.conntrack.gaps)
@@ -121,7 +121,7 @@ def read_scan_budget(clusters: Clusters, probe_set: ProbeSet, policies: Policies
         width=width,
         data_planes={(region, node): plane for region, nodes in planes.items() for node, plane in nodes.items()},
         conntrack=Conntrack() if width is SweepWidth.AUTO else observe_conntrack(clusters, probe_set),
-        logging_regions={each.region for each in policies.objects if '"action": "Log"' in each.document},
+        logging_regions={policy.region for policy in policies.objects if '"action": "Log"' in policy.document},
         rounds=clusters.repetition + 1,
         gaps=tuple(gaps),
     )

@@ -40,29 +40,33 @@ def probe_witnesses(
     """Return one result per excess in each cluster that was read completely."""
     snapshot, remainder = evaluate_remainder(policies, clusters.fleet.plan, probe_addresses(matrix.participants()))
     unread = {gap.region for gap in policies.gaps}
-    excesses = [each for each in remainder.excess if each.pod.cluster not in unread]
+    excesses = [excess for excess in remainder.excess if excess.pod.cluster not in unread]
     points = _VantagePoints(clusters, snapshot)
     for endpoint in matrix.endpoints:
         if endpoint.pod or endpoint.participant.kind is PeerKind.OUTSIDE:
             points.add(endpoint)
-    flows = [points.flow(each) for each in excesses]
+    flows = [points.flow(excess) for excess in excesses]
     planned = _new_pods(
-        clusters, probe_set, snapshot, [each for each, flow in zip(excesses, flows, strict=True) if not flow]
+        clusters, probe_set, snapshot, [excess for excess, flow in zip(excesses, flows, strict=True) if not flow]
     )
     try:
         running, gaps = start_test_pods(clusters, probe_set, planned, [UNDECLARED_PORT]) if planned else ((), ())
         for test_pod in running:
             points.add(to_flow_endpoint(test_pod))
-        flows = [flow or points.flow(each) for each, flow in zip(excesses, flows, strict=True)]
+        flows = [flow or points.flow(excess) for excess, flow in zip(excesses, flows, strict=True)]
         results = _send(clusters, points.endpoints, list(dict.fromkeys(filter(None, flows))))
     finally:
         delete_test_pods(clusters, [test_pod.pod for test_pod in planned])
     unsent = None, "; ".join([_NO_VANTAGE_POINT, *(gap.error for gap in gaps[:1])])
     return tuple(
         WitnessProbe(
-            each.pod.cluster, each.direction.value, each.rule, each.internal, *(results[flow] if flow else unsent)
+            excess.pod.cluster,
+            excess.direction.value,
+            excess.rule,
+            excess.internal,
+            *(results[flow] if flow else unsent),
         )
-        for each, flow in zip(excesses, flows, strict=True)
+        for excess, flow in zip(excesses, flows, strict=True)
     )
 
 
@@ -76,7 +80,7 @@ class _VantagePoints:
 
     def add(self, endpoint: FlowEndpoint) -> None:
         participant = endpoint.participant
-        real = (each for each in self._snapshot.endpoints if each.address == participant.address)
+        real = (endpoint for endpoint in self._snapshot.endpoints if endpoint.address == participant.address)
         model = (next(real, None) if participant.kind is PeerKind.MEMBER else None) or endpoint_of(
             self._plan, participant
         )
@@ -94,7 +98,7 @@ class _VantagePoints:
         test_pod = min(database, key=lambda model: model.address != excess.pod.address)
         added = (model for model in self._models if model not in self._snapshot.endpoints)
         snapshot = replace(self._snapshot, endpoints=(*self._snapshot.endpoints, *added))
-        nearest = sorted(self._models, key=lambda each: each.cluster != excess.pod.cluster)
+        nearest = sorted(self._models, key=lambda model: model.cluster != excess.pod.cluster)
         flow = choose_probe_flow(self._plan, snapshot, excess, test_pod, nearest)
         if flow is None:
             return None
@@ -111,7 +115,9 @@ def _new_pods(
     plan = clusters.fleet.plan
     assert plan.policy is not None
     namespace = plan.policy.namespace or clusters.fleet.probe_namespace
-    needed = filter(None, (labels_to_probe(plan, snapshot, each, namespace) for each in excesses if not each.internal))
+    needed = filter(
+        None, (labels_to_probe(plan, snapshot, excess, namespace) for excess in excesses if not excess.internal)
+    )
     distinct = dict.fromkeys((region, tuple(labels.items())) for region, labels in needed)
     return [
         replace(define_test_pod(clusters.fleet, region, node, "", kind=PeerKind.NO_ROLE), labels=labels)
@@ -125,7 +131,9 @@ def _send(
 ) -> dict[FlowSpec, tuple[bool | None, str]]:
     """Return (arrived, description) for each flow, or (None, error) if it could not be sent."""
     results: dict[FlowSpec, tuple[bool | None, str]] = {}
-    listening = {(index, *each) for index, endpoint in enumerate(endpoints) for each in endpoint.participant.listening}
+    listening = {
+        (index, *listener) for index, endpoint in enumerate(endpoints) for listener in endpoint.participant.listening
+    }
     for flow in flows:
         pod, listener = endpoints[flow.target].pod, (flow.target, flow.kind.upper(), flow.port)
         if pod and not pod.workload and flow.kind in ("udp", "sctp") and listener not in listening:

@@ -92,9 +92,9 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
     exchanges = confirm_delays(plan.budgets, exchanges, partial(_time_handshakes, clusters, prober, members))
     prober.spend("database ports", EXCHANGE_BYTES * len(exchanges))
     between = _exchange_between_members(clusters, probe_set, prober, members)
-    attempts = (attempt for each in (*exchanges, *between) for attempt in each.attempts)
-    sent = sum(each.acked + each.received + 2 * each.sent * PACKET_BYTES for each in attempts)
-    sent += DIAL_BYTES * sum(len(each.dials) for each in exchanges)
+    attempts = (attempt for exchange in (*exchanges, *between) for attempt in exchange.attempts)
+    sent = sum(attempt.acked + attempt.received + 2 * attempt.sent * PACKET_BYTES for attempt in attempts)
+    sent += DIAL_BYTES * sum(len(exchange.dials) for exchange in exchanges)
     samples, gaps = sample_services(
         clusters, map(prober.pod, prober.nodes()), _service_paths(clusters, prober, members)
     )
@@ -121,7 +121,7 @@ def _exchange_between_members(
 
     def targets(pod: MemberPod) -> list[tuple[MemberPod, int]]:
         node = pod.region, pod.node
-        peers = (each for each in assigned[node] if (node, (each.region, each.node)) not in clusters.dead_paths)
+        peers = (pod for pod in assigned[node] if (node, (pod.region, pod.node)) not in clusters.dead_paths)
         return [(peer, peer_port(plan, pod.region, peer.region)) for peer in peers if peer != pod] * MEMBER_CONNECTIONS
 
     def exchange(cluster: Cluster, pod: MemberPod) -> tuple[PayloadExchange, ...]:
@@ -168,7 +168,7 @@ def _exchange_from_nodes(
             )
         else:
             exchanges += result
-            batch.record(((node, target), each) for target, each in zip(pending[node], result, strict=True))
+            batch.record(((node, target), exchange) for target, exchange in zip(pending[node], result, strict=True))
     return exchanges
 
 
@@ -181,13 +181,15 @@ def confirm_delays(
     tried: set[PayloadExchange] = set()
     while True:  # lower RTTs lower the limit of their peers, so that further exchanges can exceed it
         delayed = delayed_exchanges(budgets, exchange_rtt_limits(budgets, exchanges))
-        pending = {each for each in delayed - tried if not each.later_rtts_us}
+        pending = {exchange for exchange in delayed - tried if not exchange.later_rtts_us}
         if not pending:
             return exchanges
         tried |= pending
         time.sleep(QUEUE_DRAIN_S)
         rtts = time_again(pending)
-        exchanges = [replace(each, later_rtts_us=rtts.get(each, each.later_rtts_us)) for each in exchanges]
+        exchanges = [
+            replace(exchange, later_rtts_us=rtts.get(exchange, exchange.later_rtts_us)) for exchange in exchanges
+        ]
 
 
 def _time_handshakes(
@@ -195,14 +197,14 @@ def _time_handshakes(
 ) -> dict[PayloadExchange, tuple[int, ...]]:
     """Return the RTTs of new connections to the same ports. If an agent fails, the check reports what is missing."""
     addresses = {(pod.region, pod.name): str(pod.address) for pod in members}
-    by_node = grouped((each.pair.source, each) for each in exchanges)
+    by_node = grouped((exchange.pair.source, exchange) for exchange in exchanges)
 
     def handshakes(exchange: PayloadExchange) -> BatchSpec:
         targets = [(addresses[exchange.pair.target[0], exchange.pod], exchange.port, "")] * LATER_HANDSHAKES
         return BatchSpec(kind="connect", targets=targets, timeout=TIMEOUT_S, window=1, spacing=HANDSHAKE_SPACING_S)
 
     def send(cluster: Cluster, node: Node) -> list[tuple[int, ...]]:
-        operation = ops.probe(batches=[handshakes(each) for each in by_node[node]])
+        operation = ops.probe(batches=[handshakes(exchange) for exchange in by_node[node]])
         result = run_operation(cluster, prober.pod(node), operation, within=AGENT_TIMEOUT)
         return [first_try_rtts(batch) for batch in result["batches"]]
 
@@ -220,7 +222,9 @@ def _service_paths(clusters: Clusters, prober: PairProber, members: Sequence[Mem
         lambda cluster: cluster.items("/api/v1/services"), prober.gaps, "the database's Service"
     ).items():
         if database.sql_port in client_ports(plan, region, region):
-            specs = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in services}
+            specs = {
+                (service["metadata"]["namespace"], service["metadata"]["name"]): service["spec"] for service in services
+            }
             spec = specs.get((database.namespace(region), database.public_service_in(region)), {})
             # With the policy Local, a node without a database pod drops the connection by design.
             if (address := cluster_ipv4(spec)) and spec.get("internalTrafficPolicy") != "Local":
@@ -244,7 +248,7 @@ def _exchange_and_dial(
     operation = ops.dial(targets=list(requests.values()), timeout=DIAL_TIMEOUT_S)
     results = run_operation(cluster, source, operation, within=AGENT_TIMEOUT)["targets"]
     for index, attempts in zip(requests, results, strict=True):
-        dials = tuple(DialAttempt(each["outcome"], round(each["seconds"], 3)) for each in attempts)
+        dials = tuple(DialAttempt(attempt["outcome"], round(attempt["seconds"], 3)) for attempt in attempts)
         exchanges[index] = replace(exchanges[index], dials=dials)
     return exchanges
 
@@ -261,9 +265,9 @@ def exchange_payloads(
     node = source.region, source.node
     return tuple(
         PayloadExchange(
-            NodePair(node, (pod.region, pod.node)), pod.name, port, tuple(PayloadAttempt(**a) for a in each)
+            NodePair(node, (pod.region, pod.node)), pod.name, port, tuple(PayloadAttempt(**a) for a in attempts)
         )
-        for (pod, port), each in zip(targets, results, strict=True)
+        for (pod, port), attempts in zip(targets, results, strict=True)
     )
 
 

@@ -63,7 +63,7 @@ def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
         if not prober.failed("heartbeat", pairs[0], results)
         for pair, result in zip(pairs, ops.check_heartbeat.result(results[0])["targets"], strict=True)
     )
-    return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(each.sent for each in beats))
+    return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(beat.sent for beat in beats))
 
 
 def _hold_and_beat(prober: PairProber, *, check: bool) -> list[list[tuple[list[NodePair], Results]]]:

@@ -121,8 +121,8 @@ class PairProber:
         """Return whether one of the operations failed, and record that as a gap."""
         errors = [result["error"] for result in results if "error" in result]
         self.gaps += (
-            Gap(pair.source[0], f"{purpose} from node {pair.source[1]}", e, (purpose,), node=pair.source[1])
-            for e in errors[:1]
+            Gap(pair.source[0], f"{purpose} from node {pair.source[1]}", error, (purpose,), node=pair.source[1])
+            for error in errors[:1]
         )
         return bool(errors)
 

@@ -47,7 +47,7 @@ def _probe_existing(clusters: Clusters, probe_set: ProbeSet) -> Paths:
     """Query every kube-dns ClusterIP from one pod per region, and connect to the egress target from one per node."""
     plan = clusters.fleet.plan
     if lost := lost_regions(clusters.unreachable):
-        plan = replace(plan, regions=tuple(each for each in plan.regions if each.name not in lost))
+        plan = replace(plan, regions=tuple(region for region in plan.regions if region.name not in lost))
     sources = first_on_each_node(probe_set)
     dns_clients = {pod.region: pod.identity for pod in reversed(sources)}
     services: list[ServiceProbe] = []
@@ -84,7 +84,9 @@ def _identifying_records(clusters: Clusters) -> tuple[dict[str, IPv4Address], di
     """Return by region a DNS pod's IP, if known, and a name whose record identifies the responding cluster."""
     plan, endpoints = clusters.fleet.plan, {}
     names = {region.name: region.api_service_name for region in plan.regions}
-    for region, dns in clusters.each_region(lambda each: find_cluster_dns(each, plan.region(each.region).dns_address)):
+    for region, dns in clusters.each_region(
+        lambda cluster: find_cluster_dns(cluster, plan.region(cluster.region).dns_address)
+    ):
         if not isinstance(dns, ProbeError) and (address := dns.endpoint):
             endpoints[region], names[region] = address, dns.endpoint_name(address, plan.region(region).cluster_domain)
     return endpoints, names

@@ -390,19 +390,19 @@ class Transfers:
         return samples
 
     def _count_bytes(self, pair: NodePair, rounds: Sequence[TransferRound]) -> None:
-        for each in rounds:
-            self.sent += each["bytes"]
-            if each["changed"] is not None:
-                self.compared[pair] += each["bytes"]
-                self.changed[pair] += each["changed"]
+        for result in rounds:
+            self.sent += result["bytes"]
+            if result["changed"] is not None:
+                self.compared[pair] += result["bytes"]
+                self.changed[pair] += result["changed"]
 
 
 def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> ThroughputSample:
     """Combine the rounds of a `transfer` operation."""
     rate, steady, ceiling, arrived = (
-        max(each[key] for each in rounds) for key in ("rate", "steady", "ceiling", "bytes")
+        max(result[key] for result in rounds) for key in ("rate", "steady", "ceiling", "bytes")
     )
-    fastest = max(rounds, key=lambda each: each["rate"])
+    fastest = max(rounds, key=lambda result: result["rate"])
     return ThroughputSample(
         pair=pair,
         rate=round(rate),
@@ -441,7 +441,9 @@ def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: floa
     hosts = run(dict.fromkeys(prober.between_hosts(large), 0), size)
     pods = run({pair: ratio * hosts[_on_hosts(pair)].rate for pair in large if _on_hosts(pair) in hosts}, size)
     # Rates compare only at the same size.
-    return {pair: each for pair, each in samples.items() if replace(pair, on_host=False) not in large} | hosts | pods
+    return (
+        {pair: sample for pair, sample in samples.items() if replace(pair, on_host=False) not in large} | hosts | pods
+    )
 
 
 def _well_above_limit(budgets: Budgets, first: Mapping[NodePair, ThroughputSample]) -> set[NodePair]:
@@ -482,8 +484,8 @@ def below_raised_limit(
     samples: Iterable[ThroughputSample], goals: Mapping[NodePair, float], limits: Mapping[NodePair, float]
 ) -> list[NodePair]:
     """Return the pairs that met their last goal, if any, but miss their limit, slowest first. All are bytes/s."""
-    slow = (each for each in samples if goals.get(each.pair, 0) <= each.steady < limits[each.pair])
-    return [each.pair for each in sorted(slow, key=lambda each: each.rate)]
+    slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.steady < limits[sample.pair])
+    return [sample.pair for sample in sorted(slow, key=lambda sample: sample.rate)]
 
 
 def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSample]:

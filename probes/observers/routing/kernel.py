@@ -65,8 +65,8 @@ def parse_route_rows(region: str, node: str, rows: str) -> Iterable[FibRoute]:
     for prefix, routes in map(json.loads, rows.split()):
         for kind, protocol, metric, hops in routes:
             gateways, devices, kinds, onlink, endpoints = zip(*hops, strict=True) if hops else [()] * 5
-            is_unicast, tunnelled = kind == "unicast", any(each in TUNNEL_KINDS for each in kinds)
-            next_hops = [ip_address(each) if each else None for each in gateways]
+            is_unicast, tunnelled = kind == "unicast", any(kind in TUNNEL_KINDS for kind in kinds)
+            next_hops = [ip_address(gateway) if gateway else None for gateway in gateways]
             yield FibRoute(
                 region=region,
                 node=node,
@@ -83,9 +83,7 @@ def parse_route_rows(region: str, node: str, rows: str) -> Iterable[FibRoute]:
 def read_links(region: str, node: str, tables: Devices) -> Iterable[NetworkDevice]:
     """Yield the network devices in a result of the agent's `kernel` operation."""
     for link in tables["links"]:
-        addresses = [
-            item["address"] for item in tables["addresses"] if item["index"] == link["index"] and item["address"]
-        ]
+        addresses = [row["address"] for row in tables["addresses"] if row["index"] == link["index"] and row["address"]]
         yield NetworkDevice(
             region=region,
             node=node,

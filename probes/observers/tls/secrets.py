@@ -59,7 +59,7 @@ def read_ca_bundle(clusters: Clusters) -> str:
     for secret in cluster.items(f"/api/v1/namespaces/{plan.namespace(cluster.region)}/secrets"):
         if secret["metadata"]["name"] == plan.node_secret and (bundle := (secret.get("data") or {}).get("ca.crt")):
             return _decode_entry(bundle)
-    for member in (each for each in list_members(cluster, plan) if each.address):
+    for member in (member for member in list_members(cluster, plan) if member.address):
         command = ["cat", f"{member.mount_paths[0]}/ca.crt"]
         result = cluster.exec(member.namespace, member.name, command, container=member.container)
         if not result.exit_code:

@@ -49,12 +49,12 @@ class _NodePaths:
     def __init__(self, facts: ReachabilityMatrix) -> None:
         nodes = [None if end.on_host else (end.region, end.node) for end in facts.endpoints]
         self.fails: dict[tuple[NodeKey, NodeKey, ProbeProtocol], bool] = {}
-        for each in facts.probes:
-            source, target = nodes[each.source], nodes[each.target]
-            is_usable = each.protocol is not ProbeProtocol.ICMP and each.outcome is not ProbeOutcome.INCONCLUSIVE
+        for probe in facts.probes:
+            source, target = nodes[probe.source], nodes[probe.target]
+            is_usable = probe.protocol is not ProbeProtocol.ICMP and probe.outcome is not ProbeOutcome.INCONCLUSIVE
             if source and target and source != target and is_usable:
-                path = source, target, each.protocol
-                self.fails[path] = self.fails.get(path, False) or each.outcome in _FAILED
+                path = source, target, probe.protocol
+                self.fails[path] = self.fails.get(path, False) or probe.outcome in _FAILED
         self._sent = Counter((a, b[0], protocol, fails) for (a, b, protocol), fails in self.fails.items())
         self._received = Counter((a[0], b, protocol, fails) for (a, b, protocol), fails in self.fails.items())
 
@@ -85,13 +85,15 @@ class FailureFinder:
     def _declared(self, facts: Flows) -> Iterator[FailedFlow]:
         evaluator = FlowEvaluator(self._plan, facts, self._policies)
         verdicts = (verdict for flow in self._plan.flows for verdict in evaluator.verdicts(flow))
-        failed = (each.probe for each in verdicts if each.probe and each.layer not in (None, FlowLayer.LATENCY))
+        failed = (
+            verdict.probe for verdict in verdicts if verdict.probe and verdict.layer not in (None, FlowLayer.LATENCY)
+        )
         return self._with_policy(facts.participants, failed)
 
     def _allowed(self, facts: Enforcement) -> Iterator[FailedFlow]:
         probes, intent = resolve_trials(facts.participants, facts.trials), intent_of(self._plan)
         failed = (
-            each for each in probes if each.trial.outcome in _FAILED and each.direct and is_intended(intent, each)
+            probe for probe in probes if probe.trial.outcome in _FAILED and probe.direct and is_intended(intent, probe)
         )
         return self._with_policy(facts.participants, failed)
 
@@ -110,11 +112,11 @@ class FailureFinder:
                 yield replace(failure, source_paths=source_paths, target_paths=target_paths)
 
     def _lossy(self, facts: PacketLoss) -> Iterator[FailedFlow]:
-        for each in (sample for sample in facts.samples if not sample.pair.on_host):
-            if each.flows - each.delivered + each.delayed > MIN_LOSS * each.flows:
-                yield from self._between(each.pair.source, each.pair.target, ProbeProtocol.TCP)
-            if each.lost_datagrams > MIN_LOSS * each.datagrams:
-                yield from self._between(each.pair.source, each.pair.target, ProbeProtocol.UDP)
+        for sample in (sample for sample in facts.samples if not sample.pair.on_host):
+            if sample.flows - sample.delivered + sample.delayed > MIN_LOSS * sample.flows:
+                yield from self._between(sample.pair.source, sample.pair.target, ProbeProtocol.TCP)
+            if sample.lost_datagrams > MIN_LOSS * sample.datagrams:
+                yield from self._between(sample.pair.source, sample.pair.target, ProbeProtocol.UDP)
 
     def _between(self, source: NodeKey, target: NodeKey, protocol: ProbeProtocol) -> Iterator[FailedFlow]:
         """Yield the flow between the current probe pods of two nodes. Those in the facts may have been replaced."""

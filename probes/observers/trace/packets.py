@@ -113,7 +113,7 @@ def encode_pcapng(frames: Iterable[Frame]) -> str:
     """Return a base64-encoded pcapng file. Each interface is named after its node, device and direction."""
     interfaces: dict[str, int] = {}
     blocks = [_block(_SECTION_HEADER, struct.pack("<IHHq", 0x1A2B3C4D, 1, 0, -1))]  # byte order, version, no length
-    for frame in sorted(frames, key=lambda each: each.seconds):
+    for frame in sorted(frames, key=lambda frame: frame.seconds):
         name = f"{frame.node} {frame.interface} {'out' if frame.outgoing else 'in'}"
         if name not in interfaces:
             interfaces[name] = len(interfaces)
@@ -136,8 +136,8 @@ def _padded(data: bytes) -> bytes:
 
 def find_exchange(frames: Sequence[Frame], client: SocketAddress) -> tuple[list[Frame], list[Frame]]:
     """Return the captures of a client socket's request, and those of the reply."""
-    opening = [each for each in frames if each.headers.opens]
-    identities = {each.headers.identity for each in opening if each.headers.source == client}
-    requests = [each for each in opening if each.headers.identity in identities]
-    translated = {client, *(each.headers.source for each in requests)}
-    return requests, [each for each in frames if each.headers.destination in translated]
+    opening = [frame for frame in frames if frame.headers.opens]
+    identities = {frame.headers.identity for frame in opening if frame.headers.source == client}
+    requests = [frame for frame in opening if frame.headers.identity in identities]
+    translated = {client, *(frame.headers.source for frame in requests)}
+    return requests, [frame for frame in frames if frame.headers.destination in translated]

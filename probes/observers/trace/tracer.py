@@ -100,11 +100,11 @@ class _Tracer:
             raise ProbeError(f"{self._gaps[0].subject}: {self._gaps[0].error}")
         if not (attempts := list(_attempts(self._source, outcomes, frames))):
             raise ProbeError(f"{self._source.pod.identity}: every probe was inconclusive or answered late")
-        controls = (_attempts(sender, each, frames) for sender, each in sent.items() if isinstance(each, list))
+        controls = (_attempts(sender, own, frames) for sender, own in sent.items() if isinstance(own, list))
         return Trace(
             flow=self._flow,
             attempts=tuple(attempt for attempt, _ in attempts),
-            controls=tuple(attempt for each in controls for attempt, _ in each),
+            controls=tuple(attempt for found in controls for attempt, _ in found),
             routes=tuple(
                 TracedRoute(*host.node_key, reply=reply, route=route, rules=tuple(rules))
                 for host, result in started.items()
@@ -112,7 +112,7 @@ class _Tracer:
                 if route
             ),
             tunnelled=is_tunnelled(self._plan, self._flow),
-            pcap=encode_pcapng(each for _, own in attempts for each in own),
+            pcap=encode_pcapng(frame for _, own in attempts for frame in own),
             gaps=tuple(self._gaps),
         )
 
@@ -153,9 +153,9 @@ class _Tracer:
         lifetime = CAPTURE_LIFETIME.total_seconds()
         captures = [
             ops.capture(
-                name=name, lifetime=lifetime, toward=[], all_interfaces=True, filter=each, max_packets=MAX_PACKETS
+                name=name, lifetime=lifetime, toward=[], all_interfaces=True, filter=match, max_packets=MAX_PACKETS
             )
-            for name, each in zip(self._capture_names(host), filters, strict=False)
+            for name, match in zip(self._capture_names(host), filters, strict=False)
         ]
         first, *others = run_probe(cluster, host, [routes, *captures]).operations
         for response in others:
@@ -178,7 +178,7 @@ class _Tracer:
         results = node_results(self._clusters.each(started, lambda host: host.region, stop), self._gaps, "capture")
         for host, states in results:
             usable = states if self._leaves_untranslated(frames) else states[:1]
-            if complete := next((each for each in usable if not each["lost"]), None):
+            if complete := next((capture for capture in usable if not capture["lost"]), None):
                 with _DECODING:
                     frames += _frames(host, complete, started[host])
             else:
@@ -189,7 +189,7 @@ class _Tracer:
     def _leaves_untranslated(self, frames: Sequence[Frame]) -> bool:
         """Return whether a probe was captured on an uplink with its own source address and port."""
         clients = {(str(self._source.pod.address), port) for port in self._source.ports}
-        return any(each.point and each.point.uplink and each.headers.source in clients for each in frames)
+        return any(frame.point and frame.point.uplink and frame.headers.source in clients for frame in frames)
 
 
 def _send(cluster: Cluster, sender: _Sender) -> list[ProbeOutcome]:
@@ -223,8 +223,8 @@ def _attempts(
         own = [*requests, *replies]
         late = outcome is ProbeOutcome.DROPPED and _transit_seconds(sender.pod, own) > ONE_SYN_S / 2
         if outcome is not ProbeOutcome.INCONCLUSIVE and not late:
-            kept = (each for each in own if each.point and not (each.point.uplink and sender.other_path))
-            yield TraceAttempt(outcome, tuple(each.as_fact(reply=each in replies) for each in kept)), own
+            kept = (frame for frame in own if frame.point and not (frame.point.uplink and sender.other_path))
+            yield TraceAttempt(outcome, tuple(frame.as_fact(reply=frame in replies) for frame in kept)), own
 
 
 def _without_retransmissions(requests: Sequence[Frame], replies: Sequence[Frame]) -> list[Frame]:
@@ -233,14 +233,15 @@ def _without_retransmissions(requests: Sequence[Frame], replies: Sequence[Frame]
     A kernel answers at once, so they are those that no node captured soon after the request. If the target's node did
     not capture the request, they cannot be told from a slow reply.
     """
-    requested = {(each.point.region, each.point.node): each.seconds for each in requests if each.point}
+    requested = {(frame.point.region, frame.point.node): frame.seconds for frame in requests if frame.point}
     prompt = {
-        each.headers.timestamp
-        for each in replies
-        if each.point and each.seconds - requested.get((each.point.region, each.point.node), each.seconds) < ONE_SYN_S
+        frame.headers.timestamp
+        for frame in replies
+        if frame.point
+        and frame.seconds - requested.get((frame.point.region, frame.point.node), frame.seconds) < ONE_SYN_S
     }
-    delivered = any(each.point and each.point.outgoing and not each.point.uplink for each in requests)
-    return [each for each in replies if not delivered or each.headers.timestamp in (None, *prompt)]
+    delivered = any(frame.point and frame.point.outgoing and not frame.point.uplink for frame in requests)
+    return [frame for frame in replies if not delivered or frame.headers.timestamp in (None, *prompt)]
 
 
 def _transit_seconds(pod: ProbePod, frames: Sequence[Frame]) -> float:

@@ -81,13 +81,13 @@ class NodeAddresses:
         found = []
         for node in cluster.items("/api/v1/nodes"):
             name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
-            found += [(each["address"], name) for each in node.get("status", {}).get("addresses") or ()]
+            found += [(entry["address"], name) for entry in node.get("status", {}).get("addresses") or ()]
             found += [(annotations[key], name) for key in TUNNEL_ADDRESS_ANNOTATIONS if key in annotations]
         if self._clusters.fleet.plan.cni is not Cni.CILIUM_CLUSTERMESH:
             return found
         for node in cilium_objects(cluster, "ciliumnodes"):
             addresses = node.get("spec", {}).get("addresses") or ()
-            found += [(each.get("ip", ""), node["metadata"]["name"]) for each in addresses]
+            found += [(entry.get("ip", ""), node["metadata"]["name"]) for entry in addresses]
         return found
 
 
@@ -133,8 +133,10 @@ class _TtlTracer:
         with ThreadPoolExecutor(1) as pool:
             # After a second, the target repeats its SYN-ACK. If that one passes, a reset ends the connection.
             meanwhile = pool.submit(self._half_open, delay=ONE_SYN_S / 2)
-            rest = self._send_all(senders, lambda cluster, each: _send(cluster, _remainder(each, first.get(each, []))))
-        results = {sender: errors.get(sender, []) + first.get(sender, []) + each for sender, each in rest.items()}
+            rest = self._send_all(
+                senders, lambda cluster, sender: _send(cluster, _remainder(sender, first.get(sender, [])))
+            )
+        results = {sender: errors.get(sender, []) + first.get(sender, []) + probes for sender, probes in rest.items()}
         attempts = [(probe, spec) for probe, spec in results[senders[0]] if _is_attempt(probe)]
         if not attempts:
             raise ProbeError(f"{self._source.identity}: every probe was inconclusive")
@@ -175,14 +177,14 @@ class _TtlTracer:
         assert pod is not None
         region = flow.source.region if reply else flow.target.region
         address = flow.source_address if reply else flow.target_address
-        peer = min(self._peers, key=lambda each: each.region != region, default=None)
+        peer = min(self._peers, key=lambda peer: peer.region != region, default=None)
         ttls = FULL_TTL, *range(1, 1 + (MAX_TUNNELLED_HOPS if self._tunnelled else MAX_HOPS))
         own: list[tuple[ProbeRole, BatchSpec]] = []
         # The controls follow the flow's probes, so their answers show that the rate limit was not reached before.
         for ttl in ttls:
             number = 2 * FEW if ttl == 1 else MANY  # concurrent traces share the sending node's rate limit
             own += ((ProbeRole.FLOW, self._like_flow(pod, ttl, reply=reply)) for _ in range(number))
-            own += ((ProbeRole.CONTROL, each) for each in self._controls(pod, str(address), receiver, ttl))
+            own += ((ProbeRole.CONTROL, control) for control in self._controls(pod, str(address), receiver, ttl))
         if self._tunnelled and self._plan.encapsulation is Encapsulation.IPIP:
             own += self._probes_with_option(pod, str(address), receiver, reply=reply)
         if peer and peer.region == region:  # a route that discards packets also discards the other controls
@@ -191,7 +193,7 @@ class _TtlTracer:
         yield _Sender(pod, reply, own, listener)
         if peer:
             repeated = (ttl for ttl in ttls for _ in range(MANY if ttl == FULL_TTL else FEW))
-            yield _Sender(peer, reply, [(ProbeRole.PEER, self._like_flow(peer, x, reply=reply)) for x in repeated])
+            yield _Sender(peer, reply, [(ProbeRole.PEER, self._like_flow(peer, ttl, reply=reply)) for ttl in repeated])
 
     def _probes_with_option(
         self, pod: ProbePod, address: str, receiver: ProbePod | None, *, reply: bool
@@ -242,8 +244,8 @@ class _TtlTracer:
         if self._flow.protocol is ProbeProtocol.UDP:
             operation = ops.listener_counters(name=target.listener_name)
             marks = run_without_control(self._clusters.cluster(target.region), target, operation)["seen"]["marked"]
-            return sum(each["mark"] in marks for each in dropped)
-        ports, clients = {each["source_port"] for each in dropped}, half_open | self._half_open(delay=0)
+            return sum(packet["mark"] in marks for packet in dropped)
+        ports, clients = {packet["source_port"] for packet in dropped}, half_open | self._half_open(delay=0)
         # The source address may have been translated, and another client may use one of the ports.
         return max(Counter(address for address, port in clients if port in ports).values(), default=0)
 
@@ -259,7 +261,7 @@ class _TtlTracer:
 
     def _with_nodes(self, pod: ProbePod, probes: Sequence[TtlProbe], nodes: dict[str, Place]) -> Iterator[TtlProbe]:
         """Add `TtlProbe.node`. A pod's interface has no address on its node, which then uses any of its others."""
-        gateways = {each.sender for each in probes if each.expired and each.ttl == 1}
+        gateways = {probe.sender for probe in probes if probe.expired and probe.ttl == 1}
         for probe in probes:
             node = nodes.get(str(probe.sender)) or self._cluster_of(probe.sender)
             yield replace(probe, node=node or (Place(*pod.node_key) if probe.sender in gateways else None))

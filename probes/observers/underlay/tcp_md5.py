@@ -32,8 +32,12 @@ def mark_undelivered(
     apart, so the regions take turns. A probe stays as it is if an agent fails.
     """
     bgp = [probe for probe in probes if probe.role is PortRole.BGP]
-    answered = {(each.source.region, each.target) for each in bgp if each.outcome in UNFILTERED}
-    silent = (x for x in bgp if x.outcome is ProbeOutcome.DROPPED and (x.source.region, x.target) not in answered)
+    answered = {(probe.source.region, probe.target) for probe in bgp if probe.outcome in UNFILTERED}
+    silent = (
+        probe
+        for probe in bgp
+        if probe.outcome is ProbeOutcome.DROPPED and (probe.source.region, probe.target) not in answered
+    )
     undelivered: set[UnderlayPortProbe] = set()
     for group in grouped((probe.source.region, probe) for probe in silent).values():
         nodes = {(probe.target.region, probe.target.node) for probe in group}
@@ -41,7 +45,7 @@ def mark_undelivered(
         before = _read_counters(clusters, targets)
         unanswered = _repeat(clusters, hosts, group)
         unchanged = dict(before.items() & _read_counters(clusters, targets).items())
-        undelivered.update(each for each in unanswered if (each.target.region, each.target.node) in unchanged)
+        undelivered.update(probe for probe in unanswered if (probe.target.region, probe.target.node) in unchanged)
     return [replace(probe, undelivered=True) if probe in undelivered else probe for probe in probes]
 
 

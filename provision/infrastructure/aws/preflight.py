@@ -49,7 +49,7 @@ def choose_zone(ec2: Ec2, settings: AwsSettings) -> str:
         "instance_type_offerings", {"instance-type": settings.machine_type}, LocationType="availability-zone"
     )
     # Local Zones (us-east-1-bos-1a) would sort first.
-    zones = sorted(each["Location"] for each in offerings if each["Location"][:-1] == ec2.region)
+    zones = sorted(offering["Location"] for offering in offerings if offering["Location"][:-1] == ec2.region)
     zone: str = settings.zones.get(ec2.region) or next(iter(zones), ec2.region)
     if zone not in zones:
         raise ProvisionError(
@@ -74,9 +74,9 @@ def choose_image(ec2: Ec2, settings: AwsSettings) -> Json:
 def _standard_vcpus(ec2: Ec2) -> int:
     return sum(
         cpu["CoreCount"] * cpu["ThreadsPerCore"]
-        for each in ec2.describe("instances", {"instance-state-name": "running"})
-        if _STANDARD_FAMILY.match(each["InstanceType"]) and each.get("InstanceLifecycle") != "spot"
-        if (cpu := each.get("CpuOptions"))
+        for instance in ec2.describe("instances", {"instance-state-name": "running"})
+        if _STANDARD_FAMILY.match(instance["InstanceType"]) and instance.get("InstanceLifecycle") != "spot"
+        if (cpu := instance.get("CpuOptions"))
     )
 
 

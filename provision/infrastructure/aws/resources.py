@@ -75,12 +75,12 @@ def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
     The tags are checked here as well as by the filter, because the result decides what is deleted.
     """
     return [
-        item
-        for item in ec2.describe(kind.plural, {f"tag:{RUN_TAG}": run_id} if run_id else {"tag-key": RUN_TAG})
-        if is_managed(tags := tags_of(item))
+        resource
+        for resource in ec2.describe(kind.plural, {f"tag:{RUN_TAG}": run_id} if run_id else {"tag-key": RUN_TAG})
+        if is_managed(tags := tags_of(resource))
         and run_id in ("", tags[RUN_TAG])
-        and state_of(item) not in _TERMINAL_STATES
-        and _has_own_name(ec2.region, kind, item)
+        and state_of(resource) not in _TERMINAL_STATES
+        and _has_own_name(ec2.region, kind, resource)
     ]
 
 
@@ -99,19 +99,19 @@ def _has_own_name(region: str, kind: ResourceKind, item: Json) -> bool:
 def scan(ec2: Ec2, run_id: str = "") -> Iterator[ManagedResource]:
     """Yield the region's tagged resources of all kinds, instances first."""
     for kind in (*WITH_INSTANCE, *DELETION_ORDER):
-        for item in find(ec2, kind, run_id):
-            yield ManagedResource(ec2.region, kind.name, item[kind.id_field], tags_of(item), state_of(item))
+        for resource in find(ec2, kind, run_id):
+            yield ManagedResource(ec2.region, kind.name, resource[kind.id_field], tags_of(resource), state_of(resource))
 
 
 def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **parameters: Any) -> Json:
     """Describe the run's resource with this Name tag, creating it from `parameters` if there is none."""
 
     def existing() -> Json | None:
-        matches = [item for item in find(ec2, kind, run.id) if tags_of(item).get("Name") == name]
+        matches = [resource for resource in find(ec2, kind, run.id) if tags_of(resource).get("Name") == name]
         if len(matches) > 1:
             raise ProvisionError(
                 f"{kind.name} {name} exists {len(matches)} times",
-                observed=", ".join(item[kind.id_field] for item in matches),
+                observed=", ".join(resource[kind.id_field] for resource in matches),
                 remedy="`meshproof provision down FILE` deletes all of them",
             )
         return matches[0] if matches else None
@@ -119,7 +119,9 @@ def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **para
     if item := existing():
         return item
     tags = [{"Key": key, "Value": value} for key, value in {"Name": name, **run.tags}.items()]
-    tagged = [{"ResourceType": each.name, "Tags": tags} for each in (WITH_INSTANCE if kind is INSTANCE else (kind,))]
+    tagged = [
+        {"ResourceType": tagged.name, "Tags": tags} for tagged in (WITH_INSTANCE if kind is INSTANCE else (kind,))
+    ]
     try:
         ec2.call(kind.create, retry=NOT_FOUND, TagSpecifications=tagged, **parameters)
     except AwsError as error:
@@ -135,16 +137,16 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
     """Delete the run's resources in the region, the billed ones first, and wait until a scan finds none."""
     errors, billed = _terminate_instances(ec2, run_id)
     for kind in (VOLUME, *DELETION_ORDER):
-        for item in find(ec2, kind, run_id):
+        for resource in find(ec2, kind, run_id):
             # A volume outlives its instance if someone detached it or cleared DeleteOnTermination.
-            if item.get("InstanceId") in billed or (kind is VOLUME and state_of(item) != "available"):
+            if resource.get("InstanceId") in billed or (kind is VOLUME and state_of(resource) != "available"):
                 continue
             try:
-                _delete(ec2, kind, item)
+                _delete(ec2, kind, resource)
             except AwsError as error:
                 errors.append(error)
                 if kind in (VOLUME, ADDRESS):
-                    billed[item[kind.id_field]] = item[kind.id_field]
+                    billed[resource[kind.id_field]] = resource[kind.id_field]
         if errors and kind is not VOLUME:  # later kinds cost nothing, and may depend on what is left
             errors[0].what += f"; STILL BILLED: {'; '.join(billed.values())}" if billed else ""
             raise errors[0]
@@ -161,7 +163,7 @@ def _terminate_instances(ec2: Ec2, run_id: str) -> tuple[list[AwsError], dict[st
     """Terminate the run's instances, or else stop them. Return the errors, and what is still billed by instance."""
     errors, terminated, billed = [], [], {}
     # One at a time: a protected instance would fail the call for all.
-    for instance in (each["InstanceId"] for each in find(ec2, INSTANCE, run_id)):
+    for instance in (instance["InstanceId"] for instance in find(ec2, INSTANCE, run_id)):
         try:
             ec2.call(INSTANCE.delete, InstanceIds=[instance])
             terminated.append(instance)
@@ -206,7 +208,7 @@ class IngressRule:
 
 def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     """Yield a region's rules. Sources are CIDRs: a group cannot be referenced across an inter-region peering."""
-    local, nodes = [region.node_cidr], [each.node_cidr for each in plan.regions]
+    local, nodes = [region.node_cidr], [region.node_cidr for region in plan.regions]
     for ports in plan.underlay.open_ports:
         yield from _allow("administrators", plan.underlay.administrators, "tcp", *ports)
     yield from _allow("Kubernetes API", nodes, "tcp", 6443)
@@ -229,7 +231,7 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
 
 def _pod_traffic_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     """Yield the rules for pod traffic as the underlay sees it: encrypted, encapsulated or plain."""
-    local, nodes = [region.node_cidr], [each.node_cidr for each in plan.regions]
+    local, nodes = [region.node_cidr], [region.node_cidr for region in plan.regions]
     if plan.cni_settings.encryption is Encryption.WIREGUARD:
         yield from _allow("WireGuard", nodes, "udp", plan.wireguard_port)
     if plan.cni_settings.encryption is Encryption.IPSEC:
@@ -242,16 +244,16 @@ def _pod_traffic_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
         yield from _allow("IP-in-IP", nodes, "4", ANY)
     else:
         # Unencapsulated traffic to pods passes the node's group, on any port.
-        yield from _allow("pod traffic", [*nodes, *(each.pod_cidr for each in plan.regions)], "-1", ANY)
+        yield from _allow("pod traffic", [*nodes, *(region.pod_cidr for region in plan.regions)], "-1", ANY)
 
 
 def reconcile_ingress(ec2: Ec2, group: Json, rules: Iterable[IngressRule]) -> None:
     """Add missing rules and revoke other CIDR rules, such as those for an administrator's previous address."""
     desired = set(rules)
     present = {
-        IngressRule(each["IpProtocol"], each.get("FromPort", ANY), each.get("ToPort", ANY), source["CidrIp"])
-        for each in group["IpPermissions"]
-        for source in each["IpRanges"]
+        IngressRule(rule["IpProtocol"], rule.get("FromPort", ANY), rule.get("ToPort", ANY), source["CidrIp"])
+        for rule in group["IpPermissions"]
+        for source in rule["IpRanges"]
     }
     for operation, changed, ignored_code in (
         ("authorize_security_group_ingress", desired - present, "InvalidPermission.Duplicate"),

@@ -72,9 +72,9 @@ class AwsInfrastructure:
             self._each_region("list resources", scan)
         except ProvisionError as error:
             if listed:
-                raise PartialListError(error, [each for found in listed.values() for each in found]) from error
+                raise PartialListError(error, [resource for found in listed.values() for resource in found]) from error
             raise (error.errors[0] if isinstance(error, CompoundError) else error) from None  # such as a wrong account
-        return [each for region in self.plan.regions for each in listed[region.name]]
+        return [resource for region in self.plan.regions for resource in listed[region.name]]
 
     def preflight(self) -> None:
         """Check instance type, image and quotas in every region."""
@@ -227,7 +227,9 @@ def _accept(requester: Ec2, accepter: Ec2, peering: str) -> bool:
 def _ensure_route(ec2: Ec2, ids: VpcIds, destination: IPv4Network, target_field: str, target: str) -> None:
     """Create the route, or repoint it if its target has been replaced."""
     [table] = ec2.describe("route_tables", RouteTableIds=[ids.route_table])
-    route: Json = next((each for each in table["Routes"] if each.get("DestinationCidrBlock") == str(destination)), {})
+    route: Json = next(
+        (route for route in table["Routes"] if route.get("DestinationCidrBlock") == str(destination)), {}
+    )
     if route.get(target_field) != target:
         request = {"RouteTableId": ids.route_table, "DestinationCidrBlock": str(destination), target_field: target}
         ec2.call("replace_route" if route else "create_route", ignore="RouteAlreadyExists", **request)

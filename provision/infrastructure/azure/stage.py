@@ -64,7 +64,9 @@ class AzureInfrastructure:
         [account] = self.runner.run([self._step("verify account", lambda az: az("account", "show"))])
         if account["environmentName"].startswith("Azure"):  # not an emulator
             require_public_administrator(self.plan)
-        self.runner.run(self._step("check quotas", partial(self._check, each), each.name) for each in self.plan.regions)
+        self.runner.run(
+            self._step("check quotas", partial(self._check, region), region.name) for region in self.plan.regions
+        )
 
     def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
         """Deploy the template, then read each VM's host key through Run Command."""
@@ -99,7 +101,7 @@ class AzureInfrastructure:
 
     def _check(self, region: RegionPlan, az: Az) -> None:
         size = self._size(region, az)
-        capabilities = {each["name"]: each["value"] for each in size["capabilities"]}
+        capabilities = {capability["name"]: capability["value"] for capability in size["capabilities"]}
         if lacking := [f"{key} {need}" for key, need in _SIZE_NEEDS.items() if need not in capabilities.get(key, need)]:
             raise ProvisionError(f"{size['name']} is not supported; nothing was created", expected=", ".join(lacking))
         vcpus = int(capabilities["vCPUs"])
@@ -114,7 +116,7 @@ class AzureInfrastructure:
         wanted, url = self.settings.machine_type, f"/subscriptions/{az.subscription}/providers/Microsoft.Compute/skus"
         query = ("api-version=2021-07-01", f"$filter=location eq '{region.name}'")
         for sku in az("rest", "--url", url, "--url-parameters", *query)["value"]:
-            restricted = any(each["type"] == "Location" for each in sku.get("restrictions", ()))
+            restricted = any(restriction["type"] == "Location" for restriction in sku.get("restrictions", ()))
             if sku["name"].lower() == wanted.lower() and not restricted:
                 return dict(sku)
         raise ProvisionError(
@@ -132,7 +134,7 @@ class AzureInfrastructure:
         deploy = partial(az, "deployment", "group", "create", *options, ignore="DeploymentActive")
         az.step.wait_for("the deployment", deploy, interval=20)
         addresses = az("network", "public-ip", "list", "--resource-group", group)
-        return {each["name"]: each["ipAddress"] for each in addresses}
+        return {address["name"]: address["ipAddress"] for address in addresses}
 
 
 def _host_keys(vm: str, az: Az) -> tuple[str, ...]:
@@ -167,8 +169,8 @@ def _delete(run_id: str, az: Az) -> None:
         _require_read_access(az, group)
         contents = az("resource", "list", "--resource-group", group, ignore="ResourceGroupNotFound") or []
         # By prefix, to include children such as a VM's extensions.
-        own = tuple(f"{each['id']}/".lower() for each in contents if _is_own(each, run_id))
-        if foreign := [each["id"] for each in contents if not f"{each['id']}/".lower().startswith(own)]:
+        own = tuple(f"{resource['id']}/".lower() for resource in contents if _is_own(resource, run_id))
+        if foreign := [resource["id"] for resource in contents if not f"{resource['id']}/".lower().startswith(own)]:
             raise ProvisionError(
                 f"resource group {group} is kept: it holds foreign resources",
                 observed=", ".join(foreign),
@@ -206,7 +208,7 @@ def _stop_billing(run_id: str, az: Az) -> None:
         for kind, command in _NODE_RESOURCES.items():
             listed = az(*command, "list", "--resource-group", group)
             outcomes = map_concurrently(partial(remove, kind), listed, limit=PROCESSES, catch=ProvisionError)
-            left += ["/".join(each["id"].split("/")[-2:]) for each, error in outcomes if error and kind != NIC]
+            left += ["/".join(resource["id"].split("/")[-2:]) for resource, error in outcomes if error and kind != NIC]
     if left:
         raise ProvisionError(f"STILL BILLED: {', '.join(left)}", cause="they are locked, in use or foreign")
 
