@@ -61,7 +61,7 @@ POOL_COLUMNS = "NAME:.metadata.name,CIDR:.spec.cidr,DISABLED:.spec.disabled"
 DISTINCT_CIDRS = Correction(SetupStep.CIDRS)
 
 MAX_ABSENT_SHARE = 0.2
-"""More is a failure rather than turnover, and leaves too much unverified. One of three zones is above it."""
+"""The share of a region's nodes that may lack a probe pod as normal turnover. One of three zones is above it."""
 
 
 @requirement("NET-ADDR-001", skip_if=[skips.GLOBAL_VPC])
@@ -231,7 +231,7 @@ def _may_overlap(plan: Plan, outer: _CidrUse, inner: _CidrUse) -> bool:
 
 
 def _separate(plan: Plan, outer: _CidrUse, inner: _CidrUse, pools: Mapping[_CidrUse, str]) -> str:
-    """Return the next check for an overlap. Of a planned and an unplanned CIDR, the unplanned one has to change."""
+    """Return advice on what to check about two overlapping CIDRs. If only one is planned, the other has to change."""
     kept, changed = (outer, inner) if _is_planned(plan, outer) else (inner, outer)
     cidr, (region, kind) = changed
     avoided = "{}, the {} of {}".format(kept[0], *reversed(kept[1]))
@@ -597,7 +597,7 @@ def _shortage(region: RegionPlan, registered: list[Node], unprobed: int) -> str:
 
 
 def _unprobed(subject: str, problem: Problem, consequence: str) -> Finding:
-    """Without a consequence it is an advisory. A node that fails only the probe pod explains no other finding."""
+    """Return the finding for a node without a probe pod. It is an advisory unless it has a `consequence`."""
     affects_other_pods = problem.state in (State.NODE_NOT_READY, State.KUBELET_SILENT, State.NO_SANDBOX, State.STARTING)
     return Finding(
         subject,

@@ -72,7 +72,7 @@ IPIP_DEPRECATED = (3, 33)
 """Source: Calico's design/cluster-route-programming/DESIGN.md."""
 
 NO_BGP_SESSION = "BGP not established"
-"""In the output of calico-node's readiness probe, if BIRD runs but has no session."""
+"""The text in the output of calico-node's readiness probe if BIRD runs but has no session."""
 
 _FIND_REMOVAL = NextCheck("Find out what removed it, and why its operator or Helm has not restored it.")
 
@@ -186,7 +186,7 @@ def _is_ready_on_every_node(daemon_set: Component, inventory: Inventory) -> bool
 
 
 def _down_on_live_nodes(components: Components, inventory: Inventory) -> list[Down]:
-    """NET-ADDR-013 reports a node that is down, once for all its pods."""
+    """Return the CNI's pods that are down, except on a node that is down, which NET-ADDR-013 reports once."""
     if components.down:
         return [replica for replica in components.down if replica.problem.state is not State.NODE_DOWN]
     return [down_by_phase(pod, dict(pod.labels).get("k8s-app", "")) for pod in inventory.pods if not pod.ready]
@@ -240,7 +240,7 @@ def _without_api_server(finding: Finding, advice: Advice) -> Finding:
 
 
 def _down_component(item: Component, down: Down) -> Finding:
-    """Say why a workload lacks a replica. The subject keeps its text for waivers."""
+    """Return the finding that says why a workload lacks a replica. The subject keeps its text for waivers."""
     if item.name not in NEWEST_RELEASES:
         finding = down_finding(_subject(item), down, symptom_of="NET-POD-006")
         return replace(finding, effects=CONTROLLER_EFFECTS) if item.name == "cilium-operator" else finding
@@ -503,7 +503,7 @@ def _expected_sessions(plan: Plan, inventory: Inventory, routing: Routing) -> It
 
 
 def _unknown_peer(plan: Plan, inventory: Inventory, session: BgpSession) -> str:
-    """The nodes of an unreachable cluster are not listed, so only the plan tells where its addresses are."""
+    """Describe a BGP peer that is no listed node: its address, and its region if that cluster is unreachable."""
     address = session.peer_address
     for cluster in inventory.unreachable:
         if address and any(address in cidr for cidr in plan.region(cluster.region).underlay_cidrs):

@@ -14,7 +14,7 @@ from meshproof.scenarios.pod_churn import Condition, PodChurn
 from meshproof.storage.evidence import Evidence
 
 WATCH_DURATION = timedelta(seconds=3)
-"""Long enough for every agent to detect the outage."""
+"""How long traffic is monitored during the outage: long enough for every agent to detect it."""
 
 MAX_POD_ATTEMPTS = 3
 """The number of pods to create in search of an IP without a stale ipcache entry."""

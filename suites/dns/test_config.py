@@ -84,7 +84,7 @@ _NO_FORWARDING = skips.not_applicable_if(
     lambda plan: plan.uses_clusterset, "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
 )
 _RESOLUTION = ("NET-DNS-006",)
-"""The control of a gap in our reading of the configuration, such as a VPC resolver."""
+"""The requirement that is the control for a gap in our reading of the configuration, such as a VPC resolver."""
 
 
 @requirement("NET-DNS-001", skip_if=[_NO_SERVERS, _NO_FORWARDING])
@@ -449,7 +449,7 @@ def _clusters_without_servers(plan: Plan, dns: Dns) -> Iterator[Finding]:
 
 
 def _server_finding(dns: Dns, server: DnsServer, invalid: Collection[str]) -> Finding | None:
-    """`invalid` has the regions whose Corefile cannot be loaded. That, and not the crash, is then what to correct."""
+    """Return a DNS server's finding, if any. In the `invalid` regions, the Corefile is the fault, not the crash."""
     subject, error = "DNS server " + PodRef(server.region, server.pod), next(iter(server.errors), None)
     if server.ready and error:
         return Finding(subject, "to load the Corefile", error, cause="CoreDNS still uses the previous Corefile")
@@ -494,7 +494,7 @@ def test_upstreams_respond(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _check_upstream_samples(plan: Plan, dns: Dns) -> Findings:
-    """An upstream leads to the DNS pods of its zone's cluster, so it fails some queries if one of those does.
+    """Check the repeated queries to each zone's upstreams. Failures are a symptom if a DNS pod of that zone fails.
 
     A sample is small, so that may show for only one client. A client that gets no response at all has its own fault.
     """

@@ -14,7 +14,7 @@ from meshproof.scenarios.pod_churn import PodChurn
 from meshproof.storage.evidence import Evidence
 
 MONITOR_DURATION = timedelta(seconds=1.5)
-"""Long enough for more than one sample per observer."""
+"""How long name resolution is monitored: long enough for more than one sample per observer."""
 
 
 @requirement("NET-DNS-011", needs=["database-pods"], disrupts=disruption.DELETE_DATABASE_POD)

@@ -96,7 +96,7 @@ def test_database_names_resolve(plan: Plan, dns: Dns) -> Verdict:
 
 
 def _database_responses(dns: Dns, unlisted: Iterable[Finding]) -> list[DnsResponse]:
-    """Leave out the names of the clusters whose pods and Services could not be listed."""
+    """Return the responses for database names, except of clusters whose pods and Services could not be listed."""
     unknown = {place.region for gap in unlisted for place in locate(gap.subject).places}
     responses = (response for purpose in DATABASE_NAMES for response in _record_responses(dns, purpose))
     return [response for response in responses if response.region not in unknown]
@@ -232,7 +232,7 @@ def _check_lookup_delays(plan: Plan, dns: Dns) -> tuple[list[Finding], list[Find
 
 
 def _steps_of_working_lookups(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
-    """Leave out the names, or for the search list the zones, whose A records are reported as missing."""
+    """Yield the UDP responses of one purpose for the names (for the search list, the zones) that have an A record."""
     resolved = [response for response in dns.responses if response.addresses and response.protocol is ProbeProtocol.UDP]
     names = {(response.source.region, response.name) for response in resolved}
     zones = {(response.source.region, response.region) for response in resolved if response.purpose in DATABASE_NAMES}

@@ -24,7 +24,7 @@ _NO_CLOSED_FLOW = skips.not_applicable_if(
 
 
 def _unlike_sender(state: str, fleet: Fleet, policies: Policies) -> Verdict | None:
-    """Predict that a look-alike may not represent the database. It does for a flow that policy decides alike."""
+    """Return an inconclusive verdict if no pod can represent the database as the source of a flow; otherwise None."""
     roles = {flow.name: fleet.plan.source_role(flow) for flow in fleet.plan.flows if flow.expect == state}
     names = [name for name, role in roles.items() if role and role.name == DATABASE]
     if names and (skip := skips.no_database_sender(fleet, policies)):
@@ -83,7 +83,7 @@ def _target_region_gaps(plan: Plan, flows: Flows, declared: Iterable[DeclaredFlo
 
 
 def _subject(verdict: FlowVerdict) -> Subject:
-    """Name the flow. The nodes and the port of its probes tell which other violations can be the cause."""
+    """Return a flow's subject: its name, and the nodes and the port by which other violations can be its cause."""
     text, probe = f"{verdict.flow.name} from {verdict.region}", verdict.probe
     if probe is None or not probe.target.node:
         return Subject(text, RegionRef(verdict.region))

@@ -71,7 +71,7 @@ def _remotely_served_clients(gateways: Sequence[Gateway]) -> Iterator[str]:
 
 
 def _unanswered(plan: Plan, finding: Finding, gateway: Gateway) -> Finding:
-    """kube-proxy takes one `clusterCIDR` per IP family, and masquerades the clients of Services outside it."""
+    """Add the likely cause to a finding about an unanswered SQL Service, such as SNAT outside `clusterCIDR`."""
     cidrs = plan.region(gateway.region).pod_cidrs
     if len(cidrs) == 1:
         return replace(finding, cause=_NO_ANSWER)

@@ -129,7 +129,7 @@ def _liveness_gaps(plan: Plan, database: Database) -> Iterator[Finding]:
 
 
 def _surplus_nodes(plan: Plan, live: Iterable[DatabaseNode]) -> Iterator[Finding]:
-    """These differ from the plan, but do not make the database unhealthy."""
+    """Yield a finding for each region with more live nodes than planned. They do not make the database unhealthy."""
     counts = Counter(region_of_node(plan, node) for node in live)
     for region in plan.regions:
         planned = database_of(plan).replicas_in(region.name)
@@ -266,7 +266,10 @@ def _regions_without_nodes(database: Database, nodes: Iterable[DatabaseNode]) ->
 
 
 def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Finding:
-    """CockroachDB spreads replicas by tiers of any name. DB-FORM-014 verifies the result."""
+    """Return the finding for localities that name no planned region: an advisory, unless two regions share one.
+
+    CockroachDB spreads replicas by tiers of any name. DB-FORM-014 verifies the result.
+    """
     subject = "the database's localities"
     by_locality = grouped((node.locality, region_of_node(plan, node)) for node in nodes)
     for locality, located in by_locality.items():
@@ -281,7 +284,7 @@ def _describe_other_localities(plan: Plan, nodes: Iterable[DatabaseNode]) -> Fin
 
 
 def _tier_remarks(nodes: list[DatabaseNode]) -> Iterator[str]:
-    """CockroachDB spreads replicas by comparing the tiers of two localities in order, from the first."""
+    """Yield remarks on locality tiers that differ or put a zone before the region. CockroachDB compares in order."""
     orders = {tuple(re.findall(r"([^,=]+)=", node.locality)) for node in nodes if node.region}
     if len(orders) > 1:
         forms = format_list(sorted(",".join(order) for order in orders))
@@ -464,7 +467,7 @@ class _JoinEntries:
 
 
 def _wrong_join_entries(subject: str, start: StartCommand, entries: _JoinEntries) -> Iterator[Finding]:
-    """A node tries the entries in turn, so the others may suffice."""
+    """Yield a finding for wrong `--join` entries; an advisory if the others may suffice, as a node tries each."""
     if entries.errors:
         may_suffice = entries.spans_regions or bool(entries.unsupported or start.computed_arguments)
         observed = "; ".join(entries.errors)

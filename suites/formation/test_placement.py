@@ -36,7 +36,7 @@ _TWO_REGIONS = skips.not_tested_if(
     lambda plan: len(plan.regions) < MIN_REGIONS,
     "needs three regions; with two, DB-FORM-014 reports the lack of a quorum",
 )
-"""No survival goal can help there, and a second violation would only need a second waiver."""
+"""Skips a plan with two regions: no survival goal helps, and a second violation would only need a second waiver."""
 
 
 @requirement("DB-SURV-012", skip_if=[_TWO_REGIONS])

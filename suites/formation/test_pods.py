@@ -62,10 +62,10 @@ _CHECK_STORES = NextCheck(
 )
 
 AWAITS_INIT = "waiting for cluster initialization"
-"""In CockroachDB's reply to /health?ready=1, until `cockroach init` has run or the node has joined."""
+"""The text in CockroachDB's reply to /health?ready=1 until `cockroach init` has run or the node has joined."""
 
 _UNANSWERED_PROBE = re.compile("deadline exceeded|[Tt]imeout|no route to host|not permitted")
-"""In the kubelet's event, if its readiness probe has not reached the pod."""
+"""Matches the kubelet's event for a readiness probe that has not reached the pod."""
 
 EXIT_CODES = {
     2: "an error of the Go runtime, such as a panic",
@@ -95,7 +95,7 @@ _CHECK_DECOMMISSIONED = NextCheck(
 )
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
-"""All its release tags start with "v"."""
+"""The vendor's image repository. All its release tags start with "v"."""
 
 
 @requirement("DB-FORM-004", refutes_without=["database"])
@@ -202,7 +202,7 @@ def _ephemeral_stores(workloads: Workloads) -> Iterator[Finding]:
 
 
 def _needs_quorum(path: str) -> bool:
-    """With the parameter `ready`, the health endpoint fails on a node that cannot reach a majority."""
+    """Return whether a health check path has the parameter `ready`, which fails on a node without a majority."""
     return parse_qs(urlsplit(path).query).get("ready", [""])[0].lower() in ("1", "t", "true")
 
 
@@ -303,7 +303,7 @@ def _count_pods(plan: Plan, workloads: Workloads, region: str) -> tuple[str, int
 
 
 def _down_in(workloads: Workloads, region: str) -> list[Down]:
-    """Return what is down, apart from scaling."""
+    """Return a region's database pods and workloads that are down, except those that are scaled to zero."""
     down = {pod.name: pod for pod in workloads.down if pod.region == region}
     for pod in workloads.pods:
         if pod.region == region and not pod.ready:
@@ -487,7 +487,7 @@ def test_disruption_budget_limits_evictions(plan: Plan, workloads: Workloads) ->
 
 
 def _budget_coverage_findings(plan: Plan, workloads: Workloads) -> Iterator[Finding]:
-    """Each region needs one budget that selects all of its database pods."""
+    """Yield the findings of regions that lack one PodDisruptionBudget which selects all of their database pods."""
     pods = grouped((pod.region, pod) for pod in workloads.pods)
     unobserved = {gap.region for gap in workloads.gaps_in("budgets", "pods")}
     for region in plan.regions:

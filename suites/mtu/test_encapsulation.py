@@ -53,12 +53,15 @@ from meshproof.suites import skips
 PROTOCOLS = {Encapsulation.IPIP: 4, Encapsulation.VXLAN: 17, Encapsulation.GENEVE: 17}
 PROTOCOL_NAMES = {1: "ICMP", 4: "IP-in-IP", 6: "TCP", 17: "UDP"}
 FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
-"""Linux clears the outer DF bit for these by default. IP-in-IP copies the inner DF bit."""
+"""The encapsulations for which Linux clears the outer DF bit by default. IP-in-IP copies the inner DF bit."""
 
 PCAP_HEADER_BYTES = 24
 
 TUNNEL_HOPS = 2
-"""The two nodes. Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one."""
+"""How often a tunnelled packet is routed: once on each of the two nodes.
+
+Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one.
+"""
 
 _ProbePacket = tuple[NodeKey, NodeKey, CapturedPacket]
 """The sending node, the receiving node, and a marked packet between them."""
@@ -158,7 +161,7 @@ def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]
 
 
 def _hop_limit(hops: Mapping[tuple[NodeKey, NodeKey], int]) -> int:
-    """A datapath that routes a packet twice on one node does so within its cluster too."""
+    """Return how often a tunnelled packet may be routed: `TUNNEL_HOPS`, or more if that occurs within a cluster."""
     local = (count for (sender, receiver), count in hops.items() if sender[0] == receiver[0])
     return max([TUNNEL_HOPS, *local])
 
@@ -287,7 +290,7 @@ def _pod_addresses_in_outer_header(plan: Plan, captures: Iterable[Capture]) -> I
 
 
 def _packets_with_pod_address(plan: Plan, capture: Capture) -> Iterator[CapturedPacket]:
-    """Leave out the probes, and the traffic between regions that may omit the tunnel."""
+    """Yield the packets with a pod IP in the outer header, except probes and traffic that may omit the tunnel."""
     exempt = [
         cidr
         for region in plan.regions

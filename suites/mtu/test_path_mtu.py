@@ -46,7 +46,7 @@ from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 from meshproof.suites import skips
 
 MAX_SEGMENT = 9000
-"""Bytes, with jumbo frames."""
+"""The upper bound of a TCP segment in bytes, with jumbo frames."""
 
 FLUSH_PMTU = "run `ip route flush cache` there, or wait for net.ipv4.route.mtu_expires (600 s by default)"
 
@@ -94,12 +94,15 @@ def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
 
 
 def _alignment(plan: Plan) -> int:
-    """An ESP packet is padded to a multiple of 4 bytes (RFC 4303, 2.4). A declared overhead includes the padding."""
+    """Return the bytes to which packets are padded: 4 for ESP (RFC 4303, 2.4), or 1 if the overhead is declared."""
     return 4 if plan.cni_settings.encryption is Encryption.IPSEC and not plan.cni_settings.overhead else 1
 
 
 def _padding_remarks(plan: Plan, paths: Iterable[PathMtu], underlay: "_NodePaths") -> Iterator[str]:
-    """WireGuard pads its payload to a multiple of 16 bytes, but not beyond its device's MTU, which is not read."""
+    """Yield a remark for each path on which WireGuard's padding may cause fragmentation.
+
+    WireGuard pads its payload to a multiple of 16 bytes, but not beyond its device's MTU, which is not read.
+    """
     if plan.cni_settings.encryption is not Encryption.WIREGUARD:
         return
     header = Encryption.WIREGUARD.overhead
@@ -147,7 +150,7 @@ def test_pod_mtu_allows_for_overhead(plan: Plan, mtu: Mtu) -> Verdict:
 
 
 def _pod_mtus_above_limit(plan: Plan, pod_paths: Sequence[PathMtu], underlay: "_NodePaths") -> list[Finding]:
-    """The findings are advisories if all of them exceed only an assumed PMTU."""
+    """Report the pod MTUs that the underlay cannot carry; as advisories if all exceed only an assumed PMTU."""
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     only_assumed = True
     for path in pod_paths:
@@ -598,7 +601,7 @@ def _transfer_failures(transfer: BulkTransfer, budget: float) -> Iterable[Findin
 
 
 def _lacks_only_the_fin(transfer: BulkTransfer) -> bool:
-    """The receiver reports when it gets the FIN, which the sender may have put in its last segment of data."""
+    """Return whether a transfer lacks only the receiver's report, which awaits a FIN in the last data segment."""
     return transfer.changed is None and transfer.requested - transfer.sent < MAX_SEGMENT
 
 
@@ -705,7 +708,7 @@ def _database_pods_losing_segments(pods: Iterable[DatabasePodMtu]) -> Iterator[F
 
 
 def _pod_mtu_deviation(pod: DatabasePodMtu, expected: int) -> str:
-    """Cilium gives both ends of the pair the underlay's MTU, and limits the pod by that of its route."""
+    """Describe a pod's wrong MTU, or return "". The route's MTU counts, as Cilium gives the veth the underlay's."""
     if (pod.route_mtu or pod.interface_mtu) != expected:
         return f"its {'route' if pod.route_mtu else 'interface'} has the MTU {pod.route_mtu or pod.interface_mtu}"
     if pod.interface_mtu < expected:
@@ -739,7 +742,7 @@ def test_large_rows_cross_between_regions(plan: Plan, database: Database) -> Ver
 
 
 def _check_large_row(read: CrossRegionRead, controls: Collection[RegionPair]) -> Findings:
-    """`controls` has the pairs of regions that a small row has crossed."""
+    """Check that a large row was read intact. `controls` has the pairs of regions that a small row has crossed."""
     subject = "written in " + RegionRef(read.written_in) + ", read in " + RegionRef(read.read_in)
     error = read.detail or "the row is missing or differs"
     if reason := _why_row_is_undecided(read, error, controls):

@@ -80,7 +80,7 @@ def _ports_by_target_role(
 
 
 def _regions_without_peer(enforcement: Enforcement) -> set[str]:
-    """Without test pods, a region's only database pod has no peer."""
+    """Return the regions that have a single database pod and no usable test pod, and so no local peer."""
     real = [
         participant.region
         for participant in enforcement.participants
@@ -107,7 +107,10 @@ def _connected_regions(plan: Plan, enforcement: Enforcement) -> set[tuple[str, s
 
 
 def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tuple[str, str]]) -> Finding:
-    """Survival is refuted only if a policy denies the RPC port between regions, or it fails where none connects."""
+    """Limit what a blocked flow refutes to connectivity between pods, unless it cuts the RPC port between regions.
+
+    Survival is refuted only if a policy denies the RPC port between regions, or it fails where none connects.
+    """
     location = locate(finding.subject)
     has_rpc = any(traffic.port == database_of(plan).rpc_port for traffic in location.traffic)
     pairs = [(source.region, target.region) for source, target in product(location.places, location.targets)]
@@ -118,7 +121,7 @@ def _with_refuted_answers(plan: Plan, finding: Finding, connected: Container[tup
 
 
 def _ambient_mode_remarks(plan: Plan, policies: Policies) -> Iterator[str]:
-    """Our pods opt out of a service mesh, so they do not use its tunnel (HBONE)."""
+    """Yield a remark for each database in Istio's ambient mode. Our pods opt out, and do not use its HBONE tunnel."""
     for namespace in policies.namespaces:
         has_database = namespace.name == database_of(plan).namespace(namespace.region)
         if has_database and ("istio.io/dataplane-mode", "ambient") in namespace.labels:
@@ -229,12 +232,12 @@ def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, s
 
 
 def _has_test_pods(plan: Plan, role: str) -> bool:
-    """Only the run's own clients are created in a role's namespace. Other such roles are probed from real pods."""
+    """Return whether test pods can have a role: it is the client role, or it is limited to no namespace."""
     return role == CLIENT or not intent_of(plan).role(role).namespaces
 
 
 def _regions_with(plan: Plan, policies: Policies, role: str) -> set[str]:
-    """Database pods do not represent another role, such as one that consists of their whole namespace."""
+    """Return the regions that have a pod with the role. Database pods do not count, even if the role selects them."""
     selector, database = map(intent_of(plan).role, (role, DATABASE))
     pods = (pod for pod in policies.endpoints if pod.address and not pod.has_role(database))
     return {pod.region for pod in pods if pod.has_role(selector)}

@@ -200,7 +200,11 @@ def _is_open_to_pod_cidr(plan: Plan, source: str, target: str, port: int) -> boo
 
 
 def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
-    """A datagram to a real pod without a listener can show only that it was not denied."""
+    """Return the probed flows that the file does not declare.
+
+    A datagram to a real pod without a listener counts only if it passed, because it can show only that it was not
+    denied.
+    """
     return [
         flow
         for flow in flows_by_intent(enforcement, intent_of(plan))[False]

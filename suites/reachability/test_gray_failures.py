@@ -53,10 +53,10 @@ from meshproof.model.verdict import Finding, GapReason, Verdict, conclude, not_t
 CONFIDENCE = 0.99
 ECMP_PATHS = 16
 MIN_BLOCKED_PORTS = 16
-"""Even if half of all ECMP paths are dead, this many ports in a row hardly ever take them."""
+"""How many source ports in a row must fail to show a filter. Even half of all ECMP paths hardly explain that."""
 
 MIN_DELAYED_CONNECTIONS = 2
-"""A single slow connection says nothing about a node or a link."""
+"""How many connections must be slow for a finding. A single one says nothing about a node or a link."""
 
 VETH_SLACK = 4
 """The bytes by which a packet may exceed the MTU of a veth."""
@@ -93,15 +93,15 @@ _KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localize
 SOAK_TOLERANCE_S = 1.0
 
 _CONNECTIONS = "NET-POD-002"
-"""Only what can stop a connection from opening explains that. A fault of large packets or of the payload cannot."""
+"""The requirement of which a failure to connect is a symptom. A fault of large packets or payloads cannot be."""
 
 _SLOW_ONCE = ["stalled", "answered", "answered"]
 
 FULL_TABLE_USE = 0.95
-"""Entries keep expiring, so a table that overflows is seldom read at its limit."""
+"""The use at which a conntrack table counts as full. Entries expire, so it is seldom read at its limit."""
 
 SHORT_KEEPALIVE_S = 60
-"""A conntrack timeout of at most this ends even connections whose keepalive is far below the kernel's default."""
+"""The conntrack timeout, in seconds, at or below which even connections with a short keepalive are ended."""
 
 
 @requirement("NET-POD-015")
@@ -357,7 +357,7 @@ def test_idle_connections_survive(plan: Plan, idle: IdleConnections) -> Verdict:
 
 
 def _tested_connections(idle: IdleConnections) -> dict[NodePair, IdleSample]:
-    """A connection that failed counts only if a new one, its control, works."""
+    """Return the idle connections with a result, by node pair. A failed one counts only if a new one works."""
     return {
         sample.pair: sample
         for sample in idle.samples
@@ -521,7 +521,7 @@ def _with_refuted_questions(finding: Finding) -> Finding:
 
 
 def _member_loss(exchanges: Sequence[PayloadExchange]) -> Cells:
-    """A connection that fails altogether is the subject of other requirements."""
+    """Count the lost and sent segments by node pair. Other requirements cover connections that fail altogether."""
     attempts = ((exchange.pair, attempt) for exchange in exchanges for attempt in exchange.attempts)
     return count_cells(
         (pair, attempt.lost, attempt.sent) for pair, attempt in attempts if attempt.outcome == "answered"
@@ -545,7 +545,7 @@ def _describe_member_loss(exchanges: Sequence[PayloadExchange]) -> str:
 
 
 def _may_share_client(to_service: Finding, to_pod: Finding) -> bool:
-    """A fault on the path from a node to a pod also shows when that node uses the Service."""
+    """Return whether a failure through the Service and a failure toward a pod may have the same client node."""
     (client,), others = locate(to_service.subject).places, locate(to_pod.subject).places
     if not (client.node and others):
         return True
@@ -553,7 +553,7 @@ def _may_share_client(to_service: Finding, to_pod: Finding) -> bool:
 
 
 def _traffic_limit_annotations(database_ports: DatabasePorts) -> Iterator[Finding]:
-    """A run sends less than the usual burst of such a limit, so it cannot measure it."""
+    """Yield an advisory for each bandwidth annotation of database pods. A run sends too little to measure it."""
     limited = grouped((limit, PodRef(region, pod)) for region, pod, limit in database_ports.traffic_limits)
     for limit, pods in limited.items():
         yield Finding(
@@ -587,7 +587,7 @@ def _unanswered_ports(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]
 
 
 def _declines_tls(exchange: PayloadExchange) -> bool:
-    """A server without TLS rejects the start of a ClientHello briefly, and closes. A bare reset may be a filter's."""
+    """Return whether a server rejected the ClientHello briefly, as one without TLS does. A reset may be a filter's."""
     last = exchange.attempts[-1]
     return _outcomes(exchange) == ["answered"] and 0 < last.received < last.mss and _dial_seconds(exchange) is None
 
@@ -649,7 +649,7 @@ def _format_servers(place: Place, exchanges: Sequence[PayloadExchange]) -> str:
 
 
 def _blocked_clients(port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Another node of the same region is the positive control: policy and firewalls treat the two alike."""
+    """Report the clients that cannot connect to a pod's port, which another node of the same region reaches."""
     reached = {
         (exchange.pair.source[0], exchange.pair.target, exchange.pod)
         for exchange in exchanges
@@ -685,7 +685,7 @@ def _learned_mtu(exchange: PayloadExchange) -> int:
 
 
 def _veth_mtu_mismatches(exchanges: Sequence[PayloadExchange]) -> list[Finding]:
-    """Between two pods of one node, only the node's end of the target's veth can be too small for the agreed MSS."""
+    """Report the pods whose veth has a smaller MTU at the node's end, as shown by a client on the same node."""
     local = {
         (exchange.pair, exchange.pod): exchange
         for exchange in exchanges
@@ -738,7 +738,7 @@ def _rejected_large_hellos(port: int, dialled: Sequence[PayloadExchange]) -> Ite
 
 
 def _prompt_clients(exchanges: Sequence[PayloadExchange]) -> set[NodeKey]:
-    """The control for a timeout is a prompt handshake of the same client, which is therefore not short of CPU."""
+    """Return the nodes with a TLS handshake in under half the timeout, which are therefore not short of CPU."""
     times = ((exchange.pair.source, _dial_seconds(exchange)) for exchange in exchanges)
     return {node for node, seconds in times if seconds is not None and seconds < DIAL_TIMEOUT_S / 2}
 
@@ -760,14 +760,14 @@ def _dial_timeouts(port: int, dialled: Sequence[PayloadExchange], prompt: set[No
 
 
 def _silent_servers(dialled: Sequence[PayloadExchange]) -> Iterator[tuple[str, str]]:
-    """Yield (region, pod) if all its clients time out, also one whose packets cross no network between nodes."""
+    """Yield (region, pod) for each pod at which all TLS clients time out, including one on the pod's own node."""
     for server, own in grouped(((exchange.pair.target[0], exchange.pod), exchange) for exchange in dialled).items():
         if all(map(_always_times_out, own)) and any(exchange.pair.source == exchange.pair.target for exchange in own):
             yield server
 
 
 def _unfinished_tls_handshakes(exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
-    """Yield the gaps. A port that also rejects a small ClientHello has no TLS for this client, as SEC-TLS reports."""
+    """Yield a gap for each unfinished TLS handshake. SEC-TLS reports a port that rejects a small ClientHello too."""
     for exchange in exchanges:
         outcomes = [dial.outcome for dial in exchange.dials]
         if (
@@ -812,7 +812,7 @@ def _check_rtts(budgets: Budgets, exchanges: Sequence[PayloadExchange]) -> tuple
 
 
 def _confirmed_delay(budgets: Budgets, place: Place, port: int, limits: Mapping[PayloadExchange, float]) -> Finding:
-    """`limits` has the connections that were slow again, each with the RTT that its peers allow."""
+    """Return the finding for connections that were slow again. `limits` has each one's allowed RTT in microseconds."""
     slowest = max(exchange.rtt_us for exchange in limits) / 1000
     declared = any(_exceeds_declared_limit(budgets, exchange.rtt_us, limit) for exchange, limit in limits.items())
     return Finding(
@@ -854,7 +854,7 @@ def _ignored_lookup_remarks(ignored: set[RouteLookup]) -> list[str]:
 
 
 def _meaningful_lookups(lookups: Sequence[RouteLookup]) -> list[RouteLookup]:
-    """Where an eBPF data path bypasses the FIB, the kernel may refuse every lookup for a pod's packet."""
+    """Return the route lookups, without those for pods on a node that refuses all of them, as it may with eBPF."""
     forwarding = {lookup.pair.source for lookup in lookups if lookup.origin and not lookup.discarded}
     return [lookup for lookup in lookups if not lookup.origin or lookup.pair.source in forwarding]
 

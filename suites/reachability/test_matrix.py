@@ -90,7 +90,7 @@ def check_each_family(
 
 
 def _mark(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Give IPv6 findings their own subjects, so that a waiver can cover one family."""
+    """Append " (IPv6)" to the subject of each finding, so that a waiver can cover one IP family."""
     return tuple(replace(finding, subject=finding.subject + " (IPv6)") for finding in findings)
 
 

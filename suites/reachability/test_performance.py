@@ -289,7 +289,7 @@ def _describe_throughput(found: Sequence[ThroughputSample]) -> str:
 
 
 def _is_only_below_peers(budgets: Budgets, found: Sequence[ThroughputSample]) -> bool:
-    """Nodes of different sizes have different bandwidths."""
+    """Return whether all slow transfers could meet the throughput budget. Node sizes differ in bandwidth."""
     return all(min(sample.ceiling, window_limit(sample)) >= budgets.throughput for sample in found)
 
 

@@ -21,10 +21,10 @@ from meshproof.suites import skips
 _NO_EGRESS = skips.not_tested_if(lambda plan: plan.egress is None, "needs the egress section")
 
 _SERVICE_ROUTES = "NET-ROUTE-011"
-"""Wrong routes can explain a response from the wrong cluster. Blocked or lost queries cannot."""
+"""The requirement for service routes, which can explain a response from the wrong cluster, but no lost query."""
 
 _NODE_NETWORK = "NET-UNDR-006"
-"""kube-proxy does not use the pod network."""
+"""The requirement of which a kube-proxy that is down can be a symptom. kube-proxy does not use the pod network."""
 
 
 @requirement("NET-POD-008")
@@ -297,6 +297,6 @@ def _egress_gaps(plan: Plan, probes: Sequence[EgressProbe]) -> Iterator[Finding]
 
 
 def _is_pod_address(plan: Plan, probe: EgressProbe) -> bool:
-    """Where the VPC allocates pod addresses, nodes and NAT gateways can be in the pod CIDR too."""
+    """Return whether the egress target saw a pod IP. A pod CIDR that the VPC allocates can hold NAT gateways too."""
     exclusive = (cidr for region in plan.regions if not region.allocates_per_pod for cidr in region.pod_cidrs)
     return probe.seen_source == probe.source.address or covers(exclusive, probe.seen_source)

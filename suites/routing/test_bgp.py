@@ -183,7 +183,7 @@ def _check_shared_cluster_ids(clusters_by_id: Mapping[str, set[str]], configurat
 
 
 def _share_an_as(clusters: set[str], configuration: MeshConfiguration) -> bool:
-    """A shared cluster id matters only then: CLUSTER_LIST does not leave the AS (RFC 4456, section 8)."""
+    """Return whether two clusters share an ASN. Only then does a shared cluster id matter (RFC 4456, section 8)."""
     asns = [identity.as_number for identity in configuration.identities if identity.region in clusters]
     return len(set(asns)) < len(asns)
 
@@ -299,7 +299,7 @@ def test_ebgp_sessions_are_established(
 def _check_peering(
     plan: Plan, index: _SessionIndex, sessions: Sequence[ExpectedSession]
 ) -> tuple[list[_SessionFault], list[Node]]:
-    """Unless one session is Established at both ends, return the faults, or the unread nodes that could decide."""
+    """Return (faults, unread nodes that could decide); both are empty if a session is Established at both ends."""
     errors = {session: index.check(session) for session in sessions if index.is_observed(session.node)}
     up = [session for session, error in errors.items() if error is None]
     if not up and len(errors) == len(sessions):
@@ -572,7 +572,10 @@ class _SessionIndex:
         return _with_other_address(self._with_wrong_as_at_peer(fault))
 
     def _with_wrong_as_at_peer(self, fault: _SessionFault) -> _SessionFault:
-        """The other end is not reported itself while it has a session with another reflector of this cluster."""
+        """Add the cause to a fault if the peer has the wrong ASN for this node.
+
+        The other end is not reported itself while it has a session with another reflector of this cluster.
+        """
         node, peer = fault.node, fault.peer
         own_as, configured = self._plan.region(node.region).as_number, self._configured_as(peer, node)
         if own_as and configured and configured != own_as:
@@ -617,7 +620,7 @@ class _SessionIndex:
         return _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
 
     def _without_peering(self, node: Node, peer: Node, expected: str, observed: str) -> _SessionFault:
-        """NET-ROUTE-007 has the fix between clusters."""
+        """Return the fault for two nodes that no BGPPeer selects. NET-ROUTE-007 has the fix between clusters."""
         cause = f"no BGPPeer of {node.region} selects these two nodes"
         fault = _SessionFault(node, peer, expected, observed, cause, misconfigured=self.routing.from_node_status)
         if node.region != peer.region or self._plan.bgp is BgpTopology.FULL_MESH:

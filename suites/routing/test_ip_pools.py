@@ -141,7 +141,7 @@ def _describe_disabled_pools(addressing: Addressing) -> str:
 def _missing_pool(
     subject: str, name: str, spec: Spec, local: Sequence[AddressPool], matching: Sequence[AddressPool]
 ) -> Finding:
-    """Calico rejects a pool that overlaps another, and a change of a pool's CIDR."""
+    """Return the finding for a missing IPPool. It has no fix if a pool overlaps, because Calico would reject it."""
     create = create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})
     finding = Finding(
         subject,
@@ -161,7 +161,7 @@ def _missing_pool(
 
 
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
-    """A pool that still allocates addresses may be in use, and the environment file wrong."""
+    """Add a patch of the IPPool to a finding; only a check if the pool is enabled, because it may be in use."""
     if not pool.disabled:
         advice = NextCheck(f"Check whether pods of {pool.region} have addresses of the IPPool {pool.name}.")
         return replace(finding, advice=advice, correction=Correction(SetupStep.IP_POOLS))
@@ -173,7 +173,7 @@ def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding
 
 
 def _suspect_file(finding: Finding, key: str) -> Finding:
-    """Where the cluster has another CIDR in place of a planned one, either of the two can be mistyped."""
+    """Advise comparing the file's `key` with the CIDR that the cluster has instead: either can be mistyped."""
     text = f"Compare `regions[].{key}` in the environment file with the CIDR that the cluster has instead."
     return replace(finding, advice=NextCheck(text))
 
@@ -404,7 +404,7 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         return sets
 
     def can_deviate(row: FilterSet) -> bool:
-        """Members in the local subnets cannot, and differ between nodes, because none lists itself."""
+        """Return whether an IP set can be wrong. One with only local nodes cannot, and differs between nodes."""
         if row.name not in names or row.region not in remote:
             return False
         local = all(covers(plan.region(row.region).node_cidrs, member) for member in row.members)
@@ -414,7 +414,7 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
 
 
 def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: MeshIdentity) -> list[Finding]:
-    """Felix filters tunnel packets itself, so a subnet that its list lacks is a missing firewall rule."""
+    """Report wrong tunnel sources in FelixConfiguration/default. A missing subnet acts as a missing firewall rule."""
     subject, accepted = ClusterRef(identity.region), identity.accepted_tunnel_sources
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):

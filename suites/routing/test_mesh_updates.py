@@ -108,7 +108,7 @@ def _without_updates(plan: Plan, path: PathRef, why: Explanation) -> Finding:
 
 
 def _service_gaps(plan: Plan, federation: Federation) -> list[Finding]:
-    """A cluster in which the Service could not be created has no backends to share."""
+    """Return a gap for each region in which the global Service was not tested, and the recorded errors."""
     tested = (trial.region for trial in federation.balance)
     missing = missing_region_gaps(plan, tested, "a global Service")
     return gap_findings(federation.gaps, "balance") + missing if missing else []

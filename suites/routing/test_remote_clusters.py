@@ -464,7 +464,7 @@ def _error_of(link: RemoteCluster) -> str:
 
 
 def _id_mismatch(link: RemoteCluster | None, remote: RegionPlan) -> str | None:
-    """Agents validate a cluster's nodes and identities against the id in its cluster configuration."""
+    """Describe a remote cluster id that differs from the plan, or return None. Agents validate nodes against it."""
     if link is None or link.cluster_id is None or not remote.cluster_id or link.cluster_id == int(remote.cluster_id):
         return None
     return f"its cluster configuration has cluster id {link.cluster_id}, not {remote.cluster_id}"

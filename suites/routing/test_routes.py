@@ -527,7 +527,7 @@ class _Fib:
 
     @cached_property
     def knows_all_owners(self) -> bool:
-        """WireGuard routes have no next hop, and "not the owner" proves nothing if a node or block is unknown."""
+        """Whether a wrong next hop is provable: all nodes and blocks are known, and no WireGuard hides next hops."""
         uses_wireguard = self.plan.cni is Cni.CALICO_BGP and self.plan.encrypted
         return not (uses_wireguard or self.inventory.gaps or self.addressing.gaps)
 
@@ -1126,7 +1126,7 @@ def _describe_kind(route: FibRoute) -> str:
 
 
 def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
-    """An IPv6 gateway counts as unresolved, because nodes are known by their IPv4 addresses."""
+    """Return a route's tunnel endpoints or gateways; None for an IPv6 gateway, as nodes are known by IPv4."""
     gateways = [gateway for gateway, _ in route.gateways if gateway is not None]
     return route.tunnel_endpoints or [gateway if isinstance(gateway, IPv4Address) else None for gateway in gateways]
 

@@ -272,5 +272,5 @@ def _is_local(entry: KnownNode, region: str, regions: Mapping[str, RegionPlan]) 
 
 
 def _is_node_of(region: RegionPlan, address: IPv4Address | None, named: RegionPlan) -> bool:
-    """The address decides. In a subnet that regions share, the region that the entry names does."""
+    """Return whether an address is that of a region's node. In a shared subnet, the `named` region decides."""
     return covers(region.node_cidrs, address) and (named.name == region.name or not covers(named.node_cidrs, address))

@@ -59,7 +59,7 @@ def _check_survival(plan: Plan, record: Outage) -> dict[str, Verdict]:
 
 
 def _check_service(plan: Plan, result: WatchResult) -> Verdict:
-    """A change may take any number of nodes down while the others serve, provided that they return."""
+    """Judge the database's service during a change. Nodes may be down while others serve, provided that they return."""
     totals = result.totals
     redundancy = [indicator for indicator in totals.indicators if indicator.kind is Kind.REDUNDANCY]
     found = check_service(
@@ -94,7 +94,7 @@ def _total_downtime(totals: Totals) -> float:
 
 
 def _check_final_health(plan: Plan, result: WatchResult) -> Findings:
-    """The database was healthy at the start. If other observations failed, the reading of its health may have too."""
+    """Check that the database is healthy again. It is a gap if it is not overdue, or other observations failed."""
     if not result.unhealthy:
         return Findings()
     expected = f"healthy within {plan.budgets.rejoin.total_seconds():g} s of the change"

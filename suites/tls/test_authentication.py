@@ -58,7 +58,7 @@ def test_console_requires_https(plan: Plan, tls: Tls) -> Verdict:
 
 
 def _with_declared_ca(tls: Tls, handshakes: list[PresentedChain]) -> list[PresentedChain]:
-    """A separate console certificate has a declared CA only with `console_ca_file`."""
+    """Return the handshakes whose CA is declared. That of a separate console certificate needs `console_ca_file`."""
     if tls.console_cas:
         return handshakes
     return [handshake for handshake in handshakes if not _is_separate(tls, handshake)]

@@ -45,7 +45,7 @@ TLS_PAIR = ("tls.crt", "tls.key")
 
 GROUP_AND_OTHERS = 0o077
 GROUP_READ = 0o040
-"""An fsGroup adds this to a Secret's files, which belong to root. CockroachDB accepts such keys."""
+"""The permission bit that an fsGroup adds to a Secret's files, which root owns. CockroachDB accepts such keys."""
 
 NODE, ROOT = "node", "root"
 """The principals that CockroachDB requires."""
@@ -118,7 +118,7 @@ def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
 def _foreign_issuer(
     plan: Plan, tls: Tls, pod: tuple[str, str], chain: Sequence[Certificate], *, is_trusted_elsewhere: bool
 ) -> Finding:
-    """The file's CA can be the wrong one only if no pod has a certificate from it."""
+    """Return the finding for a certificate from another CA, with a fix if other pods show that the file's is right."""
     trusted = _describe_bundle(tls.trusted_cas)
     finding = Finding(PodRef(*pod), trusted, f"certificate issued by another CA ({chain[-1].issuer})")
     if not is_trusted_elsewhere:
@@ -174,7 +174,7 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
 
 
 def _dialled_names_by_pod(plan: Plan, tls: Tls, workloads: Workloads) -> dict[PlannedMember, set[str]]:
-    """Cover the planned pods and those that exist."""
+    """Return the host names under which each database pod is dialled, for the planned pods and those that exist."""
     pods = {(pod.region, pod.name) for pod in workloads.pods} | {
         (handshake.region, handshake.pod) for handshake in tls.presented
     }
@@ -216,7 +216,7 @@ def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -
 def _check_sans(
     plan: Plan, workloads: Workloads, location: str, region: str, certificate: Certificate, dialled: set[str]
 ) -> Findings:
-    """A usual SAN that nothing is known to dial produces a remark. Clients may use any name of their Service."""
+    """Check that a certificate covers the `dialled` names and one of its Service. Other usual SANs get a remark."""
     database = database_of(plan)
     public, namespace = database.public_service_in(region), database.namespace(region)
     missing = sorted(name for name in dialled if not matches_hostname(certificate, name))
@@ -492,12 +492,12 @@ def _check_secrets(database: DatabasePlan, tls: Tls, region: str) -> Findings:
 
 
 def _mounts_ca(tls: Tls, region: str) -> bool:
-    """The operator takes the CA from a ConfigMap."""
+    """Return whether a region's pods mount a CA bundle. The operator takes it from a ConfigMap, not the Secret."""
     return any(file.ca_bundle for file in tls.files if file.region == region)
 
 
 def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) -> bool:
-    """The root client's Secret is optional, unless the plan names it or pods mount its key."""
+    """Return whether a Secret must exist. The root client's must only if the plan names it or pods mount its key."""
     declared = database.client_secret != DatabasePlan.client_secret
     return stem == NODE or declared or _mounts_deleted_root_key(tls, region)
 
@@ -619,7 +619,7 @@ def _regions_with_certificates(tls: Tls) -> set[str]:
 
 
 def _renewal_remarks(tls: Tls, budget: timedelta) -> Iterator[str]:
-    """Only its Secret shows whether a certificate is renewed automatically."""
+    """Yield a remark if a certificate expires within the budget, and no Secret shows whether it is renewed."""
     if tls.handshakes_only and tls.first_expiry and tls.at < tls.first_expiry < tls.at + budget:
         yield f"a certificate expires on {tls.first_expiry:%Y-%m-%d}, unless it is renewed before"
 
@@ -683,7 +683,7 @@ def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
 
 
 def _unread_regions(plan: Plan, tls: Tls, read: set[str], what: str) -> list[Finding]:
-    """Without the Secrets, only the SQL port shows a certificate."""
+    """Return a gap for each region whose certificates were not read. Without Secrets, only the SQL port shows one."""
     port = database_of(plan).sql_port
     closed = [
         region.name for region in plan.regions if tls.handshakes_only and not client_regions(plan, region.name, port)

@@ -97,7 +97,7 @@ def _node_endpoints(plan: Plan, inventory: Inventory) -> list[Endpoint]:
 
 
 def _is_exempt(plan: Plan, snapshot: PolicySnapshot, host: HostEndpoint, direction: Direction) -> bool:
-    """The eBPF data plane applies no policy to the tunnel of known nodes, and no data plane to a failsafe port."""
+    """Return whether tunnel packets bypass host endpoint policy: with the eBPF data plane, or on a failsafe port."""
     settings = snapshot.options_of(host.cluster).settings
 
     def value(key: str) -> str:

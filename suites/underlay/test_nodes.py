@@ -124,7 +124,7 @@ def _unanswered_pings(results: Mapping[NodePair, PairResult]) -> list[tuple[Node
 def _ping_gaps(
     results: Mapping[NodePair, PairResult], inventory: Inventory, with_tcp: set[NodePair]
 ) -> Iterator[Finding]:
-    """Where TCP passes, an unknown ping could show no more than that ping is filtered."""
+    """Yield gaps for inconclusive pings. Where TCP passes, they could show no more than that ping is filtered."""
     others = {pair: result for pair, result in results.items() if pair not in with_tcp}
     yield from _pair_gaps(others, inventory, "a conclusive ping")
     connected = {pair: result for pair, result in results.items() if pair in with_tcp}
@@ -513,7 +513,7 @@ def test_administrator_reaches_ssh_and_api(plan: Plan, underlay: Underlay) -> Ve
 
 
 def _administered_services(plan: Plan) -> dict[PortRole, str]:
-    """SSH counts only if the plan opens its port."""
+    """Return the names of the services for administrators: the Kubernetes API, and SSH if the plan opens its port."""
     services = {PortRole.SSH: "SSH", PortRole.API_SERVER: "the Kubernetes API"}
     if not any(first <= port <= last for first, last in plan.underlay.open_ports for port in PORTS[PortRole.SSH]):
         del services[PortRole.SSH]

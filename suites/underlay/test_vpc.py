@@ -174,7 +174,7 @@ def _connection_problems(
 
 
 def _peering_problems(plan: Plan, end: PeeringEnd, other: RegionPlan) -> Iterator[PathProblem]:
-    """An active peering must lead to the other region's nodes, and admit their traffic."""
+    """Yield the ways in which an active peering fails to lead to the other region's nodes or to admit their traffic."""
     if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
         yield PathProblem(f"{end.name} connects to {end.peer_network}")
     options = {"allowVirtualNetworkAccess": end.allows_traffic}
@@ -190,7 +190,7 @@ def _peering_problems(plan: Plan, end: PeeringEnd, other: RegionPlan) -> Iterato
 def _gateway_problems(
     networks: CloudNetworks, region: RegionPlan, inactive: list[PeeringEnd], routes: list[CloudRoute]
 ) -> Iterator[PathProblem]:
-    """Without an active peering, the routes must use a gateway that is attached."""
+    """Yield the problems of a path without an active peering: its routes must use a gateway that is attached."""
     gateways = (RouteTarget.TRANSIT, *(() if inactive else OPAQUE_TARGETS))
     indirect = [route for route in routes if route.target in gateways]
     for route in indirect:
@@ -312,7 +312,7 @@ def test_source_dest_check_permits_pod_traffic(
 
 
 def _mesh_pools(plan: Plan, addressing: Addressing, region: RegionPlan) -> list[AddressPool]:
-    """Disabled pools count too: they determine the encapsulation of packets sent to their CIDR."""
+    """Return a region's pools that overlap a pod or service CIDR. Disabled ones determine encapsulation too."""
     cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
     return [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
 
