@@ -182,7 +182,7 @@ class DaemonSpec(DaemonRequest):
 
 
 class DaemonState(TypedDict, total=False):
-    """Only an operation that can start the daemon reports whether it `started` it."""
+    """A daemon's state. Only an operation that can start the daemon reports whether it `started` it."""
 
     started: bool
 
@@ -193,7 +193,7 @@ class _ListenRequest(DaemonSpec):
 
 
 class ListenRequest(_ListenRequest, total=False):
-    """Only "listen" has a `sink`, and only "listen_ports" has `sctp`."""
+    """The ports to listen on. Only "listen" has a `sink`, and only "listen_ports" has `sctp`."""
 
     tcp: Sequence[int]
     udp: Sequence[int]
@@ -571,7 +571,7 @@ class ResolveResult(TypedDict):
 
 
 class KernelRequest(TypedDict):
-    """Has no keys."""
+    """The request for the kernel's routing tables, which has no keys."""
 
 
 class Route(TypedDict):

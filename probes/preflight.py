@@ -188,7 +188,7 @@ def check_namespaces(clusters: Clusters, cluster: Cluster) -> None:
 
 
 def _check_client_account(fleet: Fleet, cluster: Cluster) -> None:
-    """A run creates neither the client role's namespace nor its ServiceAccount."""
+    """Raise ProbeError if the client role's namespace or ServiceAccount is missing. A run creates neither."""
     role, namespace = client_role(fleet), client_namespace(fleet, cluster.region)
     if namespace != fleet.probe_namespace and not cluster.has_namespace(namespace):
         raise ProbeError(

@@ -18,7 +18,7 @@ SOL_PACKET, PACKET_STATISTICS = 263, 6
 SO_ATTACH_FILTER = 26
 PACKET_OUTGOING = 4
 MAX_SAMPLED = 200000
-"""Bounds the CPU time that sampling takes on a busy node."""
+"""The number of packets after which sampling stops. It bounds the CPU time on a busy node."""
 REJECT_ALL = [[6, 0, 0, 0]]
 
 

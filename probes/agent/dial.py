@@ -11,7 +11,7 @@ from meshproof.probes.agent.threads import run_in_threads
 from meshproof.probes.messages import DialOutcome, DialRequest, DialResult, DialTarget
 
 GO_HELLO_BYTES = 1500
-"""Since Go 1.23, the ClientHello has a post-quantum key share of 1216 bytes."""
+"""The bytes to which a ClientHello is padded. Since Go 1.23, it has a post-quantum key share of 1216 bytes."""
 
 PROTOCOLS = ["postgresql", "http/1.1", "h2"]
 

@@ -80,7 +80,7 @@ class PortListeners(Listeners):
             self.seen = {kind: {} for kind in self.seen}
 
     def state(self) -> PortListenerState:
-        """Add `failed`, the bind errors by "PROTOCOL PORT"."""
+        """Return the bound `ports`, the counts in `seen`, and in `failed` the bind errors by "PROTOCOL PORT"."""
         ports = {kind: [port for port in opened if port] for kind, opened in self.ports.items()}
         return {"ports": ports, "seen": self.seen, "failed": self.failed}
 

@@ -11,7 +11,7 @@ from meshproof.model.plan import Canary, Plan
 from meshproof.probes.database.interface import LOGIN_TIMEOUT, OPERATION_TIMEOUTS, DatabaseAdapter, SessionError
 
 ATTEMPTS = 3
-"""A busy database, or one whose node restarts, may fail a single query."""
+"""How often a canary is tried. A busy database, or one whose node restarts, may fail a single query."""
 
 
 def run_canaries(plan: Plan, database: DatabaseAdapter) -> tuple[CanaryResult, ...]:

@@ -17,7 +17,7 @@ from meshproof.probes.database.https import client_context, https_get
 from meshproof.probes.database.interface import Dialer
 
 TIMEOUT = timedelta(seconds=5)
-"""Allows for two retransmissions of a SYN."""
+"""The time after which an endpoint counts as silent. Allows for two retransmissions of a SYN."""
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """The first message of PostgreSQL's wire protocol. Its answer needs neither a login nor a quorum."""

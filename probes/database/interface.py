@@ -24,7 +24,7 @@ STAND_IN_RTO = timedelta(seconds=40)
 """The budget for which the timeouts of PostgreSQL's clients are chosen."""
 
 LOGIN_TIMEOUT = timedelta(seconds=20)
-"""For a login that decides whether the database is available, and that need not fail over as quickly as a workload.
+"""The timeout of a login that decides whether the database is available. It need not fail over like a workload.
 
 A login takes about ten round trips through the tunnel, which took from 0.9 to 4.3 s on a runner with two busy cores.
 """
@@ -161,7 +161,7 @@ class DatabaseAdapter(Protocol):
         """Read what is needed for `DatabaseState.problem`, and return that. It does not look at the pods."""
 
     def is_degraded(self) -> bool:
-        """Return whether such a reading has a `DatabaseState.fault`, as opposed to being healthy or refused."""
+        """Return whether the database's health shows a `DatabaseState.fault`, as opposed to none or a refusal."""
 
     def read_load(self) -> Sequence[NodeLoad]:
         """Return the load of each live node, if the engine spreads its load. Raises DatabaseError if one is unknown."""

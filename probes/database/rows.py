@@ -26,7 +26,7 @@ TABLES = {"small_rows": "id uuid PRIMARY KEY", "large_rows": "id INT8 PRIMARY KE
 _WRITE_SMALL, _READ_SMALL = "INSERT INTO small_rows VALUES (%s)", "SELECT 1 FROM small_rows WHERE id = %s"
 
 ROW_BYTES, FIRST_ROW_BYTES = 4 << 20, 1 << 20
-"""The smaller row suffices if it takes no more than its share of `TIMEOUT`."""
+"""The bytes of a large row, and of a first one that suffices if it takes no more than its share of `TIMEOUT`."""
 
 CONTROL_BYTES = 16
 
@@ -100,7 +100,7 @@ def probe_large_rows(
 
 
 def _repeat(first: CrossRegionRead, connect: Callable[[str], SqlSession]) -> CrossRegionRead:
-    """Try again on new sessions, because a timeout closes one, with a small row on them as the control."""
+    """Probe a large row again, after a small one as the control. The sessions are new, as a timeout closes one."""
     pair = (first.written_in, first.read_in)
     with ExitStack() as stack:
         try:

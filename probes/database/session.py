@@ -34,7 +34,7 @@ INTERRUPT_INTERVAL_S = 0.5
 """Seconds between checks for Ctrl-C while waiting for the server."""
 
 SERIALIZATION_FAILURE, MAX_ATTEMPTS = "40001", 4
-"""With this SQLSTATE, the server has rolled the statement back, and asks the client to repeat it."""
+"""The SQLSTATE with which the server rolls a statement back and asks for a repetition, and the limit of attempts."""
 
 MAX_MESSAGE_LENGTH = 300
 ADDRESS_PREFIX = re.compile(r"connection to server at .*?, port \d+ failed: ")
@@ -313,5 +313,5 @@ def _error_message(error: psycopg.Error) -> str:
 
 
 def _without_keys(message: str) -> str:
-    """An error about any statement can name the bounds of a range, which are values from the user's rows."""
+    """Remove range keys from an error message, because they are values from the user's rows."""
     return ROW_KEY.sub(r"\1...", message)

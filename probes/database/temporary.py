@@ -12,7 +12,7 @@ from meshproof.model.facts.database import TEMPORARY_PREFIX
 from meshproof.probes.database.interface import DatabaseError
 
 MAX_AGE = timedelta(days=1)
-"""No run lasts this long, so an older database was left by one that was killed."""
+"""The age at which a temporary database counts as left by a killed run. No run lasts this long."""
 
 _NAME = re.compile(TEMPORARY_PREFIX + r"(\d{10})_[0-9a-f]{16}")
 

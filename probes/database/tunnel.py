@@ -27,19 +27,19 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 LOOPBACK = "127.0.0.1"
 CHUNK = 1 << 15
 TIMEOUT = timedelta(seconds=10)
-"""Applies to opening the exec stream, connecting from the pod, and each send."""
+"""The timeout for opening the exec stream, for connecting from the pod, and for each send."""
 
 IDLE_TIMEOUT = timedelta(minutes=5)
 """The relay exits after this long without input."""
 
 PING_INTERVAL = timedelta(seconds=20)
-"""Load balancers drop idle connections, some after 60 s."""
+"""The time between pings on an idle exec stream. Load balancers drop idle connections, some after 60 s."""
 
 TunnelTarget = tuple[str, int]
 """(host, port); the host is resolved in the region."""
 
 CONTROL = (LOOPBACK, 0)
-"""A live relay refuses this target."""
+"""The target of the tunnel's positive control, which a live relay refuses."""
 
 
 class Tunnels:
@@ -282,7 +282,7 @@ class _Tunnel(threading.Thread):
         self._selector.register(stream, selectors.EVENT_READ, stream)
 
     def _exec_in_next_pod(self) -> ExecStream:
-        """Take the region's pods in turn, and give up those that are gone."""
+        """Start the relay in the region's next pod, and drop the pods that are gone. Raises ProbeError."""
         command = [*COMMAND, f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
         while pods := self._pods:  # another thread may replace it
             self._relay_pod = pod = pods[0]

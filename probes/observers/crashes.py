@@ -23,7 +23,7 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 RECENT = timedelta(hours=1)
 
 _CNI_WORKLOADS = ("calico-node", "calico-typha", "cilium", "clustermesh-apiserver")
-"""Not the operators and controllers: those exit by design when they lose their Lease."""
+"""The workloads whose crash is a finding. Operators and controllers exit by design when they lose their Lease."""
 
 _NODE_RESTARTED = ("Unknown", "ContainerStatusUnknown")
 
@@ -37,7 +37,7 @@ _NODE_RESTARTED = ("Unknown", "ContainerStatusUnknown")
     covers_run=True,
 )
 def observe_crashes(clusters: Clusters, _probe_set: ProbeSet) -> Crashes:
-    """Look back over the run after its last probe, which may have caused a crash, and before its first disruption."""
+    """Collect the crashes of database and CNI pods, after the run's last probe and before its first disruption."""
 
     def read(cluster: Cluster) -> Crashes:
         current = cluster.items(PODS)

@@ -44,7 +44,7 @@ def _agents(cluster: Cluster) -> Iterator[tuple[str, DataPlane]]:
 
 
 def _calico_data_plane(node: str, container: KubeObject, configurations: list[KubeObject]) -> DataPlane:
-    """Felix uses netfilter only if no source of its settings may select something else."""
+    """Return a Calico node's data plane. It is netfilter only if no source of Felix's settings may select another."""
     specs = [
         item.get("spec") or {}
         for item in configurations

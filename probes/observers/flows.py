@@ -54,17 +54,17 @@ _REPLICA_LABELS = ("/pod-name", "/pod-index", "/job-completion-index")
 """The ends of the label keys in which the replicas of one workload differ."""
 
 RTT_SAMPLES = 5
-"""A connection is too slow only if this many in a row are."""
+"""How many connections in a row must exceed the latency budget to count as too slow."""
 
 HANDSHAKES, HANDSHAKES_AFTER_LOSS = 6, 20
-"""They find the loss of every second packet 98 times in 100, and report a loss of 1% once in 10,000."""
+"""Handshakes at first, and after a loss. They find 50% loss 98 times in 100, and report 1% once in 10,000."""
 
 SPACING_AFTER_LOSS_S = 0.3
-"""Handshakes in quick succession can overflow a short accept queue, which also drops SYNs."""
+"""Seconds between handshakes after a loss. Faster ones can overflow a short accept queue, which drops SYNs too."""
 
 
 def _rules(scope: RbacScope) -> Iterator[RbacRule]:
-    """Pods in the user's own namespaces are needed only as look-alikes."""
+    """Yield the permissions for probing flows. Pods in the user's own namespaces are needed only as test pods."""
     yield RbacRule("list", "", "services", None, "to find the targets of flows")
     sources = () if scope.has(Capability.WORKLOAD_PROBES) else flow_sources(scope.fleet.plan, scope.region)
     for namespace in sorted({look_alike_namespace(scope.fleet, role) for role in (None, *sources)}):
@@ -494,7 +494,7 @@ class FlowProber:
         return lasting_pods(running, role, self._clusters) or running
 
     def _sources(self, region: str, role: PolicyRole) -> list[KubeObject]:
-        """Without a lasting pod, a look-alike sends the flow, if it can have the role's namespace."""
+        """Return the real pods that send a role's flows. Short-lived ones are omitted if a test pod can send."""
         running = self._running(region, role)
         has_look_alike = role.name == CLIENT or not role.namespaces
         return lasting_pods(running, role, self._clusters) if has_look_alike else running

@@ -33,11 +33,11 @@ PART = "propagation"
 BACKOFF = wait_exponential(multiplier=0.25, max=8)
 TIMEOUT_S = 1.5
 CONNECTIONS = 4
-"""One may lead back to its own pod, which fails without hairpin NAT."""
+"""The connections to the ClusterIP in one attempt. One may lead back to its own pod, and fail without hairpin NAT."""
 
 MAX_CONTROL_FAILURES = 3
 NAMED_PORTS = 16
-"""Each attempt asks for the SRV record of another port, because the NXDOMAIN of the last one stays in the cache."""
+"""The Service's named ports. Each attempt asks for another's SRV record, as the last NXDOMAIN stays in the cache."""
 
 
 @dataclass(frozen=True)

@@ -42,13 +42,13 @@ class Phase(Enum):
     """When a family is gathered. Families of one phase are gathered concurrently."""
 
     IMMEDIATE = auto()
-    """From the start. For long observers that create no pods."""
+    """Gathered from the start. For long observers that create no pods."""
     SNAPSHOT = auto()
-    """From the start, and finished before any test pod starts. For lists of pods, addresses and routes."""
+    """Gathered from the start, and finished before any test pod starts. For lists of pods, addresses and routes."""
     DEFAULT = auto()
-    """After the snapshot, which it would otherwise delay."""
+    """Gathered after the snapshot, which it would otherwise delay."""
     LAST = auto()
-    """After the other phases. For measurements that even light probes would skew, and for the history of the run."""
+    """Gathered last. For measurements that even light probes would skew, and for the history of the run."""
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ from meshproof.probes.runtime.cni_api import AGENT_SELECTOR
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 2.0
-"""Allows for one retransmission of a SYN."""
+"""A probe's timeout in seconds. Allows for one retransmission of a SYN."""
 
 DATABASE = "database"
 
@@ -124,7 +124,7 @@ class _Prober:
         return self._send(self.pod, "connect", [(str(region.dns_address), DNS_PORT, "")])
 
     def _query_zone(self, region: RegionPlan) -> bool | None:
-        """No cache has a new name, so only the region's own servers can answer."""
+        """Return whether a region's DNS answers for a random name, which no cache has; None if that is unknown."""
         plan = self.fleet.plan
         if Capability.SHARED_DNS not in self.fleet.effective_capabilities:
             return None

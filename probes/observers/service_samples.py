@@ -34,7 +34,7 @@ FLOWS = {
     SampleKind.DATABASE: 4,
 }
 REQUESTS = 6
-"""A flow sends this many in turn, so as not to overflow a server's receive buffer, and ends at its first failure."""
+"""The requests of one flow. It sends them in turn, to spare the server's buffer, and ends at its first failure."""
 
 QUERY_FORMS = {"A": ("A", False), "A with EDNS": ("A", True), "AAAA": ("AAAA", True)}
 """The record type and the use of EDNS, which the UDP queries of a flow take in turn: as libc, then as Go."""

@@ -39,10 +39,10 @@ COMMAND = ["python3", "-I", "-S", "-c", BOOT]
 _TYPE_IMPORT = re.compile(r"^from (typing|meshproof\.probes\.messages) import (\([^)]*\)|.*)", re.MULTILINE)
 
 _MARSHAL_VERSION = 4
-"""What every supported Python can read."""
+"""The marshal format that every supported Python can read."""
 
 _COMPILE_LOCK = Lock()
-"""Python 3.11.2 fails with "recursion depth mismatch" when two threads build an AST concurrently."""
+"""Serializes compiling: Python 3.11.2 fails with "recursion depth mismatch" if two threads build an AST at once."""
 
 
 def agent_modules(entry: str = AGENT) -> dict[str, str]:

@@ -24,7 +24,7 @@ from meshproof.probes.runtime.probe_pods import ProbePod
 Result = TypeVar("Result")
 
 SIGNALLED = 128
-"""Exit codes above this one mean that a signal ended the process."""
+"""The exit code above which a signal has ended the process."""
 
 RESULT_MARK = b"\x1eRESULT "
 BUG_MARK = b"\x1eBUG "

@@ -31,7 +31,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 MAX_ACTIVE_AGENTS = 64
-"""Per cluster and observer. A request to a running agent is no API request, and mostly waits for the network."""
+"""The limit of concurrent agent requests per cluster and observer. They load no API server, and mostly wait."""
 
 CLIENTS_PER_SECOND = 25
 """The nodes of a region that begin to probe the same servers, such as CoreDNS or a route reflector."""

@@ -85,7 +85,7 @@ SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
 GRACE_SECONDS = 1
 UNPRIVILEGED_USER = 65532
 TCP_PORT, UDP_PORT, SINK_PORT = 20257, 20257, 20258
-"""Below the NodePort and ephemeral ranges. A port that is in use is replaced by a free one."""
+"""The listeners' ports, below the NodePort and ephemeral ranges. One that is in use is replaced by a free one."""
 
 # A new namespace lacks its default ServiceAccount.
 _TRANSIENT_REFUSAL = re.compile(r'serviceaccount "[^"]*" not found')
@@ -296,7 +296,7 @@ def remove(clusters: Clusters, probe_set: ProbeSet, *, keep_namespace: bool = Fa
 
 
 def _delete_pod(cluster: Cluster, namespace: str, pod: KubeObject) -> None:
-    """Only a kubelet ends a grace period. One that is down would leave the pod, and its namespace, terminating."""
+    """Delete a pod, without a grace period unless it is Ready. A kubelet that is down would leave it terminating."""
     cluster.delete(_pod_path(namespace, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS if is_ready(pod) else 0)
 
 
@@ -672,7 +672,7 @@ def _state_after(
 
 
 def _watch_pods(cluster: Cluster, namespace: str, selector: str, within: timedelta) -> Iterator[tuple[str, KubeObject]]:
-    """An API server that has restarted cannot continue a watch, so the pods are then listed once more."""
+    """Yield the watch events of pods. They are listed once more if an API server's restart has ended the watch."""
     watch = partial(cluster.watch, pods_path(namespace), within=within, labelSelector=selector)
     with suppress_status(HTTPStatus.GONE):
         yield from watch()

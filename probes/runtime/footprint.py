@@ -9,10 +9,10 @@ WITNESS_PODS = 6
 """Pods that one run creates for witnesses."""
 
 _CHURN_PODS = 2
-"""A pod and its successor."""
+"""The pods of a churn test: a pod and its successor."""
 
 _SERVICES = 4
-"""A ClusterIP and a headless Service, and two for the global Service."""
+"""The Services of a run: a ClusterIP and a headless Service, and two for the global Service."""
 
 _NODE_PORT_SERVICES, _NODE_PORTS = 2, 3
 

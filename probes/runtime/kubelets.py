@@ -95,5 +95,5 @@ def _ping_failure(cluster: Cluster, pod: ProbePod, within: timedelta) -> str:
 
 
 def _may_be_restart(error: BaseException) -> bool:
-    """A denial, or a server that throttles, says nothing about the kubelet."""
+    """Return whether an error may come from a restart: it is transient, and neither a denial nor throttling."""
     return isinstance(error, RequestError) and error.transient and error.status != HTTPStatus.TOO_MANY_REQUESTS

@@ -34,7 +34,7 @@ class Measurement:
 
     @property
     def path(self) -> Location:
-        """Its ends, as in a finding."""
+        """The measurement's source and target, as in a finding."""
         return Location((Place(*self.source),), (Place(*self.target),) if self.target else ())
 
 

@@ -26,7 +26,7 @@ from meshproof.probes.runtime.rbac import installed_metadata
 from meshproof.probes.runtime.workloads import client_namespace, look_alike_namespace
 
 OVERRIDING_ORDER = 999
-"""Just before NetworkPolicy (1000). Without an order, Calico evaluates a policy after all that have one."""
+"""The Calico order just before NetworkPolicy (1000). A policy without an order comes after all that have one."""
 
 API_SERVER_PORTS = (443, 6443)
 
@@ -143,7 +143,7 @@ def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -
 
 
 def _destinations(plan: Plan) -> Iterator[Destination]:
-    """Only a Corefile has the addresses of forwarders and caches, so DNS is allowed to any address."""
+    """Yield DNS, the egress target and external flow targets. DNS has no address, as only a Corefile has them."""
     yield Destination("UDP", DNS_PORT)
     yield Destination("TCP", DNS_PORT)
     if plan.egress:

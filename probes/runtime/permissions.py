@@ -137,7 +137,7 @@ class RbacScope:
         return (policy.namespace or self.fleet.probe_namespace) if policy and self.has(Capability.POLICY) else None
 
     def has(self, *capabilities: Capability) -> bool:
-        """Return whether all are enabled, and allowed by the tier."""
+        """Return whether all of these capabilities are enabled, and allowed by the access tier."""
         return self.fleet.effective_capabilities.issuperset(capabilities)
 
 
@@ -161,7 +161,7 @@ BASE_RULES = (
     RbacRule("get", "", "namespaces", None, "to check whether the probe namespace exists"),
     RbacRule("create", "authorization.k8s.io", "selfsubjectaccessreviews", None, "for the RBAC preflight check"),
 )
-"""What the preflight check itself needs."""
+"""The permissions that the preflight check itself needs."""
 
 VIEW_RULES = tuple(
     RbacRule("watch", "", resource, None, "to follow changes without listing again", optional=True)

@@ -57,7 +57,7 @@ class ProbePod:
 
     @property
     def node_key(self) -> NodeKey:
-        """The region and name of its node."""
+        """The region and name of the pod's node."""
         return self.region, self.node
 
     @property

@@ -38,10 +38,10 @@ INSTALLATION = "meshproof/rbac"
 """The label of the generated objects. Its value is their account's namespace, which distinguishes installations."""
 
 PRIORITY = -1000
-"""Any ordinary pod preempts a probe pod. Below -10, Cluster Autoscaler keeps no node for it."""
+"""The probe pods' priority. Any ordinary pod preempts them. Below -10, Cluster Autoscaler keeps no node for them."""
 
 QUOTA_RUNS = 3
-"""The quotas have room for the nightly run, a watch and an outage at once."""
+"""The number of concurrent runs that the quotas allow: the nightly run, a watch and an outage."""
 
 DELETION_TIMEOUT = timedelta(seconds=60)
 
@@ -72,11 +72,11 @@ class Account:
 
     @property
     def user(self) -> str:
-        """The name under which the API server authenticates it."""
+        """The name under which the API server authenticates the account."""
         return f"system:serviceaccount:{self.namespace}:{self.name}"
 
     def qualify(self, name: str) -> str:
-        """Return the name of one of its roles or policies."""
+        """Return the name of one of the account's roles or policies."""
         return installed_name(self.namespace, f"meshproof-{name}")
 
 
@@ -269,7 +269,7 @@ def apply_network_policies(cluster: Cluster, installation: str, policies: Sequen
 
 
 def _replace_policy(cluster: Cluster, policy: KubeObject) -> KubeObject:
-    """A merge patch would keep the rules of a direction that the policy no longer has."""
+    """Create a policy, or replace its spec. A merge patch would keep the rules of a direction that it has lost."""
     metadata = policy["metadata"]
     collection = f"/apis/{policy['apiVersion']}/namespaces/{metadata['namespace']}/{_NETWORK_POLICIES[policy['kind']]}"
     path = f"{collection}/{metadata['name']}"

@@ -152,7 +152,7 @@ def _list_probe_pods(fleet: Fleet, probe_set: ProbeSet, cluster: Cluster) -> dic
 
 
 def _is_intact(pod: ProbePod, listed: KubeObject | None) -> bool:
-    """A container that has restarted has lost its listeners."""
+    """Return whether a probe pod still runs at its address, without a restart, which would have ended its listeners."""
     if listed is None or listed["metadata"].get("deletionTimestamp") or deploy.restart_count(listed):
         return False
     return deploy.pod_state(listed).address == pod.address

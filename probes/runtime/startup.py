@@ -53,7 +53,7 @@ class Startup:
 
 
 def _outline(probe_set: ProbeSet) -> tuple[object, ...]:
-    """Leave out the messages, which have times."""
+    """Return a probe set's pods, gaps and unprobed nodes for comparison, without the messages, which have times."""
     gaps = {(gap.region, gap.node, gap.reason, gap.next_check) for gap in probe_set.gaps}
     return set(probe_set.pods), gaps, {(node.region, node.name, node.problem.state) for node in probe_set.unprobed}
 

@@ -24,7 +24,7 @@ Buckets: TypeAlias = list[Sequence[T]]
 """The parsed rows of one node. Nodes that have the same bucket share its object."""
 
 BUCKET_END, FIELD_END = "\x01", "\x02"
-"""The first sorts before every character of a row."""
+"""The terminators of a bucket's boundary and of a field. The first sorts before every character of a row."""
 
 MAX_PLAIN_BYTES = 16_000
 

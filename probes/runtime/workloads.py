@@ -55,7 +55,7 @@ def has_database_role(pod: KubeObject, plan: Plan) -> bool:
 
 
 def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
-    """Leave out the pods of a role that may not last through an observation that is being repeated.
+    """Return a role's pods, without those that may not last through an observation that is being repeated.
 
     Those are the pods that were created during the run. A controller's successors are tried in the first repetition.
     """

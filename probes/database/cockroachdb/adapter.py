@@ -73,14 +73,14 @@ QUERY_TIMEOUT = timedelta(seconds=20)
 """Client-side timeout of short statements. Status queries have `database.query_timeout`."""
 
 CANCEL_MARGIN = timedelta(seconds=5)
-"""The client waits this much longer than the server's statement timeout, because its own would close the session."""
+"""How much longer than the server's statement timeout the client waits. Its own timeout would close the session."""
 
 DDL_TIMEOUT = timedelta(minutes=1)
-"""Changing a database's regions is a schema change job that involves every node. `query_timeout` can extend it."""
+"""The minimum timeout of schema changes. Changing a database's regions is a job that involves every node."""
 
 CONNECT_TIMEOUT = timedelta(seconds=10)
 HOST_TIMEOUT = timedelta(seconds=3)
-"""A client tries the next host after this time."""
+"""How long a client waits for one host before it tries the next."""
 
 REGION_GOAL_ERRORS = frozenset({"XXC01", "XXC02", "42602", "22023"})
 """SQLSTATEs that reject SURVIVE REGION FAILURE: no licence, or fewer than three regions.
@@ -92,14 +92,14 @@ VOTERS = 5
 """Voters per range under SURVIVE REGION FAILURE, given enough nodes."""
 
 REPLICATION_TIMEOUT = timedelta(minutes=5)
-"""Up-replication of a new database can take a full scan of each node's ranges."""
+"""How long to wait for up-replication of a new database, which can take a full scan of each node's ranges."""
 
 STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "maximum_offset")
 WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region_goal")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
 
 LIMITS = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(minutes=15))
-"""Reported failover times are 3 to 20 s, depending on release and failure mode."""
+"""CockroachDB's expected timings. Reported failover times are 3 to 20 s, depending on release and failure mode."""
 
 
 class CockroachDB:
@@ -372,7 +372,7 @@ class CockroachDB:
         return [RangeSample.of(now, region, count) for count in counts]
 
     def _read_live_counts(self, region: str) -> tuple[ReplicationCount, ...]:
-        """A dead node's last gauges stay in the table, and would count its ranges and leaders a second time."""
+        """Read the range gauges of live nodes over SQL. A dead node's last ones would count its ranges twice."""
         live: set[str] = set()
         with closing(self._connect(region, self._plan.login_database, HOST_TIMEOUT, local=True)) as session:
             query = self._status_query(session, console.POLL_TIMEOUT)
@@ -641,7 +641,7 @@ class CockroachDB:
         return session
 
     def _any_session(self, database: str, **options: str) -> SqlSession:
-        """Prefer a region with a ready node. An isolated one takes the majority for dead."""
+        """Open a session from any region, preferably one with a ready node. An isolated one sees the rest as dead."""
         errors: list[SessionError] = []
         for region in sorted(self._open_regions, key=lambda region: region not in self._ready_regions):
             try:
@@ -756,7 +756,7 @@ def _set_up(session: SqlSession, deadline: float) -> None:
 
 
 def _allow_for_follower_reads(read: CrossRegionRead, sessions: Mapping[str, SqlSession]) -> CrossRegionRead:
-    """A missing row proves nothing on a session that may read from the past."""
+    """Make a missing row inconclusive if its session may use follower reads, and so read from the past."""
     if read.seen is False and (error := sessions[read.read_in].setup_errors.get(statements.DISABLE_FOLLOWER_READS)):
         return replace(read, seen=None, detail=f"follower reads could not be disabled: {error}", code=error.code)
     return read

@@ -24,7 +24,7 @@ _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? ?(?
 
 HEALTH, READY = "/health", "/health?ready=1"
 METRICS = "/_status/vars?visibility=all"
-"""From v26.3, `obs.metrics_scrape.default_visibility` can hide gauges from a request without that parameter."""
+"""The path of the metrics. From v26.3, `obs.metrics_scrape.default_visibility` can hide gauges without the query."""
 
 _STORE_GAUGES = {name: metric.replace(".", "_") for name, metric in STORE_GAUGES.items()}
 BROKEN_LINKS = "rpc_connection_unhealthy"
@@ -40,10 +40,10 @@ EXPECTED_METRICS = (
 
 OK = 200
 TIMEOUT = timedelta(seconds=15)
-"""Long, because a busy runner delays the tunnels."""
+"""The timeout of an HTTPS request. It is long, because a busy runner delays the tunnels."""
 
 POLL_TIMEOUT = timedelta(seconds=5)
-"""For requests that are repeated during an outage."""
+"""The timeout of requests that are repeated during an outage."""
 
 
 def parse_metrics(text: str) -> Mapping[str, float]:
@@ -110,7 +110,7 @@ class ConsoleClient:
         return [member for member in members if is_http_open(self._plan, member.region)]
 
     def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:
-        """See `probe_health`."""
+        """GET these health paths of each pod whose port is open to clients, as `probe_health` does."""
         return probe_health(partial(self._get, within=TIMEOUT), self.permitted(members), paths)
 
     def readiness(

@@ -12,7 +12,7 @@ from meshproof.probes.database.members import MemberCache
 
 
 class NodeLocator:
-    """Remembers the pods' answers, because they cannot be asked during an outage. Any thread may look a region up."""
+    """Maps node IDs to pods and regions. It caches them for outages, and any thread may look a region up."""
 
     def __init__(self, plan: Plan, console: ConsoleClient, members: MemberCache) -> None:
         self._plan = plan

@@ -35,7 +35,7 @@ _REPLICA_SET = "replicas, replica_localities, non_voting_replicas, learner_repli
 _AGGREGATES = "min(array_to_string(voting_replicas, ',')) AS voters, array_agg(range_id) AS range_ids"
 
 RANGES = "SHOW CLUSTER RANGES WITH TABLES"
-"""Omits DETAILS, which would contact every leaseholder."""
+"""The statement that lists all ranges. It omits DETAILS, which would contact every leaseholder."""
 
 GROUPED_RANGES = (
     f"SELECT regexp_replace(start_key, '{_KEY_VALUES}', '\\1') AS start_key, database_name, schema_name, table_name, "
@@ -51,14 +51,14 @@ _COLUMNS = {"start_key", "database_name", "table_name", "replicas", "replica_loc
 NO_LIVENESS = "the liveness range is not listed; in a virtual cluster, the login must also be valid in the system one"
 
 MAX_TABLES = 50
-"""For more tables than this, one listing of the cluster replaces a statement for each."""
+"""The number of tables above which one listing of the cluster replaces a statement for each."""
 
 _TRY_ANOTHER_FORM = (*MISMATCHES, "XX000", "53200")
-"""The last two are an internal error, as of the query planner, and an exhausted memory budget."""
+"""The SQLSTATEs after which another form of a statement is tried. XX000: internal error; 53200: out of memory."""
 
 _LIVENESS_KEY = re.compile(r"/System/NodeLiveness(?!Max)")
 _USER_TABLE_KEY = re.compile(r"(/Tenant/\d+)?/Table/([5-9]\d|\d{3,})")
-"""IDs below 50 are reserved for system tables."""
+"""Matches a key of a user's table. IDs below 50 are reserved for system tables."""
 
 _SYSTEM_KEYS = ("/Meta", "/System", "/NamespaceTable", "/Min")
 _TIME_SERIES = "/System/tsd"
@@ -66,14 +66,14 @@ _TIME_SERIES = "/System/tsd"
 
 @dataclass(frozen=True)
 class RangeState:
-    """What ranges have in common. `table` is the quoted SQL name of one of their tables, or ""."""
+    """The placement that several ranges share. `table` is the quoted SQL name of one of their tables, or ""."""
 
     placement: Placement
     table: str
 
 
 Ranges: TypeAlias = dict[int, RangeState]
-"""By range ID. The ranges of one row of a listing share one object."""
+"""The state of each range, by range ID. The ranges of one row of a listing share one object."""
 
 
 class RangeReader:
@@ -134,7 +134,7 @@ class RangeReader:
         return ranges
 
     def _is_superuser(self) -> bool:
-        """Other users get no names for tables on which they have no privilege."""
+        """Return whether the SQL user is an admin. Others get no names of tables on which they have no privilege."""
         try:
             return read_scalar(self._query, IS_SUPERUSER) == "on"
         except DatabaseError as error:
@@ -213,7 +213,7 @@ def _name_tenant(row: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _parse_ranges(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool = False) -> Ranges:
-    """A range is in one row for each of its tables. A row has one range, unless the server has grouped them."""
+    """Convert the rows of SHOW RANGES. A range has a row for each of its tables; a grouped row has many ranges."""
     rows_by_range: dict[int, list[int]] = {}
     for index, row in enumerate(rows):
         for range_id in row.get("range_ids") or [row["range_id"]]:
@@ -240,7 +240,7 @@ def _parse_range(rows: Rows, nodes: Mapping[int, str], *, sees_all: bool) -> Ran
 
 
 def _replicas(row: Mapping[str, Any], nodes: Mapping[int, str]) -> tuple[Replica, ...]:
-    """`replica_localities` is parallel to `replicas`; the voters have a different order."""
+    """Return a range's replicas. `replica_localities` is parallel to `replicas`; the voters have another order."""
     localities = dict(zip(row["replicas"] or (), chain(row["replica_localities"] or (), repeat(None)), strict=False))
     voters = set(map(int, row["voters"].split(",")) if row.get("voters") else row["voting_replicas"])
     if not voters & localities.keys():  # no range is without voters, so the columns were misread

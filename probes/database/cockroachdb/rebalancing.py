@@ -12,7 +12,7 @@ from meshproof.polling import poll
 from meshproof.probes.database.cockroachdb.ranges import RangeReader, Ranges, RangeState, by_state, to_placements
 
 POLL_INTERVAL = timedelta(seconds=10)
-"""Nodes refresh their range metrics this often."""
+"""The time between two readings. Nodes refresh their range metrics this often."""
 
 REBALANCE_TIMEOUT = timedelta(minutes=1)
 """Time to move one range, at most 512 MiB by default."""

@@ -32,7 +32,7 @@ QueryFunction: TypeAlias = Callable[[str], Rows]
 
 ALLOW_INTERNALS = "SET allow_unsafe_internals = on"
 DISABLE_FOLLOWER_READS = "SET default_transaction_use_follower_reads = off"
-"""Follower reads, which are several seconds stale, may be the default for the cluster or the user."""
+"""Turns off follower reads, which are several seconds stale and may be the default for the cluster or the user."""
 
 NODE_ID, LOCALITY = "SHOW node_id", "SHOW LOCALITY"
 VERSION, CLUSTER_ID, IS_SUPERUSER = "SELECT version()", "SELECT crdb_internal.cluster_id()", "SHOW is_superuser"

@@ -56,7 +56,7 @@ class PostgreSQL(PatroniClient):
 
     @contextmanager
     def _long_timeouts(self) -> Iterator[None]:
-        """A busy runner delays the tunnels, which is no fault of the database."""
+        """Quadruple the timeouts in the block. A busy runner delays the tunnels, which is no fault of the database."""
         self.timeout_factor = 4
         try:
             yield

@@ -160,7 +160,7 @@ class PatroniClient:
         return self._dialer.forward(source, host, self.plan.sql_port)
 
     def _describe_error(self, region: str, host: str, error: Exception) -> str:
-        """Prefer the error at the tunnel's remote end: the client sees only a closed connection."""
+        """Describe a failed connection, preferably by the error at the tunnel's remote end, which says more."""
         reason = self._dialer.last_error(region, host, self.plan.sql_port)
         return f"{host}: {reason}" if reason and not getattr(error, "code", "") else str(error)
 

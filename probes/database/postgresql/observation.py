@@ -44,7 +44,7 @@ CLOCK_PRECISION_S, CLOCK_SAMPLES, MAX_CLOCK_SAMPLES = 0.05, 5, 60
 """A clock is sampled until the uncertainty interval is this narrow (seconds); after 5 samples, until it is usable."""
 
 CLOCK_PAUSE_S = 0.5
-"""Between further samples, so that they outlast a busy phase of the run."""
+"""Seconds between further clock samples, so that they outlast a busy phase of the run."""
 
 DURABLE = frozenset({"on", "remote_write", "remote_apply"})
 """Settings of `synchronous_commit` with which a commit waits for a standby."""

@@ -13,7 +13,7 @@ from meshproof.probes.database.postgresql.patroni import MemberStatus, PatroniCo
 from meshproof.probes.database.session import SqlSession
 
 CONFIGURATION_FOLDER = "/etc/patroni"
-"""In the stand-in's pods. It has POD.yaml, or else patroni.yaml."""
+"""The directory of Patroni's configuration in the stand-in's pods. It has POD.yaml, or else patroni.yaml."""
 
 # The name of a WAL file starts with its timeline. Patroni saves its dynamic configuration in the data directory.
 _STATUS = """

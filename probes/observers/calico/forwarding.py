@@ -23,12 +23,12 @@ from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows, 
 
 SET_PREFIX = "cali40"
 BPF_DUMP = "{ calico-node -bpf routes dump || calico component node bpf routes dump; }"
-"""From 3.33, the image has only the program `calico`."""
+"""The command that prints Felix's BPF routes. From 3.33, the image has only the program `calico`."""
 
 _BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && {BPF_DUMP}'
 _NETFILTER_SETS = f"{HAS_IPSET} && ipset save; {HAS_NFTABLES} && nft -j list sets"
 _SETS = f'{{ {_NETFILTER_SETS}; {_BPF_ROUTES}; }} 2>/dev/null | reduce "$known0"'
-"""Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
+"""The script that prints Felix's IP sets. It uses ipset, nftables or BPF maps, so the other commands may fail."""
 
 
 def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:

@@ -34,10 +34,10 @@ from meshproof.probes.runtime.cni_api import AgentPod, calico_agents
 from meshproof.probes.runtime.permissions import CALICO_GROUPS, RbacRule
 
 MAX_ESSENTIAL, MAX_SAMPLED, MAX_SUSPECTS = 32, 8, 8
-"""In each cluster: route reflectors and the database's nodes, other nodes, and further nodes whose probes fail."""
+"""Limits per cluster: of route reflectors and database nodes, of other nodes, and of nodes whose probes fail."""
 
 MAX_NODES_FOR_ROUTES = 100
-"""In a larger mesh, only suspects are asked for routes. With ADD-PATH, a table can exceed the size of an object."""
+"""The mesh size above which only suspect nodes are asked for routes. With ADD-PATH, a status can be too large."""
 
 FIRST_TIMEOUT, BUSY_TIMEOUT = timedelta(seconds=5), timedelta(seconds=15)
 """How long to wait for a status, before and after any node has written one."""
@@ -115,7 +115,7 @@ class _Selection:
 
 
 def _select(clusters: Clusters, cluster: Cluster) -> _Selection:
-    """Each run draws another sample."""
+    """Choose the nodes to read: route reflectors, the database's nodes, and a sample that differs in each run."""
     plan = clusters.fleet.plan
     region = plan.region(cluster.region)
     labels = {
@@ -137,7 +137,7 @@ def _select(clusters: Clusters, cluster: Cluster) -> _Selection:
 
 
 def _suspects(clusters: Clusters, agents: Collection[AgentPod]) -> list[AgentPod]:
-    """Return those of the nodes with the most failed probes. Either end of a probe can lack its route."""
+    """Return the agents of each region's nodes with the most failed probes. Either end can lack its route."""
     matrix = clusters.reachability() if agents else None
     if matrix is None:
         return []

@@ -41,7 +41,7 @@ printf '%s\n' "$routes" | sed 1q &&
 printf '%s\n' "$routes" | sed -e 1d -e '/^[[:space:]]*$/d' -e 's/\( \[[^ ]*\) [0-9][-0-9:. ]*[0-9]/\1 00:00:00/' |
   sed -e :join -e '$!N' -e 's/\n\([[:space:]]\)/{LINE_BREAK}\1/' -e 't join' -e P -e D | reduce "$known0"
 """
-"""A single exec keeps the two listings close in time. The script contains no external input.
+"""The script that lists BIRD's sessions and routes, close in time. It contains no external input.
 
 After BIRD's banner, each row has all paths to one prefix, without the time at which the node learned them.
 """

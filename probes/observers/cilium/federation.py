@@ -336,7 +336,7 @@ def missing_identities(
 
 
 def _compare(plan: Plan, listings: Listings, is_needed: IsNeeded) -> Missing:
-    """A cluster's identities are those that at least half of its own agents list: a single agent may be stale."""
+    """Return the identities that each agent lacks, of those that at least half of their own cluster's agents list."""
     missing: Missing = {}
     for region in plan.regions:
         cluster = mesh_name(region)

@@ -51,7 +51,7 @@ match($0, /(tunnelendpoint=| )[0-9]+[.][0-9.]+/) && !seen[block, substr($0, RSTA
 """An awk filter that keeps one ipcache entry per block and tunnel endpoint. %d is the number of addresses per block."""
 
 _network = lru_cache(maxsize=1 << 16)(IPv4Network)
-"""Agents have the same prefixes, which would otherwise be in memory once for each."""
+"""A cached `IPv4Network`. Agents have the same prefixes, which would otherwise be in memory once for each."""
 
 
 def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:

@@ -27,16 +27,16 @@ from meshproof.probes.runtime.cni_api import AgentPod
 from meshproof.probes.runtime.permissions import CILIUM_CONFIG
 
 HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}
-"""Ages are computed with the node's clock, so that they do not depend on the local one."""
+"""The commands that print health results and the node's clock, so that ages do not depend on the local one."""
 
 PROBE_DURATION = timedelta(seconds=30)
-"""A probe's result appears this much later if the probe times out."""
+"""How much later a health probe's result appears if the probe times out."""
 
 MAX_WAIT = timedelta(minutes=5)
 POLL_BACKOFF = wait_exponential(max=15)
 
 _STARTING = HealthReport((), timedelta(minutes=1))
-"""The health socket of Cilium 1.19.4 can refuse connections for over a minute after its agent is Ready."""
+"""The empty report of a starting agent. In Cilium 1.19.4, its socket can refuse for over a minute after Ready."""
 
 
 @dataclass(frozen=True)

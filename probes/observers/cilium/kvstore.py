@@ -146,7 +146,7 @@ def _test_access(
     key = TEST_KEY_PREFIX + secrets.token_hex(8)
 
     def query(cluster: Cluster, region: str) -> list[dict[str, CliOutput]]:
-        """Use two execs per region: one reads from all kvstores, and one tests those that responded."""
+        """Test a region's access with two execs: one reads from all kvstores, and one tests those that responded."""
         agent, settings = agents[region], [target.setting for target in targets[region]]
         reads = [{"read": read_command(setting)} if setting.file else {} for setting in settings]
         outputs = query_kvstores(cluster, agent, settings, reads)

@@ -29,7 +29,10 @@ def is_global(cluster: Cluster, namespace: str) -> bool:
 
 
 def _is_global_by_default(cluster: Cluster) -> bool:
-    """This is a flag of clustermesh-apiserver. Some charts fill it from cilium-config, but that of 1.19.4 does not."""
+    """Return whether a cluster exports namespaces by default: by clustermesh-apiserver's flag, or cilium-config.
+
+    Some charts fill the flag from cilium-config, but that of 1.19.4 does not.
+    """
     containers = (container for pod in cilium_pods(cluster, SELECTOR) for container in pod["spec"]["containers"])
     values = (container_setting(container, GLOBAL_BY_DEFAULT, "CILIUM_") for container in containers)
     literal = next((value for value in values if value and not value.startswith("$(")), None)
@@ -38,7 +41,7 @@ def _is_global_by_default(cluster: Cluster) -> bool:
 
 @dataclass
 class NamespaceExports:
-    """Reads a namespace on demand, and once.
+    """Which namespaces each cluster exports to Cluster Mesh. A namespace is read on demand, and once.
 
     Attributes:
         gaps: the namespaces that could not be read.

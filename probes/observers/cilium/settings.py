@@ -51,7 +51,7 @@ SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"
 COMMAND = ("/usr/bin/clustermesh-apiserver", "kvstoremesh-dbg")
 TROUBLESHOOT_TIMEOUT_S, BUSY_TIMEOUT_S = 5, 20
-"""Per remote cluster: the default of `troubleshoot --timeout`, and that of later attempts."""
+"""Seconds per remote cluster: the default of `troubleshoot --timeout`, and that of later attempts."""
 BUSY_PERIOD, BUSY_INTERVAL = timedelta(minutes=2), timedelta(seconds=5)
 """For how long, and after what pause, a read that timed out is repeated."""
 
@@ -147,7 +147,7 @@ def _parse_config(
 
 
 def _inline_aliases(name: str, content: Mapping[str, Any]) -> dict[str, tuple[IPv4Address, ...]]:
-    """Since 1.20 the Helm chart writes the addresses into the file itself."""
+    """Return the addresses by host name that the Helm chart, since 1.20, writes into an etcd configuration."""
     try:
         aliases = content.get("cilium-host-aliases") or ()
         return {alias["hostname"]: tuple(filter(None, map(parse_ipv4, alias["ips"]))) for alias in aliases}

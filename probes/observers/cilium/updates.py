@@ -50,7 +50,7 @@ from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, cilium_namespace
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MAX_NODES = 32
-"""In each cluster. Each run draws another sample."""
+"""The number of nodes that are tested in each cluster. Each run draws another sample."""
 
 KVSTORE = "clustermesh-apiserver"
 DOMAIN = "mesh.cilium.io"
@@ -132,7 +132,7 @@ class _Clients:
                 self.pending.append(pod)
 
     def _is_final(self, trial: LoadBalancingTrial) -> bool:
-        """A cluster whose pods are unreachable will serve no connection, whether or not the node has its backends."""
+        """Return whether every cluster has served a connection, except those whose pods are unreachable."""
         missing = self.service.objects.keys() - dict(trial.served_by).keys()
         return not missing or bool(trial.served_by and trial.failed and missing.isdisjoint(trial.direct))
 
@@ -178,7 +178,7 @@ def _served_certificates(
 
 
 def _read_dates(handshake: Handshake) -> CertificateCheck | None:
-    """The trusted CAs are in a Secret, so the certificate stays unverified."""
+    """Parse the certificate of a handshake, if any. It stays unverified, because the trusted CAs are in a Secret."""
     if chain := presented_chain(handshake):
         with ignore_errors("reading a kvstore's certificate", ValueError):
             return replace(verify_certificate(chain[0], DOMAIN, []), verified=None, problem="")
@@ -197,7 +197,7 @@ def _node_port_endpoints(cluster: Cluster, ports: Mapping[str, int], *, limit: i
 
 
 def _kvstore_hosts(cluster: Cluster) -> dict[str, tuple[IPv4Address, ...]]:
-    """The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents."""
+    """Return the addresses of remote kvstores by host name, from the hostAliases of KVStoreMesh or else an agent."""
     clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
     return next(filter(None, map(host_aliases, clients)), {})
 
@@ -216,7 +216,7 @@ def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
 
 
 def _node_ports(clusters: Clusters) -> dict[str, int]:
-    """A load balancer is left out, because the policy of the probe pods need not allow its address."""
+    """Return each kvstore's NodePort by cluster name. The probe pods' policy need not allow a load balancer."""
     specs = clusters.observe_regions(_service_spec, [], "the kvstore's port")
     return {
         mesh_name(clusters.fleet.plan.region(region)): int(spec["ports"][0]["nodePort"])

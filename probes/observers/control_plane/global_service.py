@@ -28,13 +28,13 @@ PART = "balance"
 
 TIMEOUT_S = 3.0
 FIRST_BACKEND_TIMEOUT = timedelta(seconds=5)
-"""If a Calico cluster has no backend after this time, not even a local one, no controller handles the Service."""
+"""How long to wait for a first backend. If a Calico cluster then has none, no controller handles the Service."""
 
 DATAPATH_TIMEOUT = timedelta(seconds=15)
 """The time allowed from the appearance of backends until the datapath uses them, on a busy node."""
 
 MISS_ODDS = 1e9
-"""Random backend selection misses a cluster once in this many tests."""
+"""The number of tests in which random backend selection misses a cluster once."""
 
 MAX_CONNECTIONS = 4096
 

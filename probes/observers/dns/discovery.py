@@ -101,7 +101,7 @@ def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> Cl
 
 
 def _target_port(service_spec: KubeObject, pods: Iterable[KubeObject]) -> int:
-    """Unprivileged servers listen on a port such as 1053 or 5353, which a Service targets by number or by name."""
+    """Return the port on which the DNS pods listen, such as 53 or 1053. A Service targets it by number or by name."""
     targets = (port.get("targetPort", DNS_PORT) for port in service_spec.get("ports") or () if port["port"] == DNS_PORT)
     target = next(targets, DNS_PORT)
     containers = (container for pod in pods for container in pod["spec"].get("containers") or ())

@@ -78,20 +78,20 @@ from meshproof.probes.runtime.vantage_point import list_vantage_points, run_agen
 
 TIMEOUT_S = 3.0
 TRIES = 2
-"""Retransmit as a stub resolver does. Latency is measured from the first attempt."""
+"""How often a query is sent, as by a stub resolver. Latency is measured from the first attempt."""
 
 SERVER_FAILURE = "SERVFAIL"
 LATE_REPETITIONS, MAX_REPETITIONS = 3, 10
 
 OUTSIDE_TIMEOUT_S = 1.5
 LOG_LINES = 2000
-"""With query logging, configuration errors soon scroll out of a shorter tail."""
+"""The number of CoreDNS log lines to read. With query logging, errors soon scroll out of a shorter tail."""
 
 LOG_ERROR_MARKERS = ("[ERROR] Restart failed", "[ERROR] plugin/reload", "[FATAL]", "plugin/loop", "Corefile")
 """Substrings of CoreDNS log lines that report a rejected configuration or a forwarding loop."""
 
 PARSE_FAILURE = "Corefile parse failed"
-"""Logged at every reload check. Nothing is logged when the previous Corefile is restored."""
+"""The text that CoreDNS logs at every reload check of an invalid Corefile. Nothing is logged once it is restored."""
 
 MEMBER_SCRIPT = """
 command -v timeout > /dev/null || timeout() { shift; "$@"; }
@@ -340,7 +340,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
 def _address_owners(
     plan: Plan, region: str, pods: Iterable[KubeObject], services: Iterable[KubeObject]
 ) -> Iterator[AddressOwner]:
-    """A pod that has terminated keeps its IP in its status, and can stay in an EndpointSlice."""
+    """Yield the terminating pods and non-members in the database's namespace, whose IPs may be in DNS records."""
     database = database_of(plan)
     headless = [service for service in services if service["metadata"]["name"] == database.service_in(region)]
     for pod in pods:

@@ -153,7 +153,7 @@ class _EncapsulationObserver:
         self.external_hosts = list(list_vantage_points(fleet, VantageKind.INTERNET))[:1] if self.may_craft else []
 
     def observe(self) -> EncapsulationFacts:
-        """Run the five steps."""
+        """Start the captures, send the probes and the crafted packets, and return what was captured and received."""
         self.gaps += self.probe_set.gaps
         locations: list[AgentHost] = [*self.hosts, *self.routers]
         started = self._run({location: [READ_DEVICES, *self._capture_operations(location)] for location in locations})
@@ -661,5 +661,5 @@ _dissect_cached = cache(dissect)
 
 
 def _dissect_normalized(data: bytes) -> CapturedPacket:
-    """Zero the TTL and checksum, which change per hop, so that all captures of a packet share a cache entry."""
+    """Dissect a packet with its TTL and checksum zeroed, so that its captures at all hops share a cache entry."""
     return _dissect_cached(data[:8] + b"\0" + data[9:10] + b"\0\0" + data[12:])

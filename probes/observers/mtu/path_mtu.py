@@ -32,7 +32,7 @@ MIN_PACKET_BYTES = 512
 """Lower bound of the search, in bytes. Loss at this size is not an MTU problem."""
 
 SMALL_PACKETS = 10
-"""Of a search that ends in its first round: the replies, and a TCP connection."""
+"""The small packets of a PMTU search that ends in its first round: the replies, and a TCP connection."""
 
 TIMEOUT_S = 1.0
 TRIES = 3
@@ -41,11 +41,11 @@ MAX_TARGETS = 24
 """Peers per node and remote region, below `probes.full_mesh_limit`."""
 
 SHORT_TRANSFER_BYTES = 640 << 10
-"""Sent instead of a bulk transfer if the database is degraded for no known reason, which may be a path that stalls."""
+"""The bytes sent instead of a bulk transfer if the database is degraded for no known reason, such as a stall."""
 
 MIN_TRANSFER_TIMEOUT = timedelta(seconds=8)
 STALL_MARGIN = 1.25
-"""A transfer is aborted once it stalls for this multiple of the budget."""
+"""The multiple of the stall budget after which a stalled transfer is aborted."""
 
 
 @dataclass(frozen=True)
@@ -141,7 +141,7 @@ def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]
 
 
 def _transfer(clusters: Clusters, cluster: Cluster, spec: TransferSpec) -> TransferRound:
-    """Send no faster than the path must be. Saturating it would delay the database's heartbeats."""
+    """Run a bulk transfer, no faster than the throughput budget. Saturation would delay the database's heartbeats."""
     plan = clusters.fleet.plan
     seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), 2 * plan.bulk_bytes / plan.budgets.throughput)
     operation = ops.transfer(

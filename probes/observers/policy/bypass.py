@@ -173,7 +173,7 @@ def probe_spoofing(clusters: Clusters, matrix: FlowMatrix) -> TrialBatch:
 
 
 def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
-    """Prefer a victim in another region. Target the region's last probe pod, which is on another node.
+    """Yield a spoofing test per region: to its last probe pod, preferably with the address of a remote victim.
 
     The victim is a test pod, so that no packet has the address of a real one.
     """

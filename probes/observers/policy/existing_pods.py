@@ -104,7 +104,7 @@ def _replaced(matrix: FlowMatrix, peers: Iterable[Peer]) -> FlowMatrix:
 
 
 def _candidates(probe_set: ProbeSet, matrix: FlowMatrix) -> Iterator[Peer]:
-    """No node gets a privileged probe pod for them: they have to be on one that has it anyway."""
+    """Yield, per role other than the database and per region, a real pod whose node has a privileged probe pod."""
     for role in roles_with_test_pods(matrix.policy):
         enterable = []
         for pod in matrix.select(PeerKind.MEMBER, role) if role != DATABASE else ():

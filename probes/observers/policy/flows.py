@@ -26,10 +26,10 @@ from meshproof.probes.runtime.ops import Operation
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
-"""Covers one SYN retransmission, which the kernel sends after 1 s."""
+"""A probe's timeout in seconds. Covers one SYN retransmission, which the kernel sends after 1 s."""
 
 ONE_SYN_S = 0.9
-"""Below TCP's initial retransmission timeout (RFC 6298), so that an attempt is one packet."""
+"""Seconds to wait for one SYN: below TCP's initial retransmission timeout (RFC 6298), so that none follows."""
 
 POLL_TIMEOUT_S = 0.5
 TRIES = 2

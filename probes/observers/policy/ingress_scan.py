@@ -41,7 +41,7 @@ from meshproof.probes.runtime.agent_client import run_operation
 from meshproof.probes.runtime.clusters import Clusters
 
 LOCAL_TIMEOUT_S = 0.8
-"""Within a node, controls show whether SYNs are lost. Retransmitting all after 1 s would double the policy drops."""
+"""Seconds to wait within a node, where controls show lost SYNs. Retransmitting would double the policy drops."""
 
 MAX_PASSES = 3
 

@@ -25,25 +25,25 @@ class Peer:
 
     @property
     def participant(self) -> Participant:
-        """Its description in the facts."""
+        """The peer's description in the facts."""
         return self.endpoint.participant
 
     @property
     def region(self) -> str:
-        """Its region; "" for the egress host."""
+        """The peer's region; "" for the egress host."""
         return self.participant.region
 
     @property
     def any_tcp_port(self) -> int:
-        """A TCP port of its test listeners; 0 if it has none."""
+        """A TCP port of the peer's test listeners; 0 if it has none."""
         return next((port for protocol, port in self.participant.listening if protocol == "TCP"), 0)
 
     def tcp_kind(self, port: int) -> str:
-        """Return the probe kind for one of its TCP ports: only a test listener sends a greeting."""
+        """Return the probe kind for a TCP port of the peer: only a test listener sends a greeting."""
         return "tcp" if ("TCP", port) in self.participant.listening else "connect"
 
     def shares_node(self, other: "Peer") -> bool:
-        """Return whether both are on the same node."""
+        """Return whether this peer and `other` are on the same node."""
         return self.region == other.region and self.participant.node == other.participant.node
 
     def flow_to(
@@ -57,7 +57,7 @@ class Peer:
         controls: tuple[FlowSpec, ...] = (),
         via: tuple[str, int] | None = None,
     ) -> FlowSpec:
-        """Return a flow that it sends. `FlowSpec` describes the arguments."""
+        """Return a flow from this peer to `target`. `FlowSpec` describes the arguments."""
         return FlowSpec(self.index, target.index, kind, port, mode, must_pass=must_pass, controls=controls, via=via)
 
 

@@ -47,7 +47,7 @@ WELL_KNOWN_PORTS = (22, 53, 80, 443, 2379, 5432, 6443, 10250, 26258)
 """SSH, DNS, HTTP, HTTPS, etcd, PostgreSQL, the Kubernetes API, the kubelet and CockroachDB's separate RPC port."""
 
 _NEVER_READY = {"conditionType": "meshproof/never-ready"}
-"""Nothing sets this condition. It guards against a Service or PodDisruptionBudget that is created after the pod."""
+"""A readiness gate that nothing sets. It guards against a Service or disruption budget created after the pod."""
 
 FIRST_UNPRIVILEGED = 1024
 _PORT_START = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
@@ -270,7 +270,7 @@ def plan_test_pods(fleet: Fleet, probe_set: ProbeSet, region: str, needs: Region
 
 
 def _with_node_ports(fleet: Fleet, test_pod: PolicyPod, ports: tuple[int, ...]) -> PolicyPod:
-    """NodePorts are probed at the addresses of the hostNetwork pods, so they need those."""
+    """Return the test pod with ports to expose, if there are hostNetwork pods, at whose addresses they are probed."""
     return replace(test_pod, exposed_ports=ports if Capability.NODE_PROBES in fleet.effective_capabilities else ())
 
 

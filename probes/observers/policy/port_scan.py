@@ -29,7 +29,7 @@ from meshproof.probes.runtime.measurements import Batch, Measurement
 from meshproof.probes.runtime.ops import Operation
 
 TIMEOUT_S = 1.2
-"""Covers one SYN retransmission (after 1 s) for packets lost in the burst."""
+"""A port's timeout in seconds. Covers one SYN retransmission (after 1 s) for packets lost in the burst."""
 
 RATE = 5_000
 """Ports per second of one scan."""
@@ -43,7 +43,7 @@ UDP_SAMPLE = 96
 UDP_TRIES = 2
 MAX_PORT = (1 << 16) - 1
 TIMEOUT_MARGIN = timedelta(minutes=2)
-"""Allows for a busy node, on which a scan falls behind its rate."""
+"""The time added to a scan's limit, because it falls behind its rate on a busy node."""
 
 ScanBatch = Batch[tuple[int, int], list[PortSweep]]
 

@@ -36,7 +36,7 @@ HOLD_INTERVAL_S = 0.1
 MAX_HOLD = timedelta(seconds=60)
 CONNECT_TIMEOUT = timedelta(seconds=10)
 STALLED_S = 1.0
-"""A connection without an acknowledgement for this long counts as interrupted."""
+"""The seconds without an acknowledgement after which a connection counts as interrupted."""
 
 POLL_WAIT = timedelta(seconds=0.2)
 
@@ -84,7 +84,7 @@ def probe_relabelling(clusters: Clusters, matrix: FlowMatrix, earlier: Sequence[
 
 
 def _cases(matrix: FlowMatrix) -> list[_Case]:
-    """Probe from a pod without a role and from a database pod that keeps its labels, preferably of another region."""
+    """Return the flows to each relabelled pod: from a pod without a role, and from a preferably remote member."""
     targets = [pod for pod in matrix.peers if pod.endpoint.relabelled]
     senders = [pod for pod in matrix.senders(DATABASE) if pod not in targets]
     cases = []
@@ -167,7 +167,7 @@ def _no_role_neighbours(matrix: FlowMatrix, pod: Peer) -> list[Peer]:
 
 
 def _set_labels(cluster: Cluster, pod: ProbePod, labels: Mapping[str, str | None]) -> None:
-    """A value of None removes the label (RFC 7396). Raises ApiError."""
+    """Patch a pod's labels. A value of None removes the label (RFC 7396). Raises ApiError."""
     cluster.patch(deploy.pod_path(pod), {"metadata": {"labels": labels}})
 
 

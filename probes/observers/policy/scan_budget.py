@@ -47,11 +47,11 @@ class ScanBudget:
 
     @property
     def is_known(self) -> bool:
-        """Whether it is final. After a failed request or a degradation, a repetition may allow a wider scan."""
+        """Whether the budget is final. After a failed request or a degradation, a repetition may allow more."""
         return not (self.gaps or self.conntrack.gaps or self.degraded)
 
     def local_objection(self, node: NodeKey, *, rate: int) -> str:
-        """Return what `reserve` would for two pods of a node, without reserving."""
+        """Return why a full scan within a node, at `rate` ports per second, must be sampled, or "". Reserve nothing."""
         return self._objection(node, node, rate)
 
     def reserve(self, source: Participant, target: Participant, *, rate: int) -> str:

@@ -53,7 +53,7 @@ def observe_conntrack(clusters: Clusters, probe_set: ProbeSet) -> Conntrack:
 
 
 def _read_netfilter(cluster: Cluster, pod: ProbePod) -> ConntrackTable | None:
-    """Return None if the kernel module is not loaded. Raises ProbeError."""
+    """Read the size, limit and timeout of a node's conntrack table; None without the module. Raises ProbeError."""
     read = ops.read(files=[f"/proc/sys/net/netfilter/nf_conntrack_{name}" for name in SYSCTLS])
     contents = run_operation(cluster, pod, read, within=AGENT_TIMEOUT)["contents"]
     if not any(contents):

@@ -50,7 +50,7 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 REQUEST_BYTES = 9700
-"""More than a jumbo frame, and less than PostgreSQL's limit for a StartupMessage."""
+"""The size of a request in bytes: more than a jumbo frame, and less than PostgreSQL's limit for a StartupMessage."""
 
 DIAL_BYTES = 5000
 EXCHANGE_BYTES = 2 * REQUEST_BYTES + 140 * PACKET_BYTES + DIAL_BYTES
@@ -58,10 +58,10 @@ MAX_PODS = 3
 """The database pods of each region that one node is checked against."""
 
 MEMBER_CONNECTIONS = 3
-"""From a database pod to each peer. Their 192 small packets show a loss of 8% with a probability of about 99%."""
+"""Connections from a database pod to each peer. Their 192 small packets show 8% loss about 99 times in 100."""
 
 LATER_HANDSHAKES, HANDSHAKE_SPACING_S = 3, 0.3
-"""For a connection whose RTT was over its limit."""
+"""The number of further handshakes for a connection whose RTT was over its limit, and the seconds between them."""
 
 TIMEOUT_S = 3.0
 AGENT_TIMEOUT = timedelta(seconds=60)
@@ -103,7 +103,7 @@ def observe_database_ports(clusters: Clusters, probe_set: ProbeSet) -> DatabaseP
 
 
 def _unprobed_members(probe_set: ProbeSet, members: Sequence[MemberPod]) -> list[Gap]:
-    """No other node can answer for the connections of a database pod."""
+    """Return a gap for each database node without a probe pod. No other node can test its pod's connections."""
     hosts = {(pod.region, pod.node) for pod in members}
     unprobed = (node for node in probe_set.unprobed if (node.region, node.name) in hosts)
     return [Gap(node.region, "connections of a database pod", str(node), node=node.name) for node in unprobed]

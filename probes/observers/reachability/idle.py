@@ -20,13 +20,13 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 TIMEOUT_S = 3.5
-"""Allows for four retransmissions of data, or two of a SYN."""
+"""The timeout of an idle connection's check in seconds. Allows for four retransmissions of data, or two of a SYN."""
 
 MAX_HEARTBEATS = 128
-"""Node pairs. Up to 21 nodes in each of three regions, they include every node."""
+"""The limit of node pairs with a heartbeat. Up to 21 nodes in each of three regions, they include every node."""
 
 MIN_LOST_BEATS = 4
-"""Random loss of 1% in each direction loses this many in a row once in a week."""
+"""How many lost heartbeats in a row are a blackout. Random loss of 1% in each direction causes one in a week."""
 
 BEAT_BYTES = 2 * PACKET_BYTES
 CONNECTIONS_BYTES = 16 * PACKET_BYTES

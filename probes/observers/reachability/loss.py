@@ -21,7 +21,7 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 FLOWS = 36
-"""From each end. 72 flows miss one bad path in 16 with a probability of (15/16)^72, which is below 1%."""
+"""The TCP flows from each end. 72 flows miss one bad path in 16 with a probability of (15/16)^72, below 1%."""
 
 SEGMENTS, DATAGRAMS = 3, 36
 SECOND_ROUND = (3 * FLOWS, 10, 10 * DATAGRAMS)
@@ -30,13 +30,13 @@ SECOND_ROUND = (3 * FLOWS, 10, 10 * DATAGRAMS)
 MAX_SEGMENTS = 30
 MAX_HOST_PAIRS = 8
 MAX_REPEATS_PER_NODE = 48
-"""Pairs. A node may be losing packets because its connection table is full."""
+"""The limit of a node's pairs in the second sample. It may be losing packets because its conntrack table is full."""
 
 TIMEOUT_S = 1.8
-"""Allows for one SYN retransmission."""
+"""A probe's timeout in seconds. Allows for one SYN retransmission."""
 
 UDP_WINDOW = 18
-"""Small enough for the default receive buffer of a listener that all its peers probe while it is not scheduled."""
+"""The datagrams in flight: few enough for the receive buffer of an unscheduled listener that all its peers probe."""
 
 
 @observer(
@@ -78,7 +78,7 @@ def _cost(flows: int, segments: int, datagrams: int) -> int:
 
 
 def _losses(sample: LossSample) -> int:
-    """A protocol that does not work at all needs no second sample."""
+    """Count the lost packets and failed flows of a sample. UDP that does not work at all needs no second sample."""
     return sample.lost_segments + sample.delayed + len(sample.stuck) + sample.lost_datagrams % (sample.datagrams or 1)
 
 

@@ -27,12 +27,12 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 TIMEOUT_S = 3.0
-"""Allows for one SYN retransmission (after 1 s) or three datagrams."""
+"""A probe's timeout in seconds. Allows for one SYN retransmission (after 1 s) or three datagrams."""
 
 TRIES = 3
 WINDOW = 256
 PAIR_BYTES = 10 * PACKET_BYTES
-"""An echo, a datagram and a TCP connection, with their replies."""
+"""The bytes that one pair of pods exchanges: an echo, a datagram and a TCP connection, with their replies."""
 
 POD_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP, ProbeProtocol.UDP)
 NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)

@@ -45,10 +45,10 @@ MAX_ROUNDS = 8
 """The maximum number of transfers for a pair that is too slow."""
 
 MAX_PASSES = 3
-"""Repeats raise the median of a pair's peers, and with it the limit that the pair has to meet."""
+"""The limit of passes over slow pairs. Repeats raise the median of a pair's peers, and with it the pair's limit."""
 
 MAX_REPEATED_PEERS = 16
-"""For each pair of regions. Among thousands of round trips one is usually late, which must not repeat them all."""
+"""The limit of unsuspected pairs measured again, per region pair. One late round trip must not repeat thousands."""
 
 MAX_HOST_PAIRS = 4
 """The node pairs that are measured in the host network too: of each region pair, and of those that are slow."""
@@ -56,19 +56,19 @@ MAX_HOST_PAIRS = 4
 TRANSFER_BYTES, TRANSFER_SECONDS = 4 << 20, 1.0
 NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS = 448 << 10, 0.25
 FIRST_TRANSFER_BYTES, FIRST_NODE_TRANSFER_BYTES = 512 << 10, 128 << 10
-"""These can show that a path is fast enough, by a stricter limit. Only the larger sizes show that it is too slow."""
+"""The bytes of first transfers. They can show that a path is fast enough, but not that it is too slow."""
 
 NEAR_RTT_US = 5000
-"""On a longer path, `FIRST_TRANSFER_BYTES` hardly leave slow start, and would pass a tunnel that is too slow."""
+"""The RTT in microseconds above which `FIRST_TRANSFER_BYTES` hardly leave slow start, and would pass a slow tunnel."""
 
 FIRST_MARGIN = 2
 """The factor by which a first transfer must exceed its limit."""
 
 MAX_RETRIED_SHARE = 0.2
-"""Of the first transfers. If more are slow, that is no chance. So few fit the share of the repeats."""
+"""The share of slow first transfers up to which they are retried. A larger share is unlikely to be chance."""
 
 NODES_PER_SOURCE, MAX_FIRST_SOURCES = 16, 8
-"""One in so many of a region's nodes sends at first, up to that number. So few hardly compete on any link."""
+"""A region's nodes per first sender, and the limit of first senders. So few hardly compete on any link."""
 
 OVERHEAD = 1.1
 """Bytes on the wire for each byte of a transfer."""

@@ -276,7 +276,7 @@ def _with_certificate(target: HandshakeTarget, credential: ClientCredential) -> 
 
 
 def _as_inter_node(target: HandshakeTarget, plan: DatabasePlan) -> HandshakeTarget:
-    """Inter-node traffic is gRPC (CockroachDB) or streaming replication (PostgreSQL)."""
+    """Return the target as an inter-node connection: gRPC (CockroachDB) or streaming replication (PostgreSQL)."""
     if plan.engine == COCKROACHDB:
         request = base64.b64encode(HTTP2_PREFACE).decode("ascii")
         return {**target, "port": plan.rpc_port, "upgrade": False, "protocols": ["h2"], "request": request}

@@ -38,7 +38,7 @@ ALERT_TIMEOUT_S = 0.7
 """Seconds, in addition to the RTT, to wait for a rejection after the handshake."""
 
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
-"""The client connection preface with empty SETTINGS (RFC 9113, 3.4). A server that accepts it sends SETTINGS."""
+"""The HTTP/2 connection preface with empty SETTINGS (RFC 9113, 3.4). A server that accepts it sends SETTINGS."""
 
 HTTP2_SETTINGS = 4
 

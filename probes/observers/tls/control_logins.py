@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 TIMEOUT = timedelta(seconds=10)
 
 FIND_USERS = "SELECT rolname FROM pg_catalog.pg_roles WHERE rolname IN ({})"
-"""The view needs no privilege in PostgreSQL, and CockroachDB has it too."""
+"""The query for which users exist. The view needs no privilege in PostgreSQL, and CockroachDB has it too."""
 
 Route: TypeAlias = tuple[str, MemberPod]
 """The region of a client, and the pod at which it logs in."""

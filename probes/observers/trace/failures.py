@@ -28,7 +28,7 @@ from meshproof.probes.observers.trace.flows import traceable_flow
 from meshproof.probes.runtime.probe_pods import ProbeSet, first_on_each_node
 
 MIN_LOSS = 0.2
-"""A trace has too few probes to locate a lower rate of loss."""
+"""The lowest rate of loss that is traced. A trace has too few probes to locate a lower one."""
 
 _FAILED = (ProbeOutcome.DROPPED, ProbeOutcome.PROHIBITED, ProbeOutcome.REFUSED)
 

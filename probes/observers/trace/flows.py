@@ -9,8 +9,10 @@ from meshproof.probes.messages import Target
 from meshproof.probes.observers.dns.service import DNS_PORT
 
 SOURCE_PORTS = range(49152, 60500)
-"""The first of a trace. With those that follow, they are ephemeral both in Linux and in RFC 6335, so that a stateless
-filter admits the replies."""
+"""The range of a trace's first source port.
+
+With those that follow, they are ephemeral both in Linux and in RFC 6335, so that a stateless filter admits the replies.
+"""
 
 
 def traceable_flow(plan: Plan, probe: ObservedFlow) -> TracedFlow | None:

@@ -52,7 +52,7 @@ class Frame:
     headers: Headers
 
     def as_fact(self, *, reply: bool) -> TracedPacket:
-        """Return what a trace keeps of it. Requires `point`."""
+        """Return the frame as a packet of a trace. Requires `point`."""
         assert self.point is not None
         headers = self.headers
         return TracedPacket(

@@ -32,13 +32,13 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 ATTEMPTS = 12
-"""Enough to locate the loss of every second packet."""
+"""The probes of a traced flow: enough to locate the loss of every second packet."""
 
 MAX_PACKETS = 1000
 CAPTURE_LIFETIME = timedelta(seconds=30)
 
 _DECODING = Lock()
-"""scapy is loaded on first use, and its circular imports can fail if two threads do that at once."""
+"""Serializes decoding: scapy is loaded on first use, and its circular imports can fail in two threads at once."""
 
 
 def may_capture(fleet: Fleet) -> bool:
@@ -117,7 +117,7 @@ class _Tracer:
         )
 
     def _control_senders(self) -> Iterator[_Sender]:
-        """A fault may spare one protocol, one direction, or the path to a third node."""
+        """Yield the control senders. A fault may spare one protocol, one direction, or the path to a third node."""
         pods = first_on_each_node(self._probe_set) if self._plan.underlay.admits_probes else []
         ends = [pod for pod in pods if pod.node_key in self._nodes]
         regions = {region for region, _ in self._nodes}
@@ -163,7 +163,7 @@ class _Tracer:
         return ops.flow_routes.result(first)
 
     def _capture_names(self, host: ProbePod) -> list[str]:
-        """The target's other clients can fill the buffer, so its node makes a second capture, of only our sockets."""
+        """Return the names of a node's captures. The target's has a second, as other clients can fill the first."""
         is_source = host.node_key == (self._flow.source.region, self._flow.source.node)
         return [self._name] if is_source else [self._name, f"{self._name}-senders"]
 

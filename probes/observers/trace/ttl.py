@@ -27,13 +27,13 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MARK_PREFIX, TRACE_PREFIX = b"mark ", b"trace"
-"""As in `meshproof.probes.agent.listeners`. The runner does not import the agent, which needs Linux."""
+"""The datagram prefixes of `meshproof.probes.agent.listeners`, which needs Linux and so is not imported."""
 
 MANY, FEW = 16, 2
 """Probes with one TTL: enough to locate the loss of every second packet, and enough to show that a hop answers."""
 
 MAX_HOPS, MAX_TUNNELLED_HOPS = 8, 4
-"""A tunnel hides the routers, but a route reflector at each end may forward the packet."""
+"""The highest TTL without and with a tunnel. A tunnel hides routers, but not a route reflector at each end."""
 
 RECEIVING_HOP = 2
 """The receiving node, if a tunnel leads straight to it."""
@@ -42,21 +42,27 @@ MAX_OPTION_HOPS = 16
 """The overflow count of the IP timestamp option has four bits."""
 
 ONE_WAY_TIMEOUT_S, ONE_WAY_TRIES = 1.3, 13
-"""Covers the second for which an earlier error can keep a route from sending another, and a long round trip."""
+"""The seconds and tries of a one-way probe. They cover a route's 1 s pause between errors, and a long round trip."""
 
 SPACING_S = 0.002
-"""Between two probes of a sender. A node sends at most 50 ICMP errors within 20 ms, to all addresses together
-(`icmp_msgs_burst`). On a fast machine, unpaced probes of one end use them up, and those of the other end get none."""
+"""Seconds between two probes of a sender.
+
+A node sends at most 50 ICMP errors within 20 ms, to all addresses together (`icmp_msgs_burst`). On a fast machine,
+unpaced probes of one end use them up, and those of the other end get none.
+"""
 
 ERROR_INTERVAL_S = 1.0
-"""By default, a node sends one address six ICMP errors at once, and then one in this time (`icmp_ratelimit`)."""
+"""Seconds between a node's ICMP errors to one address, after a burst of six (the default `icmp_ratelimit`)."""
 
 FIRST_PASS = ((1, None), (FULL_TTL, RECEIVING_HOP), (2, None), (3, None), (4, None), (FULL_TTL, None))
-"""As (TTL, `overflow_at`). At most three of these probes reach the other end. If a node rejects the answers to them,
-the other end has three errors left for its own probes."""
+"""The probes of the first pass, as (TTL, `overflow_at`).
+
+At most three of them reach the other end. If a node rejects the answers to them, the other end has three errors left
+for its own probes.
+"""
 
 UNUSED_PORT = 33434
-"""That of traceroute."""
+"""The port to probe where nothing listens: that of traceroute."""
 
 _Results = list[tuple[TtlProbe, BatchSpec]]
 
@@ -156,7 +162,7 @@ class _TtlTracer:
     def _send_all(
         self, senders: Sequence[_Sender], send: Callable[[Cluster, _Sender], _Results]
     ) -> dict[_Sender, _Results]:
-        """A trace can do without its peers."""
+        """Run all senders concurrently, and return their results. Raises ProbeError unless only a peer has failed."""
         results = {}
         for sender, result in self._clusters.each(senders, lambda sender: sender.pod.region, send):
             if not isinstance(result, ProbeError):

@@ -62,7 +62,7 @@ from meshproof.probes.runtime.vantage_point import (
 )
 
 MAX_HOPS = 8
-"""Exceeds the visible hop count between any two regions of a cloud."""
+"""The highest TTL of a traceroute. It exceeds the visible hop count between any two regions of a cloud."""
 
 MAX_TRACE_TARGETS = 20
 """Peers per node and remote region, below `probes.full_mesh_limit`."""
@@ -70,17 +70,17 @@ MAX_TRACE_TARGETS = 20
 TRACE_TIMEOUT_S = 1.0
 TRACE_TRIES = 2
 CONNECT_TIMEOUT_S = 3.0
-"""Allows for one SYN retransmission (after 1 s) on a busy machine."""
+"""A port probe's timeout in seconds. Allows for one SYN retransmission (after 1 s) on a busy machine."""
 
 INTERNET_TIMEOUT_S = 2.0
-"""Shorter, because every probe from the internet is expected to time out."""
+"""The timeout in seconds of a probe from the internet. It is shorter, because every one is expected to time out."""
 
 AGENT_TIMEOUT = timedelta(seconds=62)
 SETTINGS_TIMEOUT = timedelta(seconds=20)
 CLOCK_ROUNDS = 8
 CLOCK_TARGET_RTT_S = 0.01
 CLOCK_TIMEOUT_S = 45.0
-"""Used up only while every round trip is too slow. It outlasts the other families, which may be the cause."""
+"""Seconds for a clock sample, used up only while round trips are slow. It outlasts the other fact families."""
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"

@@ -19,7 +19,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod
 
 CONNECT_TIMEOUT_S = 1.5
-"""Enough for two SYNs."""
+"""A connection's timeout in seconds: enough for two SYNs."""
 AGENT_TIMEOUT = timedelta(seconds=20)
 
 
