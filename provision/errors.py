@@ -18,7 +18,7 @@ class ProvisionError(MeshproofError):
     """
 
     exit_code: ClassVar[int] = 4
-    """The same as pytest's usage error."""
+    """The exit code of the command: the same as for pytest's usage error."""
 
     def __init__(
         self,

@@ -19,19 +19,19 @@ CNI_GROUPS = {
     Cni.CALICO_BGP: ("crd.projectcalico.org/v1", "projectcalico.org/v3"),
     Cni.CILIUM_CLUSTERMESH: ("cilium.io/v2",),
 }
-"""A cluster with the CNI serves at least one of these. With native v3 CRDs, Calico has only the second."""
+"""The API groups of which a cluster with the CNI serves at least one. Calico with native v3 CRDs has only v3."""
 
 REMOTE_CLUSTER_PATHS = tuple(
     f"/apis/{group}/remoteclusterconfigurations" for group in ("projectcalico.org/v3", "crd.projectcalico.org/v1")
 )
-"""Served by Calico Enterprise only."""
+"""The API paths of RemoteClusterConfigurations, which only Calico Enterprise serves."""
 
 _ERROR_STATUSES = range(300, 600)
 
 
 @contextmanager
 def _waiting_client(handle: ClusterHandle) -> Iterator[Cluster]:
-    """Wait for the server from the first request on, because a scheduled run can begin while it restarts."""
+    """Yield a client that waits for its API server from the first request on, as a run can begin during a restart."""
     with connected(handle) as cluster:
         cluster.policy.mark_available()
         yield cluster

@@ -32,7 +32,7 @@ class Process:
 
     @property
     def alive(self) -> bool:
-        """Whether it is still running."""
+        """Whether the process is still running."""
         try:
             return Process.of(self.pid) == self
         except ProcessLookupError:

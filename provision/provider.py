@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 LAB = "lab"
 STAGES = ("infrastructure", "bootstrap", "add-ons")
-"""Of `meshproof.provision.pipeline`, in order."""
+"""The stages of `meshproof.provision.pipeline`, in order."""
 
 PROVIDERS = {
     "attach": "meshproof.provision.providers.attach:AttachProvider",

@@ -44,7 +44,7 @@ RELEASES = (
     KubernetesRelease("1.37", date(2027, 10, 28), "1.6", needs_cgroup_v2=True),
     KubernetesRelease("1.38", date(2028, 2, 28), "2.0", needs_cgroup_v2=True),
 )
-"""Oldest first."""
+"""The Kubernetes releases that can be provisioned, oldest first."""
 
 VENDOR_TESTED = {
     "calico v3.31.3": ("1.32", "1.33", "1.34", "1.35"),

@@ -188,7 +188,7 @@ class Step(Generic[T]):
 
     @property
     def title(self) -> str:
-        """Its name in progress lines and errors."""
+        """The step's name in progress lines and errors."""
         return f"{self.name} ({self.scope})" if self.scope else self.name
 
 

@@ -26,7 +26,7 @@ from meshproof.provision.steps import StepTimeoutError
 
 CHART = Chart("calico", "https://docs.tigera.io/calico/charts", "tigera-operator", "v3.31.3")
 CRD_CHART, NATIVE_CRD_CHART = "crd.projectcalico.org.v1", "projectcalico.org.v3"
-"""From 3.32, the CRDs are in one of these charts. With the second, Calico needs no API server of its own."""
+"""The charts that have Calico's CRDs from 3.32. With the second, Calico needs no API server of its own."""
 
 API_VERSION = "projectcalico.org/v3"
 API_SERVER = "Calico's API server"
@@ -68,7 +68,7 @@ def _install_crds(cluster: AddonCluster) -> str:
 
 
 def _admission_apis(cluster: AddonCluster) -> Iterator[str]:
-    """`helm template` does not ask the cluster in which version it serves the native chart's admission policies."""
+    """Yield Helm's `--api-versions` for the cluster's admission APIs, which `helm template` does not ask for."""
     table = cluster.output("api-resources", "--api-group=admissionregistration.k8s.io", "--no-headers") or ""
     for row in table.splitlines():
         *_names, version, _namespaced, kind = row.split()
@@ -80,7 +80,7 @@ def _chart_metadata(cluster: AddonCluster, chart: Chart) -> Manifest:
 
 
 def _crd_chart_in_use(cluster: AddonCluster) -> str | None:
-    """The operator chooses its API group by the CRDs that exist, so adding the other group's would hide all objects."""
+    """Return the chart whose CRDs the cluster has, if any. Adding the other API group's would hide all objects."""
     for chart, crd in _POOL_CRDS.items():
         if cluster.get("crd", crd):
             return chart

@@ -10,11 +10,11 @@ from meshproof.provision.addons.manifests import Manifest
 CHART = Chart("cilium", "https://helm.cilium.io", "cilium", "1.19.4")
 NAMESPACE = "kube-system"
 NODE_PORT = 32379
-"""Not a LoadBalancer: k3s would implement it with host port 2379, which is its own etcd's."""
+"""The NodePort of clustermesh-apiserver. k3s would implement a LoadBalancer with host port 2379, its own etcd's."""
 
 
 def install(cluster: AddonCluster) -> None:
-    """Install the chart."""
+    """Install Cilium's Helm chart."""
     cluster.require_same_ca(NAMESPACE, "cilium-ca", cluster.installation.certs / CILIUM_CA)
     cluster.install_chart(CHART, NAMESPACE, helm_values(cluster.installation, cluster.region))
 

@@ -81,7 +81,7 @@ class AddonCluster:
         return self.installation.plan
 
     def kubectl(self, *arguments: str) -> None:
-        """Run kubectl."""
+        """Run kubectl against this cluster."""
         self.step.run(self._kubectl(*arguments))
 
     def output(self, *arguments: str) -> str | None:

@@ -16,10 +16,10 @@ from meshproof.provision.addons.manifests import Manifest, deployment, manifest,
 from meshproof.provision.errors import ProvisionError
 
 CHART = Chart("cockroachdb", "https://charts.cockroachdb.com", "cockroachdb", "19.0.6")
-"""CockroachDB v25.4.4."""
+"""The vendor's Helm chart, which installs CockroachDB v25.4.4."""
 
 INIT_IMAGE = "busybox:1.37.0"
-"""Of the init container that copies the certificates."""
+"""The image of the init container that copies the certificates."""
 
 INIT_SCRIPT = 'output=$("$@" 2>&1) || case $output in *"already been initialized"*) ;; *) echo "$output"; exit 1;; esac'
 
@@ -27,7 +27,7 @@ LICENSE_SCRIPT = "/cockroach/cockroach sql > /dev/null 2>&1"
 """Reads the statement from stdin. Its output is discarded, because an error message may quote the key."""
 
 LIVENESS_PROBE = {"periodSeconds": 30, "timeoutSeconds": 20, "failureThreshold": 10, "initialDelaySeconds": 30}
-"""The chart cannot omit the probe, and its own restarts a node that is merely overloaded (cockroach#44832)."""
+"""A lenient liveness probe. The chart needs one, and its own restarts a merely overloaded node (cockroach#44832)."""
 
 ZONE_LABEL = "topology.kubernetes.io/zone"
 ZONE_OF_NODE = "$(zones=${NODE_ZONES#*,$NODE_NAME=}; echo ${zones%%,*})"

@@ -54,7 +54,7 @@ def peer_rules(plan: Plan, intent: PolicyPlan, region: RegionPlan, *, ingress: b
 
 
 def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
-    """Selectors match local pods and the network sets of remote ones; `nets` limits a rule to some regions."""
+    """Build the GlobalNetworkPolicy. Selectors match local pods and remote network sets; `nets` limits the regions."""
     intent = network_sets.with_namespaces(plan, intent, region)
 
     def peer(rule: PeerRule) -> Manifest:
@@ -93,7 +93,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 
 
 def _calico_role(role: PolicyRole) -> str:
-    """A GlobalNetworkSet has no namespace, so it gets a label for the role, which counts only on such a set."""
+    """Return the selector for a role's pods and its GlobalNetworkSets, which have a label in place of a namespace."""
     labels = role.labels | ({SERVICE_ACCOUNT: role.service_account} if role.service_account else {})
     pods = filter(None, (_selector(labels), f"{NAMESPACE} in {{{', '.join(map(json.dumps, role.namespaces))}}}"))
     return f"({' && '.join(pods)}) || ({_selector(network_sets.role_label(role))} && !has({NAMESPACE}))"
@@ -106,7 +106,7 @@ def _cidr_rules(intent: PolicyPlan, region: RegionPlan, *, ingress: bool) -> lis
 
 
 def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
-    """Every peer names its cluster, because the default changed from all to the local one in Cilium 1.19."""
+    """Build the clusterwide policy. Every peer names its cluster, because the default changed in Cilium 1.19."""
 
     def to_ports(ports: Iterable[int]) -> list[Manifest]:
         return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
@@ -200,7 +200,7 @@ def kubernetes_policy(
 
 
 def _subject(intent: PolicyPlan) -> dict[str, str]:
-    """Omit the region label, so that a database pod without it is still isolated."""
+    """Return the labels that select database pods: not the region label, so that a pod without it is isolated too."""
     return intent.role(DATABASE).labels
 
 

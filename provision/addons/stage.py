@@ -41,7 +41,7 @@ T = TypeVar("T")
 _Unsupported = tuple[Addon, str, str]
 
 STEP_TIMEOUT = 600
-"""Seconds; most steps wait for image pulls."""
+"""The timeout of an add-on step in seconds. Most steps wait for image pulls."""
 
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _ENCAPSULATIONS = {

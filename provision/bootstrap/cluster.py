@@ -81,7 +81,7 @@ def _install_steps(cluster: ClusterSpec, remote: RemoteHost) -> Iterator[Step[No
 
 
 def _cluster_steps(cluster: ClusterSpec, builder: K3s | Kubeadm, remotes: Sequence[RemoteHost]) -> Iterator[Step[None]]:
-    """One node at a time: pod CIDRs are allocated in the order of registration, and etcd admits one learner."""
+    """Yield the steps that add one node at a time: pod CIDRs follow that order, and etcd admits one learner."""
     distribution, first = cluster.distribution.value, remotes[0]
 
     def await_registration(index: int, step: StepContext) -> None:

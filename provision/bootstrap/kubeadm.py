@@ -107,7 +107,9 @@ def _registration(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
 
 
 def _node(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
-    """The VPC may already route this pod CIDR, and kube-controller-manager may skip a block when it allocates one.
+    """Build a Node object with its pod CIDR already set.
+
+    The VPC may already route this pod CIDR, and kube-controller-manager may skip a block when it allocates one.
 
     The kubelet does not add its `--node-labels` to an existing Node. It replaces the placeholder resources, but may
     admit pods against its cached copy, and would reject them if that had none.
@@ -125,7 +127,7 @@ def _node(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
 
 
 def _token_secret(token: str) -> dict[str, Any]:
-    """`kubeadm token create` would put the token on a command line."""
+    """Build the Secret of a bootstrap token. `kubeadm token create` would put the token on a command line."""
     identifier, secret = token.split(".")
     return {
         "apiVersion": "v1",
@@ -150,7 +152,7 @@ def _ca_hash(pem: bytes) -> str:
 
 
 def _render(documents: dict[str, Any]) -> str:
-    """As JSON: PyYAML leaves strings such as "1234e5" unquoted, which Kubernetes reads as numbers."""
+    """Render kubeadm's documents as JSON. PyYAML leaves "1234e5" unquoted, which Kubernetes reads as a number."""
     return "\n---\n".join(
         json.dumps({"apiVersion": _API_VERSIONS.get(kind), "kind": kind, **fields}, indent=2)
         for kind, fields in documents.items()

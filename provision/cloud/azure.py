@@ -49,7 +49,7 @@ LISTABLE_KINDS = ("vnet", "nsg", "nic", "public-ip")
 """Resource types that az lists for an entire subscription. Route tables are fetched by id."""
 
 COMMAND_TIMEOUT = timedelta(seconds=120)
-"""Per command; on a busy machine az takes seconds just to start."""
+"""The timeout of each az command. On a busy machine, az takes seconds just to start."""
 
 RENAMED_FIELDS = {
     "enableIpForwarding": "enableIPForwarding",

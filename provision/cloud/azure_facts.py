@@ -261,7 +261,7 @@ def _learned_routes(region: _AzureRegion, table: Json) -> Iterator[CloudRoute]:
 
 
 def _has_gateway(region: _AzureRegion) -> bool:
-    """A connection to a Virtual WAN hub appears as a peering that uses remote gateways."""
+    """Return whether a region has a gateway subnet, or a peering that uses remote gateways, as to a Virtual WAN hub."""
     local = any(subnet["name"] == GATEWAY_SUBNET for subnet in region.subnets.values())
     return local or any(peering.get("useRemoteGateways") for peering in region.peerings)
 
@@ -291,7 +291,7 @@ def _target(route: Json) -> RouteTarget:
 
 
 def _peering_end(region: _AzureRegion, peering: Json) -> PeeringEnd:
-    """Use the address space as it was peered: Azure does not sync later changes automatically."""
+    """Convert a VNet peering, with the address space as it was peered: Azure does not sync later changes itself."""
     peer = region.vnet_regions.get(_id(peering["remoteVirtualNetwork"]))
     prefixes = _prefixes(peering["remoteAddressSpace"])
     state = peering["peeringState"]

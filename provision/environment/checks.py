@@ -35,11 +35,11 @@ from meshproof.provision.environment.sections.provider import AwsSettings, SshSe
 
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
-"""Ids above 255 require `max-connected-clusters=511`."""
+"""The valid Cilium cluster ids. Ids above 255 require `max-connected-clusters=511`."""
 MAX_PEERING_MTU = {"aws": 8500}
 """Largest MTU, in bytes, of inter-region VPC peering."""
 MAX_BULK_TRANSFER_S = 600
-"""With its timeout, a bulk transfer must end well before the probe pods expire."""
+"""The longest bulk transfer in seconds. With its timeout, it must end well before the probe pods expire."""
 
 PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTERMESH}
 """The CNI that each built-in profile implies."""
@@ -468,7 +468,7 @@ def _selects_by_node_cidr(environment: Environment) -> str:
 
 
 def _pods_share_vpc(environment: Environment, region: RegionPlan) -> bool:
-    """Natively routed pods may use part of the VPC, and even the node subnet if the VPC allocates each address."""
+    """Return whether pods may use part of the VPC: with native routing, and of the node subnet only as /32s."""
     return environment.encapsulation is Encapsulation.NONE and (
         region.block_size == ADDRESS_BITS or not overlaps(region.pod_cidrs, *region.node_cidrs)
     )

@@ -19,7 +19,7 @@ from meshproof.provision.releases import RELEASES, release_of
 RESERVED_CIDRS = tuple(
     map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "168.63.129.16/32", "169.254.0.0/16", "224.0.0.0/3"))
 )
-"""Not routable, or the addresses of the clouds' metadata services and of Azure's resolver."""
+"""The CIDRs that a region cannot use: unroutable ones, the clouds' metadata services and Azure's resolver."""
 
 
 def check_provider(environment: Environment) -> Iterator[Problem]:

@@ -58,7 +58,7 @@ class YamlDocument:
 
 
 class _Loader(yaml.SafeLoader):
-    """Leaves an impossible date, like February 30, as text: PyYAML's ValueError has no line number."""
+    """A YAML loader that leaves an impossible date as text, because PyYAML's ValueError has no line number."""
 
 
 def _timestamp(loader: _Loader, node: yaml.ScalarNode) -> object:

@@ -40,7 +40,7 @@ class ProvisioningRun:
 
     @property
     def name(self) -> str:
-        """For resources whose name must be unique in the account."""
+        """The run's name, for resources whose name must be unique in the account."""
         return run_name(self.tags)
 
     @property

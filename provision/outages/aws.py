@@ -44,7 +44,7 @@ class StoppedInstances:
         ec2.wait_for_state(self.instances, "stopped")
 
     def apply(self) -> str:
-        """Start them and wait until they run. Raises `OutageError`."""
+        """Start the instances and wait until they run. Raises `OutageError`."""
 
         def restore(ec2: Ec2) -> None:
             ec2.start(self.instances)
@@ -198,7 +198,7 @@ class AwsOutages:
 
 
 def _deny_entries(acl: Json, cidrs: list[str], other_subnets: set[str]) -> list[Json]:
-    """Entries in both directions, numbered from 1: the lowest matching number decides."""
+    """Return deny entries for both directions, numbered from 1 so that they match first. Raises OutageError."""
     name = acl["NetworkAclId"]
     if other_subnets:
         raise OutageError(
@@ -229,7 +229,7 @@ def _numbered_entries(acl: str, cidrs: list[str]) -> list[Json]:
 
 
 def _dry_run(ec2: Ec2, operation: str, **parameters: Any) -> None:
-    """EC2 answers a permitted dry run with the error DryRunOperation."""
+    """Call an operation as a dry run. EC2 answers a permitted one with the error DryRunOperation."""
     ec2.call(operation, ignore="DryRunOperation", DryRun=True, **parameters)
 
 

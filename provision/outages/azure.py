@@ -55,7 +55,7 @@ class StoppedMachines:
         return {machine: {ROLLBACK_TAG: "start"} for machine in self.machines}
 
     def apply(self) -> str:
-        """Start them and wait until they run. Raises `OutageError`."""
+        """Start the VMs and wait until they run. Raises `OutageError`."""
         _run("start VMs", self.subscription, lambda az: az.for_each(self.machines, "vm", "start"))
         _run("delete rollback tags", self.subscription, partial(_update_tags, "Delete", self.tags))
         return f"{self.region}: {len(self.machines)} VMs running"

@@ -25,13 +25,13 @@ from meshproof.provision.outages.lease import RENEW_INTERVAL, DisruptionLease
 TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
 ROLLBACK_TIME = timedelta(minutes=5)
-"""Credentials must outlast a fault's TTL by this much."""
+"""The time by which credentials must outlast a fault's TTL."""
 
 MAX_HEALTH_WAIT = timedelta(seconds=5)
-"""If the check of the database takes longer, the prerequisites are read again."""
+"""How long the check of the database may take before the prerequisites are read again."""
 
 HEALTH_CHECKS = 2
-"""The database is then checked again too, but only once: on a large cluster that always takes long."""
+"""The limit of database checks before a fault. On a large cluster, each exceeds `MAX_HEALTH_WAIT`."""
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,7 @@ from meshproof.provision.outages import OutageError
 
 LABEL = OUTAGE
 START_TIMEOUT = timedelta(minutes=2)
-"""Includes the image pull."""
+"""How long a Job's pods may take to start, including the image pull."""
 
 
 def unique_name(purpose: str) -> str:

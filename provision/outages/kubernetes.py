@@ -48,7 +48,7 @@ from meshproof.provision.outages.replicas import (
 from meshproof.provision.outages.trial_restart import restart_database_pod
 
 OPERATOR_DELAY = timedelta(seconds=30)
-"""An operator's timer fires this much later, so that it finds its StatefulSet as it left it."""
+"""How much later an operator's timer fires, so that the operator finds its StatefulSet as it left it."""
 
 CONTROL_PLANE_SELECTORS = {
     Cni.CALICO_BGP: "k8s-app=calico-node",

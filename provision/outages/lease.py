@@ -283,7 +283,7 @@ def _inherited_records(expired: KubeObject, region: str) -> list[KubeObject]:
 
 
 def _to_record(rollback: Rollback) -> KubeObject:
-    """Leave out how this machine reaches the cluster."""
+    """Serialize a rollback for the Lease, without the region, kubeconfig and context of this machine."""
     return {key: value for key, value in to_json(rollback).items() if key not in ("region", "kubeconfig", "context")}
 
 

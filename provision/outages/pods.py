@@ -36,7 +36,7 @@ DEFAULT_GRACE_S = 30.0
 """The Kubernetes default of terminationGracePeriodSeconds."""
 
 EXEC_TIMEOUT = timedelta(seconds=10)
-"""Applies separately to starting a shell and to running the script."""
+"""The timeout for starting a shell, and separately for running the script."""
 
 STOP_TIMEOUT = timedelta(seconds=5)
 """Time for the kubelet to report that a killed and deleted pod has stopped."""

@@ -39,7 +39,7 @@ READY_TIMEOUT = timedelta(minutes=5)
 """The wait for all the pods that the rollbacks have brought back."""
 
 MAX_RECORD_AGE = timedelta(hours=1)
-"""After this time, a workload that is at zero and has been edited is taken to be at zero on purpose."""
+"""The age of a record after which a workload that is at zero, and has been edited, counts as stopped on purpose."""
 
 CLOUD_KINDS = {
     "aws-instances": OutageMode.POWER,
@@ -47,7 +47,7 @@ CLOUD_KINDS = {
     "azure-peerings": OutageMode.ISOLATION,
     "azure-vms": OutageMode.POWER,
 }
-"""Tags record these rollbacks too. Unlike a journal, they show whether another machine has applied one since."""
+"""The rollback kinds that cloud tags record too. Unlike a journal, tags show if another machine has applied one."""
 
 
 class CloudOutages(Protocol):
@@ -179,7 +179,7 @@ class Recovery:
         self.errors += (error for _, error in map_concurrently(wait, fleet.clusters, catch=OutageError) if error)
 
     def _with_own_credentials(self, rollback: Rollback) -> Rollback:
-        """The kubeconfig of the run that wrote a journal may have expired, or have been revoked."""
+        """Return the rollback with this process's kubeconfig. That of its run may have expired or been revoked."""
         fields = to_json(rollback)
         for handle in self._fleet.clusters if self._fleet else ():
             if (handle.region, handle.context) == (rollback.region, fields.get("context")):
@@ -230,7 +230,7 @@ class Recovery:
         self._report(line)
 
     def _forget_restored(self) -> None:
-        """A record stays until its pods are back, so that a second attempt cannot take its absence for success."""
+        """Wait for the restored pods, and only then remove the records, so that a second attempt sees a failure."""
         deadline = time.monotonic() + READY_TIMEOUT.total_seconds()
         for record in self._applied:
             with self.attempt(record.drop_command):
@@ -240,7 +240,7 @@ class Recovery:
 
 
 def _is_old(rollback: RestoreReplicas) -> bool:
-    """A journal also keeps a record that another machine has applied. Only the Lease shows that."""
+    """Return whether a record is older than `MAX_RECORD_AGE`, or is not known to be still in the Lease."""
     if time.time() - rollback.planned_at > MAX_RECORD_AGE.total_seconds():
         return True
     with ignore_errors("looking for a record in the Lease", OutageError):

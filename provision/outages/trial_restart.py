@@ -20,7 +20,7 @@ from meshproof.provision.outages.pods import TargetPods, delete_targets, find_da
 from meshproof.provision.outages.replicas import is_serving
 
 CREATION_TIMEOUT = timedelta(seconds=60)
-"""A controller that has not created the pod by then is being refused."""
+"""How long a controller may take to recreate the pod. After that, it is being refused."""
 
 
 def restart_database_pod(fleet: Fleet, region: str, name: str) -> None:

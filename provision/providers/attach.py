@@ -70,7 +70,7 @@ class AttachProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """See `connect`."""
+        """Attach to the existing clusters with `connect`, and return their fleet. Nothing is changed."""
         return self.connect(environment, progress)
 
     def connect(self, environment: Environment, progress: Progress) -> Fleet:

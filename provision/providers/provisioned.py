@@ -84,5 +84,5 @@ class ProvisioningProvider(AttachProvider):
 
 
 def _pipeline(environment: Environment, progress: Progress) -> Pipeline:
-    """Without a terminal the steps are printed as lines: CI systems cancel jobs that stay silent this long."""
+    """Return the pipeline. Without a terminal it prints its steps as lines, because CI systems cancel silent jobs."""
     return Pipeline(environment, ProgressLog() if isinstance(progress, NoProgress) else progress)

@@ -23,7 +23,7 @@ VISIBILITY_TIMEOUT = 30.0
 
 _TERMINAL_STATES = ("terminated", "deleting", "deleted", "failed", "rejected", "expired")
 _IN_USE = "DependencyViolation|.*InUse|IncorrectState|InvalidStateTransition|AuthFailure"
-"""ReleaseAddress returns AuthFailure while the address is still being disassociated."""
+"""The error codes of a resource in use. ReleaseAddress returns AuthFailure while the address is disassociated."""
 
 PROBE_PORTS = (20257, 20258)
 DNS_NODE_PORT, CLUSTER_MESH_NODE_PORT = 30053, 32379
@@ -59,7 +59,7 @@ GATEWAY = _regular("internet-gateway", "InternetGatewayId")
 VPC = _regular("vpc", "VpcId")
 
 WITH_INSTANCE = (INSTANCE, VOLUME, INTERFACE)
-"""Created by RunInstances and deleted by TerminateInstances."""
+"""The resource kinds that RunInstances creates and TerminateInstances deletes."""
 DELETION_ORDER = (ADDRESS, PEERING, KEY_PAIR, GROUP, SUBNET, ROUTE_TABLE, GATEWAY, VPC)
 
 
@@ -85,7 +85,7 @@ def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
 
 
 def _has_own_name(region: str, kind: ResourceKind, item: Json) -> bool:
-    """Return whether `up` would give it this name. Our other tags do not suffice, because tools copy them."""
+    """Return whether a resource has the Name tag that `up` gives. Our other tags do not suffice: tools copy them."""
     tags = tags_of(item)
     name = tags.get("Name", "")
     if kind is PEERING:

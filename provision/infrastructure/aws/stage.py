@@ -175,7 +175,7 @@ class AwsInfrastructure:
         }
 
     def _host(self, ec2: Ec2, instance: Json) -> Host:
-        """Keys are stored once read: cloud-init prints them to the console on the first boot only."""
+        """Return an instance as an SSH host. Its keys are stored, as cloud-init prints them on the first boot only."""
         name, instance_id = tags_of(instance)["Name"], instance["InstanceId"]
 
         def read_keys() -> tuple[str, ...]:

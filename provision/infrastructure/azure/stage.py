@@ -181,7 +181,7 @@ def _delete(run_id: str, az: Az) -> None:
 
 
 def _require_read_access(az: Az, group: str) -> None:
-    """A list omits what the caller may not read, but deleting the group deletes that too."""
+    """Raise `ProvisionError` unless the caller may read the whole group. Deleting it also deletes what is hidden."""
     if az.denied_actions(f"/subscriptions/{az.subscription}/resourceGroups/{group}", ["*/read"]):
         raise ProvisionError(
             f"resource group {group} is kept: it may hold foreign resources that you cannot see",
@@ -214,7 +214,7 @@ def _stop_billing(run_id: str, az: Az) -> None:
 
 
 def _is_own(resource: Json, run_id: str) -> bool:
-    """Return whether the template created it. Tags do not suffice: Azure Policy can copy the group's to anything."""
+    """Return whether the template created a resource. Tags do not suffice: Azure Policy can copy the group's."""
     kind, tagged = resource["type"].lower(), (resource.get("tags") or {}).get(RUN_TAG) == run_id
     if kind in (NSG.lower(), VNET.lower()):
         return bool(tagged and resource["name"] == resource["location"])

@@ -63,7 +63,7 @@ class ArmTemplate:
         }
 
     def _security_group(self, region: RegionPlan) -> Json:
-        """Traffic between the peered VNets passes by the default rule AllowVnetInBound."""
+        """Build the NSG that admits the administrators. The default rule AllowVnetInBound admits the peered VNets."""
         rule = {
             "priority": 100,
             "direction": "Inbound",
@@ -123,7 +123,7 @@ class ArmTemplate:
         )
 
     def _peerings(self) -> Iterator[Json]:
-        """One at a time, after the NICs: Azure rejects a change that references a VNet while it is being updated."""
+        """Yield the peerings, chained after the NICs: Azure rejects a change to a VNet that is being updated."""
         depends_on = [self.id_of(NIC, name) for region in self.plan.regions for name in planned_nodes(region)]
         for region, peer in self.plan.ordered_pairs():
             yield {
