@@ -102,7 +102,7 @@ def _link_names(text: str, catalogue: Catalogue) -> str:
 
 
 def _command_reference() -> Iterator[str]:
-    """One mkdocs-click block per command: the top-level group holds only placeholders until a command is resolved."""
+    """Yield a mkdocs-click block per command: the top-level group holds only placeholders until one is resolved."""
     yield "# Command reference\n"
     for name in cli.commands:
         callback = cli.resolve_command(click.Context(cli), [name])[1].callback

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from meshproof.provision.progress import Progress
 
 START_TIMEOUT = timedelta(minutes=15)
-"""Longer than the lab's internal timeouts, which produce more specific errors."""
+"""How long a lab may take to start. It exceeds the internal timeouts, which produce more specific errors."""
 
 _LOOPBACK = "127.0.0.1"
 _POLL_INTERVAL_MS = 20

@@ -78,7 +78,7 @@ _JUMBO_MTU = 8500  # between AWS regions
 VXLAN_PORT = 4789
 CILIUM_PORT = 8472
 CILIUM_VNI = 2
-"""Cilium uses the source's security identity as the VNI; the lab always sends `world`."""
+"""The VNI of Cilium's tunnel, which is the source's security identity. The lab always sends `world`."""
 
 FIRST_KVSTORE_PORT = 32379
 FIRST_DNS_PORT = 31449
@@ -110,13 +110,13 @@ _PUBLIC_ADDRESSES = IPv4Network("198.18.0.0/16")
 
 _BULK_BYTES = 1 << 20
 _DNS_CHANGE = timedelta(seconds=10)
-"""The lab's DNS TTL is a fifth of that in the published Corefiles, so changes propagate sooner."""
+"""The budget for a DNS change. The lab's TTL is a fifth of that in the published Corefiles."""
 
 _RTO = timedelta(seconds=40)
-"""Twice Patroni's TTL, which starts over if etcd has to elect a leader first."""
+"""The RTO budget: twice Patroni's TTL, which starts over if etcd has to elect a leader first."""
 
 _REJOIN = timedelta(seconds=90)
-"""The database holds only a few megabytes, so a returning member catches up quickly."""
+"""The rejoin budget. The database holds only a few megabytes, so a returning member catches up quickly."""
 
 _RTT, _RTT_SPREAD = timedelta(milliseconds=25), timedelta(milliseconds=5)
 
@@ -625,7 +625,7 @@ def _aws_region(index: int, node_count: int) -> LabRegion:
 
 
 def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
-    """Node 1 is the control plane and route reflector. The pool's first block stays unallocated."""
+    """Return an AWS node. Node 1 is the control plane and route reflector. The pool's first block stays unallocated."""
     block = blocks[number]
     return LabNode(
         region=plan.name,
@@ -683,7 +683,7 @@ def _azure_region(index: int, node_count: int) -> LabRegion:
 
 
 def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
-    """Azure reserves the first four addresses of a subnet."""
+    """Return an Azure node. Azure reserves the first four addresses of a subnet."""
     address, block = plan.node_cidr[3 + number], blocks[number - 1]
     return LabNode(
         region=plan.name,

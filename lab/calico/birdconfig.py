@@ -19,7 +19,7 @@ _IMPORT = "calico_next_hops"
 _KERNEL = "calico_kernel_programming"
 
 _TIMERS = "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;"
-"""As in Calico's template. BIRD's defaults apply to the hold time (240 s) and graceful restart (120 s)."""
+"""The BGP timers of Calico's template. BIRD's defaults apply to the hold time (240 s) and graceful restart (120 s)."""
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ FELIX_HEALTH_PORT = 9099
 TYPHA_HEALTH_PORT = 9098
 LOOPBACK = "127.0.0.1"
 FELIX_READINESS = {"host": LOOPBACK, "path": "/readiness", "port": FELIX_HEALTH_PORT}
-"""Felix listens only on the node's loopback. The agents process serves this probe for Felix, confd and BIRD."""
+"""Felix's readiness probe, on the node's loopback. The agents process serves it for Felix, confd and BIRD."""
 
 TYPHA_LOGS = "var/log/calico/typha"
 """Directory in a node's host tree with one log file per Typha pod, which that pod's container prints."""

@@ -199,7 +199,7 @@ class CalicoMesh:
     """The simulated Calico of all clusters. The nodes' network namespaces must exist."""
 
     IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATOR)
-    """It needs an API client for each of these in every cluster."""
+    """The identities for which the simulated Calico needs an API client in every cluster."""
 
     def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._watches = {region.name: CalicoWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}

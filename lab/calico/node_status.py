@@ -109,7 +109,7 @@ def _peer(protocol: ProtocolStatus) -> KubeObject | None:
 
 
 def _in_utc(since: str) -> str:
-    """The lab's BIRD prints milliseconds, and has the host's time zone."""
+    """Convert a time of the lab's BIRD, which has milliseconds and the host's time zone, to HH:MM:SS in UTC."""
     if ":" not in since:
         return since
     local = datetime.fromisoformat(f"{datetime.now().astimezone().date()} {since}")

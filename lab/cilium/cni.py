@@ -16,7 +16,7 @@ ADDRESS_ANNOTATION = "lab.meshproof/address"
 
 POD_DEVICE = "eth0"
 _RESERVED = 3
-"""The first addresses of a pod CIDR are the network address, the router IP and the health endpoint."""
+"""The number of reserved addresses of a pod CIDR: the network address, the router IP and the health endpoint."""
 
 
 class PodCidrError(Exception):

@@ -19,7 +19,7 @@ from meshproof.probes.agent.tls import load_credential
 
 CONNECT_TIMEOUT_S = 2.0
 HANDSHAKE_TIMEOUT_S = 10.0
-"""Longer than the connect timeout, because a TLS handshake runs in user space and slows down under load."""
+"""The timeout of a TLS handshake in seconds. It exceeds that of TCP, because TLS slows down under load."""
 
 _TCP_OPTIONS = (
     (socket.TCP_NODELAY, 1),
@@ -28,7 +28,7 @@ _TCP_OPTIONS = (
     (socket.TCP_KEEPCNT, 3),
     (socket.TCP_USER_TIMEOUT, 5000),
 )
-"""TCP keepalives detect a dead peer within 5 s without waking a process."""
+"""The socket options with which TCP keepalives detect a dead peer within 5 s, without waking a process."""
 
 
 class EtcdError(Exception):

@@ -22,7 +22,7 @@ NET_DEVICE = "cilium_net"
 TUNNEL_DEVICE = "cilium_vxlan"
 VXLAN_OVERHEAD = 50
 ROUTE_MTU = UNDERLAY_MTU - VXLAN_OVERHEAD
-"""Cilium's devices keep the underlay MTU; the VXLAN overhead is subtracted from the route MTU."""
+"""The MTU in bytes of routes into the tunnel. Cilium's devices keep the underlay MTU."""
 
 ENDPOINT_TABLE = 1001
 """Simulates the `cilium_lxc` map: local pod IP to veth."""
@@ -41,7 +41,7 @@ _IFF_NOARP = 0x80
 _CLONED = 0x200
 """Marks a learned path MTU, which pyroute2 lists among the routes."""
 _ENCAP_IP, _ENCAP_HEAD = 2, struct.pack("=HH", 12, 1) + CILIUM_VNI.to_bytes(8) + struct.pack("=HH", 8, 2)
-"""pyroute2 leaves `encap ip` as bytes: the netlink attributes LWTUNNEL_IP_ID and LWTUNNEL_IP_DST, then the address."""
+"""The type and the prefix of `encap ip`, which pyroute2 leaves as bytes: LWTUNNEL_IP_ID, then LWTUNNEL_IP_DST."""
 
 
 @dataclass(frozen=True)
@@ -108,7 +108,7 @@ class KernelDatapath:
             self._delete_devices()
 
     def _delete_devices(self) -> None:
-        """Routes are deleted with their devices, and the pods' veth pairs remain."""
+        """Delete the devices, with their routes, and the policy routing rules. The pods' veth pairs remain."""
         kernel.delete_link(self._netns, HOST_DEVICE)
         kernel.delete_link(self._netns, TUNNEL_DEVICE)
         for preference in _PREFERENCES.values():

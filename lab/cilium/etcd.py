@@ -33,7 +33,7 @@ from meshproof.lab.cilium.connection import (
 
 DEADLINE_S = 5.0
 BATCH = 100
-"""etcd allows at most 128 operations per transaction."""
+"""The operations in one transaction. etcd allows at most 128."""
 
 
 @dataclass(frozen=True)

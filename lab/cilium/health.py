@@ -12,7 +12,7 @@ from meshproof.lab.runtime import netns
 
 PORT = 4240
 PROBE_TIMEOUT_S = 3.0
-"""Generous, so that host load is not mistaken for an unreachable node."""
+"""A probe's timeout in seconds. It is generous, so that host load is not mistaken for an unreachable node."""
 
 _REQUEST = b"GET /hello HTTP/1.1\r\nHost: health\r\nConnection: close\r\n\r\n"
 

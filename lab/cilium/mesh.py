@@ -50,7 +50,7 @@ class CiliumMesh:
     """The simulated Cilium of all clusters. The nodes' network namespaces must exist."""
 
     IDENTITIES = (CILIUM, CILIUM_OPERATOR)
-    """It needs an API client for each of these in every cluster."""
+    """The identities for which the simulated Cilium needs an API client in every cluster."""
 
     def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._topology = topology

@@ -20,7 +20,7 @@ from meshproof.lab.cilium.watch import NAMESPACE, CiliumWatch
 from meshproof.lab.topology import MESH_DOMAIN
 
 FOLDER = PurePosixPath("/var/lib/cilium/clustermesh")
-"""The same path on the node and in the agent's pod."""
+"""The directory of the etcd client configurations, both on the node and in the agent's pod."""
 
 
 CA_SECRET = "cilium-ca"  # noqa: S105 - names of Secrets, not their contents

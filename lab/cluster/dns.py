@@ -7,7 +7,7 @@ from meshproof.lab.topology import LabRegion, LabTopology
 
 _DNS_LABELS = {"k8s-app": "kube-dns"}
 _DNS_TTL_S = 2
-"""DNS TTL. Shorter than in the published guides (10 s) and kubeadm (30 s), so that changes propagate quickly."""
+"""The DNS TTL in seconds. It is below the published guides' 10 and kubeadm's 30, so that changes propagate quickly."""
 
 
 def node_port_service(region: LabRegion) -> KubeObject:

@@ -14,7 +14,7 @@ _PORTS = (("client", CLIENT_PORT), ("peer", PEER_PORT))
 _CERTIFICATES, _DATA = "/etc/database-store", "/var/lib/database-store"
 _DATA_BYTES = 64 << 20
 _HEARTBEAT_MS, _ELECTION_MS = 150, 1500
-"""1.5 times etcd's defaults, to tolerate a busy host and still elect a leader quickly."""
+"""etcd's heartbeat interval and election timeout in ms: 1.5 times the defaults, to tolerate a busy host."""
 
 _SYSCTLS = [{"name": "net.ipv4.tcp_retries2", "value": "4"}]
 """Abort a peer connection after 6 s without an acknowledgement.

@@ -10,13 +10,13 @@ from meshproof.model.plan import DatabasePlan
 POSTGRESQL = "17"
 MEMBER_IMAGE, ETCD_IMAGE = f"lab.test/postgresql-patroni:{POSTGRESQL}", "lab.test/etcd:3.5.16-0"
 UID = 1000
-"""PostgreSQL refuses to run as root."""
+"""The user ID of Patroni and PostgreSQL, which refuses to run as root."""
 
 CONFIGURATION = PurePosixPath("/etc/patroni/patroni.yaml")
-"""That of a region's first member. Beside it, each further member has POD.yaml."""
+"""The Patroni configuration of a region's first member. Beside it, each further member has POD.yaml."""
 DCS_CERTIFICATES = PurePosixPath("/etc/database-store")
 RUN = PurePosixPath("/run/cockroachdb")
-"""An in-memory emptyDir."""
+"""The mount path of an in-memory emptyDir."""
 
 DATA_FOLDER = "/cockroach/cockroach-data"
 DATA_DIRECTORY = f"{DATA_FOLDER}/pgdata"
@@ -32,7 +32,7 @@ SYSCTLS = {"net.ipv4.tcp_syn_retries": "1"}
 """Make a standby's connection to a lost primary fail after 3 s instead of 2 min; PostgreSQL sets no timeout."""
 
 _TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
-"""Seconds; each is the minimum that Patroni accepts. A failover takes at least the TTL of the leader key."""
+"""Patroni's timers in seconds, each at its minimum. A failover takes at least the TTL of the leader key."""
 
 _SYSTEM_USER = "postgres"
 """The OS user in the image's /etc/passwd."""
@@ -41,7 +41,7 @@ _NODE_CN = "node"
 """Common name of the members' certificates."""
 
 _REPLICATION, _REWIND = "replicator", "rewind"
-"""Patroni compares timelines as the second role, also without pg_rewind."""
+"""Patroni's replication and rewind roles. It compares timelines as the second, also without pg_rewind."""
 
 
 def entry_point() -> tuple[str, ...]:

@@ -30,7 +30,7 @@ AREAS = (
     "formation",
     "survival",
 )
-"""Lowest layer first."""
+"""The modules of the fault catalogue, lowest layer first."""
 
 
 _CNI_MODULES = {"calico": Cni.CALICO_BGP, "cilium": Cni.CILIUM_CLUSTERMESH}

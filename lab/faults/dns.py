@@ -205,7 +205,7 @@ def _reload_failed(region: LabRegion) -> Confirm:
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults of cluster DNS."""
     for kind in (_corefiles, _upstreams, _transport, _nodes_and_replicas, _real_clients, _pod_records):
         yield from kind(lab)
 

@@ -13,7 +13,7 @@ from meshproof.model.plan import Cni
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Close a flow that must be open, and open one that must be closed."""
+    """Yield a fault that closes a flow which must be open, and one that opens a flow which must be closed."""
     region, table = lab.regions[-1], CALICO_TABLE if lab.cni is Cni.CALICO_BGP else CILIUM_TABLE
     yield Fault(
         name="open-flow-rejected",

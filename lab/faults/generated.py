@@ -188,7 +188,7 @@ class _Choice:
         return " ".join((*matches, statements[self.action]))
 
     def _confirm(self, control: Control) -> bool:
-        """The listener answers its own pod, but not always the source."""
+        """Return whether the fault is in effect: the listener answers its own pod, but not always the source."""
         client, server = self._pod(self.source), self._pod(self.target)
         address = control.run(server, ["hostname", "-I"]).out.split()[0]
         count = python(_COUNT_FAILURES, self.protocol, address, str(self._port))

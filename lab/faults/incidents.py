@@ -38,7 +38,7 @@ NODES = "NET-ADDR-013"
 
 @dataclass(frozen=True)
 class Workload:
-    """A row of the table, with the requirement that reports it."""
+    """A workload to break, with the requirement that reports it."""
 
     resource: str
     namespace: str
@@ -47,7 +47,7 @@ class Workload:
 
     @property
     def path(self) -> str:
-        """Its API path."""
+        """The workload's API path."""
         return f"/apis/apps/v1/namespaces/{self.namespace}/{self.resource}/{self.name}"
 
 
@@ -102,7 +102,7 @@ def _add_endless_init_container(spec: KubeObject) -> None:
 
 @dataclass(frozen=True)
 class Breakage:
-    """A column of the table.
+    """A way to break a workload.
 
     Attributes:
         change: edits the `spec` of a workload.
@@ -162,7 +162,7 @@ class BreakWorkload:
 
     @property
     def region(self) -> str:
-        """That of the node."""
+        """The region of the node."""
         return self.node.region
 
     def apply(self, control: Control) -> KubeObject:

@@ -248,17 +248,17 @@ class Fault:
 
     @property
     def harm(self) -> tuple[str, ...]:
-        """Its entry in `HARM_SHOWN_BY`, if any: a requirement whose violation must fail the default gate."""
+        """The fault's entry in `HARM_SHOWN_BY`, if any: a requirement whose violation must fail the default gate."""
         return tuple(harm for harm, names in HARM_SHOWN_BY.items() if self.name in names.split())
 
     @property
     def is_harmful(self) -> bool:
-        """Whether it must fail the default gate."""
+        """Whether the fault must fail the default gate."""
         return not any(self.name in names.split() for names in HARMLESS.values())
 
     @property
     def must_violate(self) -> tuple[str, ...]:
-        """`requirement` and `harm`."""
+        """The requirements that the fault must violate: `requirement` and `harm`."""
         return tuple(dict.fromkeys((self.requirement, *self.harm)))
 
     @property
@@ -273,7 +273,7 @@ class Fault:
         return frozenset() if "" in nodes else nodes
 
     def is_placed(self, violations: Sequence[Finding]) -> bool:
-        """Return whether `place` is the violations' only subject or, without one, a reader finds one of `regions`."""
+        """Return whether the violations locate the fault: by `place` as their only subject, or else by a region."""
         if self.place:
             subjects = {finding.subject for finding in violations}
             return len(subjects) == 1 and fnmatchcase(subjects.pop(), self.place)

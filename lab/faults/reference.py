@@ -182,7 +182,10 @@ class Reference:
             transport.close()
 
     def _count_members(self, regions: Sequence[LabRegion]) -> int:
-        """A member whose cluster's API server is silent cannot be entered, so there Patroni's word has to do."""
+        """Count the running database members by Patroni's majority, less those in `regions` that answer no query.
+
+        A member whose cluster's API server is silent cannot be entered, so there Patroni's word has to do.
+        """
         votes: Counter[str] = Counter()
         views = 0
         for region in regions:

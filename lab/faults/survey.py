@@ -167,7 +167,7 @@ def _deletions(control: Control, region: LabRegion) -> Iterator[Failure]:
 
 
 def _obstructions(region: LabRegion) -> Iterator[Failure]:
-    """Nodes that have just registered may be those of an autoscaler, so each obstruction also comes with such nodes."""
+    """Yield each obstruction of new pods, also with nodes that have just registered, as an autoscaler's have."""
     for name, create in OBSTRUCTIONS.items():
         steps = create(region, name)
         yield Failure(name, region.name, steps, (name,))

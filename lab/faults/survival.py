@@ -35,11 +35,11 @@ _PATRONI_SETTINGS = (
 """(name, summary, requirement, dynamic configuration)."""
 
 _OPTIONS = {"region-does-not-rejoin": ("--outage=power-primary",)}
-"""Without failover, the partition that comes first would exceed the RTO and stop the run."""
+"""Run options by fault. Without failover, the partition that comes first would exceed the RTO and stop the run."""
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults. Those on nodes or pods are in every region, because any of them may have the primary."""
+    """Yield the faults that show in an outage. Those on nodes or pods are in every region, as any may be primary."""
     first, second, _ = lab.regions
     plan = database_of(lab.plan)
     ttl = round(3 * lab.budgets.rto.total_seconds())

@@ -46,7 +46,7 @@ hostssl all root all trust
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the database's certificates, keys and client authentication."""
     for kind in (_certificates, _keys, _authentication):
         yield from kind(lab)
 

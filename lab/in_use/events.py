@@ -29,7 +29,7 @@ from meshproof.model.plan import CLIENT, PolicyPlan
 from meshproof.polling import poll
 
 LOG = "events.log"
-"""In the lab's log directory."""
+"""The name of the event log, in the lab's log directory."""
 
 INTERVAL_S = (4.0, 12.0)
 """The range of the time between two events, apart from client churn."""
@@ -86,7 +86,7 @@ class RestartApiServer:
     """Restart a cluster's only API server."""
 
     def apply(self, control: Control, region: LabRegion, random: Random) -> str:
-        """Kill it in its node's PID namespace. The kubelet starts it again."""
+        """Kill the API server in its node's PID namespace. The kubelet starts it again."""
         node = region.nodes[0]
         control.run(node_location(node), in_node(node, "sh", "-c", _KILL_API_SERVER))
         return "restarted kube-apiserver"

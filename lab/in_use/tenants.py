@@ -26,7 +26,7 @@ WEB = "web"
 SETTLE_TIMEOUT = timedelta(minutes=2)
 
 _PORT = 8080
-"""Also a port of the database, so that a port alone does not tell whose a policy is."""
+"""The tenants' port. It is also one of the database, so that a port alone does not tell whose a policy is."""
 
 
 def add_tenants(control: LabControl) -> None:

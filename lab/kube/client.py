@@ -38,7 +38,7 @@ _KEEPALIVE = {
     socket.TCP_KEEPCNT: 3,
     socket.TCP_USER_TIMEOUT: 5000,
 }
-"""A lost peer is noticed within about 5 s; seconds and counts, but the last is in milliseconds."""
+"""TCP options that detect a lost peer within about 5 s. They are seconds and counts; the last is in milliseconds."""
 
 DEBOUNCE_S = 0.02
 RETRY_FIRST_S = 0.02
@@ -85,7 +85,7 @@ _BY_CODE: Mapping[int, type[ApiError]] = {404: NotFound, 409: Conflict, 410: Gon
 
 
 def error_from_status(status: Mapping[str, Any], code: int, request: str) -> ApiError:
-    """Turns a `Status` object, or as much of one as there is, into the error that names it."""
+    """Convert a `Status` object, or as much of one as there is, to the matching error."""
     code = int(status.get("code") or code)
     reason = str(status.get("reason") or "")
     kind = AlreadyExists if reason == "AlreadyExists" else _BY_CODE.get(code, ApiError)
@@ -183,7 +183,7 @@ class ApiClient:
         query: Mapping[str, str] | None = None,
         content_type: str = "application/json",
     ) -> KubeObject:
-        """Sends one request and returns the decoded answer.
+        """Send one request and return the decoded response.
 
         Raises:
             ApiError: the server refused it (a subclass tells how), or was not reached (Unreachable).
@@ -207,11 +207,11 @@ class ApiClient:
         return answer
 
     async def get(self, resource: Resource, name: str, namespace: str | None = None) -> KubeObject:
-        """Reads one object. Raises NotFound when there is none."""
+        """Read one object. Raises NotFound if there is none."""
         return await self.request("GET", resource.path(namespace, name))
 
     async def list(self, resource: Resource, namespace: str | None = None, **query: str) -> ObjectList:
-        """Reads all objects of a kind, in one namespace or in all. `query` has the API's selector parameters."""
+        """Read all objects of a kind, in one namespace or in all. `query` has the API's selector parameters."""
         answer = await self.request("GET", resource.path(namespace), query=query)
         # Items of a list carry neither kind nor apiVersion; whoever keeps one needs both.
         identity = {"apiVersion": resource.api_version, "kind": resource.kind}
@@ -219,12 +219,12 @@ class ApiClient:
         return ObjectList(items, answer["metadata"]["resourceVersion"])
 
     async def create(self, resource: Resource, obj: KubeObject) -> KubeObject:
-        """Creates the object, in the namespace its metadata names. Raises AlreadyExists when the name is taken."""
+        """Create the object in the namespace that its metadata names. Raises AlreadyExists if the name is taken."""
         path = resource.path(obj["metadata"].get("namespace"))
         return await self.request("POST", path, body={"apiVersion": resource.api_version, "kind": resource.kind} | obj)
 
     async def replace(self, resource: Resource, obj: KubeObject) -> KubeObject:
-        """Writes the whole object. Raises Conflict when its resourceVersion is not the newest."""
+        """Write the whole object. Raises Conflict if its resourceVersion is not the newest."""
         meta = obj["metadata"]
         path = resource.path(meta.get("namespace"), meta["name"])
         return await self.request("PUT", path, body={"apiVersion": resource.api_version, "kind": resource.kind} | obj)
@@ -238,20 +238,20 @@ class ApiClient:
         *,
         subresource: str | None = None,
     ) -> KubeObject:
-        """Applies a JSON merge patch (RFC 7386)."""
+        """Apply a JSON merge patch (RFC 7386)."""
         path = resource.path(namespace, name, subresource)
         return await self.request("PATCH", path, body=patch, content_type="application/merge-patch+json")
 
     async def patch_status(
         self, resource: Resource, name: str, status: Mapping[str, Any], namespace: str | None = None
     ) -> KubeObject:
-        """Merges `status` into the object's status: keys that are not named stay, lists are replaced whole."""
+        """Merge `status` into the object's status: keys that are not named stay, and lists are replaced whole."""
         return await self.patch(resource, name, {"status": status}, namespace, subresource="status")
 
     async def delete(
         self, resource: Resource, name: str, namespace: str | None = None, *, uid: str | None = None
     ) -> KubeObject:
-        """Asks for an object's deletion. Raises Conflict if `uid` is given and is not the object's."""
+        """Request an object's deletion. Raises Conflict if `uid` is given and is not the object's."""
         body: KubeObject = {"apiVersion": "v1", "kind": "DeleteOptions"}
         if uid is not None:
             body["preconditions"] = {"uid": uid}
@@ -260,7 +260,7 @@ class ApiClient:
     async def watch(
         self, resource: Resource, resource_version: str, namespace: str | None = None, **query: str
     ) -> AsyncIterator[Change]:
-        """Yields the changes after `resource_version` until the server ends the watch.
+        """Yield the changes after `resource_version` until the server ends the watch.
 
         Raises:
             Gone: the version is too old; list again.
@@ -314,13 +314,13 @@ class Reflector:
         self._handlers: list[Handler] = []
 
     def add_handler(self, handler: Handler) -> None:
-        """Calls `handler` for every change from now on, and at once for each object already known, as added."""
+        """Call `handler` for every change from now on, and at once for each object already known, as added."""
         self._handlers.append(handler)
         for obj in tuple(self._objects.values()):
             self._call(handler, Change(ChangeKind.ADDED, obj))
 
     def get(self, name: str, namespace: str | None = None) -> KubeObject | None:
-        """The object of that name, or None. What is returned is shared: do not change it."""
+        """Return the object of that name, or None. It is shared: do not change it."""
         return self._objects.get((namespace or "", name))
 
     def __iter__(self) -> Iterator[KubeObject]:
@@ -330,7 +330,7 @@ class Reflector:
         return len(self._objects)
 
     async def run(self) -> None:
-        """Follows the list until it is cancelled; a failing server is tried again, ever more slowly up to 2 s."""
+        """List and watch until cancelled. A failed request is retried with a backoff of up to 2 s."""
         delay = RETRY_FIRST_S
         version: str | None = None
         while True:
@@ -384,13 +384,13 @@ class Reflector:
 
 
 async def synced(*reflectors: Reflector) -> None:
-    """Waits until every reflector has its first list."""
+    """Wait until every reflector has its first list."""
     for reflector in reflectors:
         await reflector.synced.wait()
 
 
 async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
-    """Runs coroutines concurrently until all have ended. If one fails, the others are cancelled."""
+    """Run coroutines concurrently until all have ended. If one fails, the others are cancelled."""
     async with asyncio.TaskGroup() as tasks:
         for coroutine in coroutines:
             tasks.create_task(coroutine)
@@ -399,7 +399,7 @@ async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
 async def reconcile(
     action: Callable[[], Awaitable[None]], *reflectors: Reflector, changed: asyncio.Event | None = None
 ) -> None:
-    """A controller's loop: runs the reflectors, and calls `action` once they have synced and after each change.
+    """Run a controller's loop: start the reflectors, and call `action` once they have synced and after each change.
 
     A burst of changes causes one call. An action that fails in the API or in the kernel is repeated after a second.
     Setting `changed` requests a call too.

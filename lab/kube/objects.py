@@ -9,12 +9,12 @@ KubeObject: TypeAlias = dict[str, Any]
 
 
 def timestamp(moment: datetime) -> str:
-    """A time as the API writes it: UTC, whole seconds."""
+    """Format a time as the API writes it: UTC, in whole seconds."""
     return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def is_ready(found: Mapping[str, Any]) -> bool:
-    """Whether a pod, or a node, is Ready."""
+    """Return whether a pod or a node is Ready."""
     conditions = (found.get("status") or {}).get("conditions") or ()
     return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
 
@@ -35,7 +35,7 @@ class Resource:
         return f"{self.group}/{self.version}" if self.group else self.version
 
     def path(self, namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
-        """The path of a collection, of an object, or of an object's subresource.
+        """Return the API path of a collection, of an object, or of an object's subresource.
 
         Raises:
             ValueError: an object of a namespaced kind is named without its namespace.

@@ -29,7 +29,7 @@ class AdminReader:
         )
 
     def items(self, path: str) -> list[dict[str, Any]]:
-        """The objects of a list.
+        """Return the objects of the list at an API path.
 
         Raises:
             UnreadableError: there is no answer, or it is not 200.

@@ -61,7 +61,7 @@ _CALICO_3_33_IMAGES = tuple(
     f"quay.io/{name}" for name in ("calico/node", "calico/calico", "calico/third-party-cni-plugins", "tigera/operator")
 )
 _BY_TAG = {"image": {"useDigest": False}}
-"""An archive does not keep the digest of a multi-platform index."""
+"""Helm values that select an image by tag. An archive does not keep the digest of a multi-platform index."""
 
 CNIS = {
     Cni.CALICO_BGP: Component(calico.CHART, (*_CALICO_IMAGES, "quay.io/tigera/operator:v1.40.3")),

@@ -30,7 +30,7 @@ _KEEPALIVE = (
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
     (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 20_000),
 )
-"""A client's own keepalives end at the relay, and would never detect a server that lost power."""
+"""The keepalive options toward the server. A client's own end at the relay, and would never detect a power loss."""
 
 
 async def listen(listener: socket.socket, host: str, port: int) -> asyncio.Server:

@@ -26,7 +26,7 @@ PYTHON = "docker.io/library/python:3.12-slim"  # the default probe image, by nam
 
 _NAME = "io.containerd.image.name"
 _ENVIRONMENT = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "GOMAXPROCS=1", "GOGC=300")
-"""Dozens of Go programs share the host's cores. These settings save idle threads and garbage collections."""
+"""The images' environment. It saves idle threads and garbage collections, as dozens of Go programs share the host."""
 _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     **{f"lab.test/kube-{name}:v{KUBERNETES}": {} for name in ("apiserver", "controller-manager", "scheduler", "proxy")},
     f"lab.test/coredns:v{COREDNS}": {"Entrypoint": ["coredns"]},

@@ -92,7 +92,7 @@ class _Relay:
 
 
 def _has_kernel_device(namespace: str) -> bool:
-    """Creating any tunnel loads the module, which adds `tunl0` to every network namespace."""
+    """Return whether the kernel has IP-in-IP. Creating a tunnel loads the module, which adds `tunl0` everywhere."""
     try:
         with kernel.netlink(namespace) as net:
             net.ip.link("add", ifname="ipip0", kind="ipip", ipip_remote="192.0.2.1")

@@ -17,7 +17,7 @@ from meshproof.provision.cluster_spec import Host
 from meshproof.provision.pki import generate_ssh_key
 
 USER = "ubuntu"
-"""As on a cloud image, so that the bootstrap stage goes through sudo."""
+"""The SSH user. It is not root, as on a cloud image, so that the bootstrap stage goes through sudo."""
 
 _HERE = Path(__file__).parent
 

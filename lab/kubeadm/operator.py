@@ -50,7 +50,7 @@ def _service_labels(plan: DatabasePlan) -> dict[str, str]:
 
 
 def _port_name(port: KubeObject) -> str:
-    """The operator keeps the name grpc for a separate RPC port."""
+    """Return a port's name as the operator has it: "sql" for "grpc", which it keeps for a separate RPC port."""
     return "sql" if port["name"] == "grpc" else str(port["name"])
 
 

@@ -29,7 +29,7 @@ NODE_INTERFACE = "eth0"
 PEERING_RATE = 300_000_000
 """In bit/s. Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
 IPIP_PEERING_RATE = 30_000_000
-"""What the TUN relay, which stands in for a missing ipip module, can carry for all regions at once."""
+"""The rate in bit/s that the TUN relay, which stands in for a missing ipip module, carries for all regions at once."""
 
 _GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
 
@@ -47,7 +47,7 @@ _SYSCTLS = {
     "net/ipv4/ping_group_range": "0 2147483647",
 }
 _CLOUD_SYSCTLS = {"net/ipv4/icmp_ratelimit": "0"}
-"""Routers and the internet answer every traceroute. Nodes keep Linux's limit on ICMP errors, as those of users do."""
+"""Sysctls with which routers and the internet answer every traceroute. Nodes keep Linux's limit on ICMP errors."""
 
 
 def _gateway_link(region: LabRegion) -> tuple[IPv4Interface, IPv4Interface]:

@@ -7,7 +7,7 @@ from pathlib import Path
 from meshproof.lab.topology import LabTopology, topology_from_spec
 
 RUNTIME_DIR = Path("/run/lab")
-"""On the container's private tmpfs."""
+"""The directory of runtime files, on the container's private tmpfs."""
 
 
 @dataclass(frozen=True)

@@ -13,10 +13,10 @@ REFERENCE_S = 0.135
 """The duration of one round on two idle cores of a 2 GHz Xeon."""
 
 MAX_SLOWDOWN = 4.0
-"""Beyond this, the throughput budgets would come too close to the rates of the planted faults."""
+"""The highest slowdown. Beyond it, the throughput budgets would come too close to the rates of planted faults."""
 
 _CORES = 2
-"""What a lab needs. With fewer, or with a lower CPU quota, a round takes longer."""
+"""The number of cores that a lab needs. With fewer, or with a lower CPU quota, a round takes longer."""
 
 _ROUNDS = 5
 

@@ -133,7 +133,7 @@ METRICS = {
 RECORDING = "tests/recordings/real-calico"
 
 WARM_UP = ("DB-FORM-001",)
-"""An untimed run of this waits for the new database, and caches the bytecode."""
+"""The requirements of an untimed first run, which waits for the new database and caches the bytecode."""
 
 FAILED = ("violated", "inconclusive")
 
@@ -362,7 +362,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
 }
 
 SHARED_SETUP = ("mesh20", "mesh40", "init", "down")
-"""These take all their samples in one call."""
+"""The benchmarks that take all their samples in one call."""
 
 
 def _gather_among_tenants(checkout: Checkout, *, pods: int) -> dict[str, float]:

@@ -23,7 +23,7 @@ from meshproof.lab.topology import LabNode
 from meshproof.model.layer import Layer
 
 SETTLE_TIMEOUT = timedelta(minutes=5)
-"""For a fault to take effect, and for the lab to recover, which may include the boot of a region."""
+"""How long a fault may take to have its effect, and the lab to recover, which may include the boot of a region."""
 
 KUBELET_PORT = 10250
 

@@ -48,7 +48,7 @@ class MeshRun:
 
     @property
     def verdicts(self) -> dict[str, str]:
-        """By requirement."""
+        """The verdict of each requirement, by id."""
         return {row["id"]: row["verdict"] for row in self.report["requirements"]}
 
     @property
@@ -57,7 +57,7 @@ class MeshRun:
         return [cause for cause in (self.report["root_cause"], *self.report["other_causes"]) if cause]
 
     def sample(self) -> Sample:
-        """Return its metrics, without their prefix."""
+        """Return the run's metrics by name, without the benchmark's prefix."""
         tests = (test for row in self.report["requirements"] for test in row["tests"])
         return {
             "s": self.timing.wall_s,

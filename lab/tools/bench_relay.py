@@ -11,7 +11,7 @@ from functools import partial
 ROUND_TRIP = timedelta(milliseconds=80)
 
 _CONNECTIONS: set[object] = set()
-"""asyncio keeps no reference to the task of a half-closed connection."""
+"""The tasks of open connections. asyncio keeps no reference to that of a half-closed one."""
 
 
 async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay: float, earliest: float) -> None:

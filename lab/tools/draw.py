@@ -45,7 +45,7 @@ from meshproof.provision.lab_options import AWS_CALICO
 from meshproof.reporting.model import Compliance
 
 SETTLE_TIME = timedelta(seconds=2)
-"""For an API server to load an admission rule, and for a controller to react. The failure is otherwise new."""
+"""The pause after planting, for an API server to load an admission rule and for a controller to react."""
 
 MAX_SLOWDOWN = 2
 """The target for a run's duration, as a multiple of that without a failure. It does not decide the exit code."""
@@ -104,7 +104,7 @@ def draw(names: Sequence[str], exits: Mapping[str, int | None], options: argpars
 
 
 def _survey(lab: TrialLab, regions: set[str]) -> dict[str, Failure]:
-    """Pods get new names when they are replaced, so each trial needs a new list."""
+    """List the regions' possible failures by "REGION.NAME". Replaced pods get new names, so each trial lists anew."""
     surveyed = (region for region in lab.control.topology.regions if region.name in regions)
     failures = (failure for region in surveyed for failure in list_failures(lab.control, region))
     return {f"{failure.region}.{failure.name}": failure for failure in failures}

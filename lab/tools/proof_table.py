@@ -70,7 +70,7 @@ def unproven(trials: Iterable[FaultTrial]) -> list[str]:
 
 
 def _proven(trials: Iterable[FaultTrial]) -> set[str]:
-    """At the default tier, any requirement may have detected the fault."""
+    """Return the requirements with a passed trial, except at the default tier, where any may have found the fault."""
     return {trial.requirement for trial in trials if trial.passed and not trial.default_tier}
 
 

@@ -52,7 +52,7 @@ class Trial:
         return not (is_network_working and health.are_nodes_ready and health.members == self.members)
 
     def names(self, failure: Failure, text: str) -> bool:
-        """Return whether a text has a failure's place. Of a cluster that is silent, a run knows no more than that."""
+        """Return whether a text names a failure's region and, unless that cluster is silent, one of its names."""
         is_silent = failure.region in (*self.before.silent_clusters, *self.after.silent_clusters)
         return failure.region in text and (is_silent or any(name in text for name in failure.names))
 

@@ -78,9 +78,9 @@ ROOT = Path(__file__).resolve().parents[2]
 LAB_PREFIX, SCRATCH_PREFIX = "prove-", "meshproof-prove-"
 LAB_NAME = f"{LAB_PREFIX}{os.getpid()}"
 CONFIRM_TIMEOUT = timedelta(seconds=90)
-"""Long enough for a rollout, and for Kubernetes to notice the loss of a node."""
+"""How long a fault may take to have its effect: enough for a rollout, or for Kubernetes to notice a lost node."""
 HEAL_TIMEOUT = timedelta(seconds=90)
-"""BIRD waits up to 30 s before it retries a session that failed."""
+"""How long the lab may take to recover. BIRD waits up to 30 s before it retries a session that failed."""
 DATABASE_TIMEOUT = timedelta(seconds=120)
 """How long the database may take to become healthy, at lab start and after a fault."""
 REPORTS = ROOT / "reports"
@@ -115,7 +115,7 @@ LabKind: TypeAlias = tuple[str, bool]
 """A lab's profile, and whether it runs the database."""
 
 Faults: TypeAlias = dict[tuple[str, str], Fault]
-"""By (profile, name)."""
+"""Faults by (profile, name)."""
 
 
 @dataclass(frozen=True)
@@ -184,7 +184,7 @@ class SuiteRun:
 
     @property
     def blocking(self) -> dict[str, str]:
-        """Those of `failing` that fail the gate."""
+        """The verdicts of the failing requirements that fail the gate, by id."""
         return {name: verdict for name, verdict in self.failing.items() if name in self.report["gate"]["blocking"]}
 
     @property
@@ -459,7 +459,7 @@ class TrialLab:
         return "--env", str(file)
 
     def _events(self, trial: str) -> AbstractContextManager[object]:
-        """Each trial has its own events, whichever trials precede it."""
+        """Return the context that causes a trial's random events, if any. They do not depend on earlier trials."""
         return nullcontext() if self._seed is None else random_events(self.control, f"{self._seed}/{trial}")
 
     def _evaluate(self, trial: FaultTrial, fault: Fault, run: SuiteRun) -> FaultTrial:

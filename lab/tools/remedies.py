@@ -22,7 +22,7 @@ _DIRECTION = re.compile(rf"from ({_CIDRS}) to ({_CIDRS})")
 _CREATION = re.compile(r"(?ms)^[^\n]* create -f - <<'EOF'\n.*?^EOF$")
 _CLIENT = re.compile(r"(?<![\w-])(?:kubectl|helm|cilium clustermesh) ")
 _SCRIPT_TIMEOUTS = 5
-"""A script can wait for a rollout."""
+"""The multiple of a command's timeout that a script gets, because it can wait for a rollout."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class RunPrinted:
     script: str
 
     def apply(self, control: Control) -> None:
-        """Run it. If it fails, or would leave the lab, delete what it has created and raise FaultError."""
+        """Run the script. If it fails, or would leave the lab, delete what it has created and raise FaultError."""
         try:
             _run(self.script)
         except FaultError:
@@ -40,7 +40,7 @@ class RunPrinted:
             raise
 
     def heal(self, control: Control, saved: None) -> None:
-        """Delete the objects that it created."""
+        """Delete the objects that the script created."""
         for command in _CREATION.findall(self.script):
             _run(command.replace(" create -f - ", " delete --ignore-not-found -f - ", 1))
 

@@ -31,7 +31,7 @@ _NOT_IN_THE_CLUSTERS = frozenset(
         Capability.FLOWS,
     }
 )
-"""What no tier gives, because the user must provide or declare it."""
+"""The capabilities that no access tier gives, because the user must provide or declare them."""
 
 
 def suits_default_tier(fault: Fault) -> bool:
@@ -96,7 +96,7 @@ def _affects(fault: Fault, other: Fault) -> bool:
 
 
 def _restarts_with_secret_of(fault: Fault, other: Fault) -> bool:
-    """A database member keeps the certificates with which it started, also after its Secret has been restored."""
+    """Return whether `fault` restarts a member while `other` edits a Secret, whose certificates it would keep."""
     restarts_member = any(isinstance(step, ReconfigureMember | TagStandbys) for step in fault.steps)
     return restarts_member and any(isinstance(step, EditSecret) for step in other.steps)
 
@@ -107,7 +107,7 @@ def _needs_own_run(fault: Fault) -> bool:
 
 
 def _filtered_locations(fault: Fault) -> set[str]:
-    """A location has one nftables table for faults."""
+    """Return the locations at which a fault loads nftables rules. Each has only one table for faults."""
     return {step.location for step in fault.steps if isinstance(step, NftFilter)}
 
 

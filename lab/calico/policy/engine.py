@@ -56,7 +56,7 @@ log = logging.getLogger(__name__)
 
 TABLE = "ip calico-policy"
 DEBOUNCE_S = 0.1
-"""Pods start in bursts, and each one changes the rules of the others."""
+"""The minimum seconds between two computations. Pods start in bursts, and each changes the rules of the others."""
 
 THROTTLE_FACTOR = 4
 """Wait this multiple of the last computation time before the next, so that a large lab does not starve other tasks."""

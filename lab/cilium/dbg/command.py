@@ -33,7 +33,7 @@ from meshproof.lab.runtime.kernel import KernelError
 log = logging.getLogger(__name__)
 
 SOCKET = "var/run/cilium/cilium.sock"
-"""Relative to the node's host tree."""
+"""The path of the agent's socket, relative to the node's host tree."""
 
 _MAX_REQUEST_BYTES = 1 << 20
 

@@ -16,7 +16,7 @@ _OUTSIDE_ADDRESS = "10.99.0.5"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the addressing faults of a Calico lab."""
     first, second, third = lab.regions
     overlap = next(first.plan.pod_cidr.subnets(prefixlen_diff=2))
     pool = {"cidr": str(overlap), "ipipMode": "Always", "vxlanMode": "Never", "nodeSelector": "all()"}

@@ -15,7 +15,7 @@ _UNKNOWN_BLOCK = frozenset({"NET-ROUTE-008", "NET-ROUTE-019", "NET-ROUTE-021"})
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the addressing faults of a Cilium lab."""
     first, second, third = lab.regions
     pool = f"{third.plan.pod_cidr} {second.plan.node_cidr}"
     yield Fault(

@@ -31,7 +31,7 @@ _TIMEOUT = timedelta(seconds=20)
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the addressing faults that apply to any CNI."""
     first, second, third = lab.regions
     planned = second.plan.network
     assert planned is not None, "every lab region has a VPC CIDR"
@@ -104,7 +104,7 @@ class CreateNode:
         wait_for(lambda: self._delete_pods(control), timedelta(seconds=60), f"the DaemonSets to forget {self.name}")
 
     def _delete_pods(self, control: Control) -> bool:
-        """Return whether none will follow: the controller recreates them until it has seen the deletion of the Node."""
+        """Delete the Node's pending pods, and return whether the DaemonSets have seen that the Node is gone."""
 
         def items(path: str) -> list[KubeObject]:
             return list((control.get(self.region, path) or {})["items"])

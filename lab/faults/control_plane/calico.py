@@ -33,7 +33,7 @@ _ANONYMOUS = {"kind": "Group", "name": "system:unauthenticated", "apiGroup": _RB
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the control plane faults of a Calico lab."""
     first, second, third = lab.regions
     yield from _federation_faults(first, second)
     yield Fault(

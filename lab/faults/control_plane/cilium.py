@@ -32,7 +32,7 @@ _KVSTORE_DOWN = KVSTORE_UNREACHABLE | ids("MESH-CP", 1, 10, 11) | ids("NET-ROUTE
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the control plane faults of a Cilium lab."""
     first, second, third = lab.regions
     yield from _access_faults(first, second)
     node, unhealthy = first.nodes[0], third.nodes[-1]

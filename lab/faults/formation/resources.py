@@ -15,7 +15,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the database's Kubernetes resources."""
     second = lab.regions[1]
     plan = database_of(lab.plan)
     namespace, stateful_set, pod = (

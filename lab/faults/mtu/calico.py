@@ -14,7 +14,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the MTU and encapsulation faults of a Calico lab."""
     first, second, third = lab.regions
     lowered = [set_mtu(node_location(node), IPIP_DEVICE, LOW_TUNNEL_MTU, IPIP_MTU) for node in first.nodes]
     yield path_mtu.tunnel_mtu_too_small(first, lowered)

@@ -18,7 +18,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the MTU and encapsulation faults of a Cilium lab."""
     first, second, third = lab.regions
 
     def configure_mtu(region: LabRegion, mtu: int) -> tuple[Step, Confirm]:

@@ -14,7 +14,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
 LOW_MTU, LOW_TUNNEL_MTU = 1400, 1350
-"""In bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""
+"""Reduced MTUs in bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""
 
 PERFORMANCE = frozenset({"NET-POD-012", "NET-POD-013"})
 """Latency and throughput, which fragmentation and retransmission degrade."""

@@ -12,7 +12,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the Service, egress and released pod IP faults of a Calico lab."""
     first, second, third = lab.regions
     yield Fault(
         name="remote-service-dead",

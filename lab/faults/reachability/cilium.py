@@ -10,7 +10,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the Service, egress and released pod IP faults of a Cilium lab."""
     first, second, third = lab.regions
     queries = f"ip daddr {first.plan.dns_address} meta l4proto {{ tcp, udp }} th dport 53"
     yield Fault(

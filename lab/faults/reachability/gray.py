@@ -38,7 +38,7 @@ _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
 _RANDOM_LOSS = (
     MESH_PATHS | DNS_SAMPLES | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-004", "NET-MTU-009"}
 )
-"""Checks that send a few packets on a lossy path fail now and then."""
+"""The requirements that random loss can fail now and then, because their checks send only a few packets."""
 
 _LOSSY_UNDERLAY = _RANDOM_LOSS | ids("NET-UNDR", 6, 7, 8, 10, 11, 14)
 
@@ -46,7 +46,7 @@ _CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield several samples of each kind, in different places."""
+    """Yield the gray failures: several of each kind, in different places."""
     for kind in (_loss, _blackouts, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
         yield from kind(lab)
     yield from _real_clients(lab)

@@ -16,7 +16,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _overwrite(node: LabNode, match: str, *, every: int) -> NftFilter:
-    """The inner header (@ih) is the TCP payload. nftables corrects the checksum."""
+    """Return a step that zeroes two payload bytes in one of `every` large TCP packets. nftables mends the checksum."""
     rule = f"{match} meta l4proto tcp meta length > 1000 numgen inc mod {every} == 0 @ih,800,16 set 0"
     return NftFilter(node_location(node), chain("forward", rule))
 

@@ -24,7 +24,7 @@ _TCP_DOWN = ids("NET-POD", 2, 4, 10, 11, 13) | ids("MESH-CP", 10, 11) | {"NET-RO
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults that drop, translate or slow down pod traffic."""
     first, second, third = lab.regions
     node, neighbour, remote, tunnel = first.nodes[-1], first.nodes[0], second.nodes[-1], tunnel_of(lab)
     for name, requirement, source, target, protocols, follows in (

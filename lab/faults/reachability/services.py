@@ -9,7 +9,7 @@ from meshproof.model.layer import Layer
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Stop kube-proxy on a worker."""
+    """Yield the fault that stops kube-proxy on a worker."""
     node = lab.regions[0].nodes[-1]
     yield Fault(
         name="kube-proxy-stopped",

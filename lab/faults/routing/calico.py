@@ -55,7 +55,7 @@ _LEARNED = frozenset({"NET-ROUTE-016", "NET-ROUTE-018"})
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults. A region's first node is its route reflector."""
+    """Yield the routing faults of a Calico lab. A region's first node is its route reflector."""
     for kind in (_sessions, _routes, _pools, _convergence):
         yield from kind(lab)
 

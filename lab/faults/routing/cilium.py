@@ -52,7 +52,7 @@ _NODE_UNREACHABLE = (
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the routing faults of a Cilium lab."""
     for kind in (_clusters, _tunnels, _convergence):
         yield from kind(lab)
 

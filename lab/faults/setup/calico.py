@@ -20,7 +20,7 @@ from meshproof.model.setup import SetupStep
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults. A region's first node is its route reflector."""
+    """Yield the faults in Calico's set-up. A region's first node is its route reflector."""
     yield from _sessions(lab)
     yield from _routes(lab)
 

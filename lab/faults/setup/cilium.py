@@ -36,7 +36,7 @@ _AGENTS = CNI_AGENTS[Cni.CILIUM_CLUSTERMESH]
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the set-up of Cilium Cluster Mesh."""
     first, second, third = lab.regions
     yield Fault(
         name="setup-cluster-ids",
@@ -97,7 +97,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
-    """Peered networks are allowed unless a rule denies them. The restart ends the connections that predate it."""
+    """Return a step that denies the kvstore's port to other regions, and restarts it to end older connections."""
     remote = tuple(other.plan.node_cidr for other in lab.regions if other is not region)
     rule = SecurityRule("Deny", False, TCP, remote, (region.kvstore_port, region.kvstore_port), priority=400)
     return WithRestart(add_rule(lab, region, rule), region.name, KVSTORE)

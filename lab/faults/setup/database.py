@@ -35,7 +35,7 @@ class RestartPodAfterwards:
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the set-up of the database's certificates and policy."""
     yield _missing_secret(lab)
     yield from _wrong_certificates(lab)
     yield _missing_policy(lab)

@@ -10,7 +10,7 @@ from meshproof.model.setup import SetupStep
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the set-up of DNS forwarding."""
     _, second, third = lab.regions
     known = {fault.name: fault for fault in dns.faults(lab)}
     zone = f"{third.name}.{dns.DOMAIN}"

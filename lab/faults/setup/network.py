@@ -14,7 +14,7 @@ from meshproof.model.setup import SetupStep
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults, all between the first and the last region."""
+    """Yield the faults in the set-up of the cloud network, all between the first and the last region."""
     return _natively_routed(lab) if lab.cni is Cni.NATIVE else _tunnelled(lab)
 
 
@@ -40,7 +40,7 @@ def _tunnelled(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _close_tunnel(lab: LabTopology, region: LabRegion) -> Step:
-    """A network security group allows all peered networks unless a rule denies them."""
+    """Return a step that closes the tunnel to other regions. An NSG allows peered networks by default."""
     if lab.cloud != AZURE:
         return edit_security_group(lab, region, with_sources("ipip", str(region.plan.node_cidr)))
     tunnel = tunnel_of(lab)

@@ -58,4 +58,4 @@ OBSTRUCTIONS: dict[str, Callable[[LabRegion, str], tuple[Step, ...]]] = {
     "admission-fails": fail_webhook,
     "admission-hangs": hang_webhook,
 }
-"""By the name of the object that each creates."""
+"""The functions that return the steps of each obstruction, by the name of the object that it creates."""

@@ -27,7 +27,7 @@ FELIX_CONFIGURATION = f"{CALICO}/felixconfigurations/default"
 LOCAL_POOL = f"{CALICO}/ippools/default-ipv4-ippool"
 
 BIRDCL = ("birdcl", "-s", BIRD_SOCKET)
-"""Needs the node's programs; see `in_node`."""
+"""The `birdcl` command line. It needs the node's programs; see `in_node`."""
 
 POLICIES = f"{CALICO}/globalnetworkpolicies"
 POLICY = f"{POLICIES}/{NAME}"
@@ -75,7 +75,7 @@ class AwaitBirdUptime:
     node: LabNode
 
     def apply(self, control: Control) -> None:
-        """Wait."""
+        """Wait until BIRD has run for longer than its startup time."""
         uptime = timedelta(seconds=STARTUP + 5)
 
         def has_settled() -> bool:

@@ -102,7 +102,7 @@ def member_tags(control: Control, tag: str) -> list[Any]:
 
 
 def _region_of(member: dict[str, Any]) -> str:
-    """Patroni's members are named POD.REGION."""
+    """Return the region of a Patroni member, which is named POD.REGION."""
     return str(member["name"]).partition(".")[2]
 
 

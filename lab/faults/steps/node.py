@@ -50,13 +50,13 @@ class DeviceDown:
     device: str
 
     def apply(self, control: Control) -> list[str]:
-        """Take it down, and return the routes that neither the kernel nor BIRD would add again."""
+        """Take the device down, and return the routes that neither the kernel nor BIRD would add again."""
         routes = control.run(self.location, ["ip", "route", "show", "dev", self.device]).out.splitlines()
         control.run(self.location, ["ip", "link", "set", self.device, "down"])
         return [route for route in routes if "proto bird" not in route]
 
     def heal(self, control: Control, saved: list[str]) -> None:
-        """Bring it up with those routes. One through a gateway needs the route to that gateway first."""
+        """Bring the device up with its saved routes. One through a gateway needs the route to that gateway first."""
         control.run(self.location, ["ip", "link", "set", self.device, "up"])
         for route in sorted(saved, key=lambda route: " via " in route):
             control.run(self.location, ["ip", "route", "replace", *route.split(), "dev", self.device])

@@ -25,7 +25,7 @@ _TICK_S = 0.001
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _IFF_TUN_NO_PI_VNET_HDR, _TUN_F_CSUM_TSO4 = 0x5001, 0x03
 _MAX_PACKET = (1 << 16) + 10
-"""With its struct virtio_net_hdr."""
+"""The size in bytes of the largest packet, with its struct virtio_net_hdr."""
 
 # Only Services need connection tracking. Real nodes would each have a table of their own.
 _RULES = f"""

@@ -26,7 +26,7 @@ class Region:
 
     @property
     def pod_cidr(self) -> str:
-        """Room for 1,024 nodes."""
+        """The cluster's pod CIDR, a /14 with room for 1,024 nodes."""
         return f"10.{60 + 4 * self.number}.0.0/14"
 
     @property
@@ -218,7 +218,7 @@ def _with_pods(region: Region, owner: KubeObject, places: Iterable[tuple[int, st
 
 
 def _managed_fields(value: object) -> KubeObject:
-    """These make up much of a real pod's size."""
+    """Return the `managedFields` tree of a value. Such trees make up much of a real pod's size."""
     if isinstance(value, dict):
         return {f"f:{key}": _managed_fields(child) for key, child in value.items()}
     items = value if isinstance(value, list) else []

@@ -32,10 +32,10 @@ from meshproof.probes.runtime.clusters import raise_open_file_limit
 
 READY = "ready"
 KUBECONFIG = "admin.kubeconfig"
-"""Has a context for each region, whose API server is `bench_relay.ROUND_TRIP` away."""
+"""The admin kubeconfig, with a context for each region, whose API server is `bench_relay.ROUND_TRIP` away."""
 
 MAX_NODES_WITH_PODS = 80
-"""Per region. A larger mesh can only be read."""
+"""The nodes per region up to which pods can run. A larger mesh can only be read."""
 
 _ETCD = "http://127.0.0.1:2379"
 _ETCD_FOLDERS = {"Node": "minions", "Service": "services/specs"}

@@ -86,7 +86,7 @@ _BY_KIND: Mapping[str, Mapping[str, Failure]] = {
     "agent": _COMMAND | {"operations-fail": _operations_fail},
     "stream": {"error": _EXEC["error"], "truncated": _stream_breaks},
 }
-"""By kind of request. JSON and the agent's length-prefixed result have no line boundary that would matter."""
+"""The failure modes by kind of request. JSON and the agent's result have no line boundary that would matter."""
 
 
 def failures_of(kind: str, content: str) -> dict[str, Failure]:

@@ -25,7 +25,7 @@ from meshproof.storage.serialization import from_json, to_json
 
 FILE = "recording.pickle"
 TEARDOWN = re.compile(r'^DELETE |"op": "stop"')
-"""After such a request an observer's pods, Services or captures are gone, so that no more can be recorded."""
+"""Matches the requests after which an observer's pods, Services or captures are gone, and recording must end."""
 
 
 @dataclass
