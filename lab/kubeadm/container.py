@@ -89,7 +89,7 @@ class LabContainer:
         )
 
     def _cluster(self, region: LabRegion) -> ClusterSpec:
-        plans = [region.plan for region in self._topology.regions]
+        plans = [other.plan for other in self._topology.regions]
         return ClusterSpec(
             name=region.name,
             hosts=tuple(nodes.ssh_host(self._folder, node) for node in region.nodes),

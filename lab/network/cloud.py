@@ -57,7 +57,7 @@ def peering_name(topology: LabTopology, region: str, other: str) -> str:
     """Return a peering's name in `region`: AWS has one name per peering, Azure one per side."""
     if topology.cloud == AZURE:
         return f"{region}-{other}-peer"
-    first, second = sorted((region, other), key=[region.name for region in topology.regions].index)
+    first, second = sorted((region, other), key=[listed.name for listed in topology.regions].index)
     return f"pcx-{first}-{second}"
 
 
@@ -219,14 +219,14 @@ def _azure_rules(topology: LabTopology) -> Iterator[SecurityRule]:
 def _aws_rules(topology: LabTopology, region: LabRegion) -> Iterator[SecurityRule]:
     admin = (IPv4Network((ADMIN_ADDRESS, 32)),)
     local_nodes = region.plan.node_cidrs
-    nodes = tuple(subnet for region in topology.regions for subnet in region.plan.node_cidrs)
+    nodes = tuple(subnet for other in topology.regions for subnet in other.plan.node_cidrs)
     yield SecurityRule("ssh", True, TCP, admin, ports=(22, 22))
     yield SecurityRule("kubernetes-api", True, TCP, (*admin, *nodes), ports=(6443, 6443))
     yield SecurityRule("node-ports", True, TCP, admin, ports=NODE_PORTS)
     if topology.cni is Cni.NATIVE:
         # A security group cannot match destinations, so allowing traffic to pods also allows it to their nodes.
         yield SecurityRule("nodes", True, None, nodes)
-        yield SecurityRule("pods", True, None, tuple(region.plan.pod_cidr for region in topology.regions))
+        yield SecurityRule("pods", True, None, tuple(other.plan.pod_cidr for other in topology.regions))
         return
     yield SecurityRule("kubelet", True, TCP, local_nodes, ports=(10250, 10250))
     yield SecurityRule("etcd", True, TCP, local_nodes, ports=(2379, 2380))

@@ -594,7 +594,9 @@ def _container_port(pod: KubeObject, port: int | str) -> int:
     sidecars = [
         container for container in pod["spec"].get("initContainers") or () if container.get("restartPolicy") == "Always"
     ]
-    named = (port for container in pod["spec"]["containers"] + sidecars for port in container.get("ports") or ())
+    named = (
+        declared for container in pod["spec"]["containers"] + sidecars for declared in container.get("ports") or ()
+    )
     return port if isinstance(port, int) else next((p["containerPort"] for p in named if p.get("name") == port), 0)
 
 

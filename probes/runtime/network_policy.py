@@ -116,7 +116,7 @@ def network_policies(
 
 def _allowances(fleet: Fleet, region: str, api_servers: Sequence[Destination]) -> Iterator[_Allowance]:
     plan = fleet.plan
-    ipv6 = (region.ipv6_pod_cidr for region in plan.regions if region.ipv6_pod_cidr)
+    ipv6 = (peer.ipv6_pod_cidr for peer in plan.regions if peer.ipv6_pod_cidr)
     mesh = list(dict.fromkeys(map(str, (*plan.pod_cidrs, *plan.node_cidrs, *ipv6))))
     destinations = list(dict.fromkeys((*_destinations(plan), *api_servers, *_in_vpcs(plan, api_servers))))
     excluded: dict[str, str | None] = {NOT_ADMITTED: None}

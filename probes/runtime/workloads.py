@@ -80,7 +80,7 @@ def role_pods(
     running = sorted(running_pods(pods, role), key=lambda pod: pod["spec"].get("nodeName") not in preferred_nodes)
     if role.name == DATABASE:
         return running
-    return [pod for pod in running if sum(has_role(pod, role) for role in policy.roles) == 1][:PODS_PER_ROLE]
+    return [pod for pod in running if sum(has_role(pod, declared) for declared in policy.roles) == 1][:PODS_PER_ROLE]
 
 
 def has_role(pod: KubeObject, role: PolicyRole) -> bool:

@@ -109,8 +109,8 @@ def helm_values(plan: Plan, region: RegionPlan, nodes: Mapping[str, Sequence[Clu
     """Return the values for the chart. Localities get a zone tier if all `nodes`, given by region, have a zone."""
     database = database_of(plan)
     join = [
-        database.join_name(region.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"
-        for region in plan.regions
+        database.join_name(peer.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"
+        for peer in plan.regions
         for ordinal in range(database.replicas)
     ]
     labels = (

@@ -61,7 +61,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         nets = (
             {}
             if rule.regions == plan.regions
-            else {"nets": [str(cidr) for region in rule.regions for cidr in region.pod_cidrs]}
+            else {"nets": [str(cidr) for other in rule.regions for cidr in other.pod_cidrs]}
         )
         return {"selector": _calico_role(rule.role), **nets}
 
@@ -121,7 +121,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         return [
             *(
                 {
-                    f"{side}Endpoints": [pods(rule.role.name, region) for region in rule.regions],
+                    f"{side}Endpoints": [pods(rule.role.name, other) for other in rule.regions],
                     "toPorts": to_ports(rule.ports),
                 }
                 for rule in peer_rules(plan, intent, region, ingress=ingress)
@@ -173,7 +173,7 @@ def kubernetes_policy(
 
     def rules(field: str, *, ingress: bool) -> list[Manifest]:
         pods = (
-            ([peer for region in rule.regions for peer in peers(rule.role, region)], rule.ports)
+            ([peer for other in rule.regions for peer in peers(rule.role, other)], rule.ports)
             for rule in peer_rules(plan, intent, region, ingress=ingress)
         )
         external = (

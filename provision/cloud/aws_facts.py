@@ -114,7 +114,7 @@ class _AwsRegion:
             GroupMember(
                 IPv4Address(instance["PrivateIpAddress"]),
                 instance["SubnetId"],
-                [group["GroupId"] for group in instance["SecurityGroups"]],
+                [attached["GroupId"] for attached in instance["SecurityGroups"]],
             )
             for instance in self.instances
         )

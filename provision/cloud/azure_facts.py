@@ -173,7 +173,7 @@ class _AzureRegion:
             GroupMember(
                 IPv4Address(configuration["privateIPAddress"]),
                 _id(configuration["subnet"]),
-                [_id(group) for group in configuration.get("applicationSecurityGroups") or ()],
+                [_id(attached) for attached in configuration.get("applicationSecurityGroups") or ()],
             )
             for _, configuration in self.interfaces
         )

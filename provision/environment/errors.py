@@ -164,7 +164,7 @@ def _without_tags(location: Location) -> Location:
 def _model_at(model: type[Section], location: Location) -> type[Section]:
     for part, following in pairwise((*location, "")):
         if (key := keys(model).get(str(part))) and (models := _models_in(get_type_hints(model)[key.name])):
-            model = next((model for model in models if following in _tags(model)), models[-1])
+            model = next((candidate for candidate in models if following in _tags(candidate)), models[-1])
     return model
 
 

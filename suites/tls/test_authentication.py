@@ -78,7 +78,7 @@ def _console_gaps(plan: Plan, tls: Tls, handshakes: list[PresentedChain], plain:
 
 def _is_separate(tls: Tls, handshake: PresentedChain) -> bool:
     """Return whether a port presents another certificate than a node's, to which `ca_file` applies."""
-    sql_chains = [handshake.chain for handshake in tls.presented if handshake.port is DatabasePort.SQL]
+    sql_chains = [other.chain for other in tls.presented if other.port is DatabasePort.SQL]
     of_nodes = {chain[0].fingerprint for chain in sql_chains if chain}
     return bool(handshake.chain) and handshake.chain[0].fingerprint not in of_nodes
 

@@ -313,7 +313,7 @@ def test_source_dest_check_permits_pod_traffic(
 
 def _mesh_pools(plan: Plan, addressing: Addressing, region: RegionPlan) -> list[AddressPool]:
     """Return a region's pools that overlap a pod or service CIDR. Disabled ones determine encapsulation too."""
-    cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
+    cidrs = [cidr for other in plan.regions for cidr in (*other.pod_cidrs, other.service_cidr)]
     return [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
 
 

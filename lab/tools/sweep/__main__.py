@@ -43,7 +43,7 @@ def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> 
     """Record a running lab in each of these states, and heal it. Raises FaultError if it does not reach one."""
     topology = LabAccess(find_lab(name)).topology
     known = {fault.name: fault for fault in supported_faults(topology)}
-    faults = [known[name] for name in options.fault or FAULTS if name in known]
+    faults = [known[fault_name] for fault_name in options.fault or FAULTS if fault_name in known]
     selection = [f"--requirement={requirement}" for requirement in options.requirement]
     selection += (f"--family={family}" for family in options.family or ())
     with tempfile.TemporaryDirectory() as scratch, ExitStack() as heal:

@@ -80,7 +80,7 @@ class _VantagePoints:
 
     def add(self, endpoint: FlowEndpoint) -> None:
         participant = endpoint.participant
-        real = (endpoint for endpoint in self._snapshot.endpoints if endpoint.address == participant.address)
+        real = (known for known in self._snapshot.endpoints if known.address == participant.address)
         model = (next(real, None) if participant.kind is PeerKind.MEMBER else None) or endpoint_of(
             self._plan, participant
         )

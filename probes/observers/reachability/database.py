@@ -121,7 +121,7 @@ def _exchange_between_members(
 
     def targets(pod: MemberPod) -> list[tuple[MemberPod, int]]:
         node = pod.region, pod.node
-        peers = (pod for pod in assigned[node] if (node, (pod.region, pod.node)) not in clusters.dead_paths)
+        peers = (member for member in assigned[node] if (node, (member.region, member.node)) not in clusters.dead_paths)
         return [(peer, peer_port(plan, pod.region, peer.region)) for peer in peers if peer != pod] * MEMBER_CONNECTIONS
 
     def exchange(cluster: Cluster, pod: MemberPod) -> tuple[PayloadExchange, ...]:

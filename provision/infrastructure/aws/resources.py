@@ -208,7 +208,7 @@ class IngressRule:
 
 def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     """Yield a region's rules. Sources are CIDRs: a group cannot be referenced across an inter-region peering."""
-    local, nodes = [region.node_cidr], [region.node_cidr for region in plan.regions]
+    local, nodes = [region.node_cidr], [peer.node_cidr for peer in plan.regions]
     for ports in plan.underlay.open_ports:
         yield from _allow("administrators", plan.underlay.administrators, "tcp", *ports)
     yield from _allow("Kubernetes API", nodes, "tcp", 6443)
@@ -231,7 +231,7 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
 
 def _pod_traffic_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     """Yield the rules for pod traffic as the underlay sees it: encrypted, encapsulated or plain."""
-    local, nodes = [region.node_cidr], [region.node_cidr for region in plan.regions]
+    local, nodes = [region.node_cidr], [peer.node_cidr for peer in plan.regions]
     if plan.cni_settings.encryption is Encryption.WIREGUARD:
         yield from _allow("WireGuard", nodes, "udp", plan.wireguard_port)
     if plan.cni_settings.encryption is Encryption.IPSEC:
@@ -244,7 +244,7 @@ def _pod_traffic_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
         yield from _allow("IP-in-IP", nodes, "4", ANY)
     else:
         # Unencapsulated traffic to pods passes the node's group, on any port.
-        yield from _allow("pod traffic", [*nodes, *(region.pod_cidr for region in plan.regions)], "-1", ANY)
+        yield from _allow("pod traffic", [*nodes, *(peer.pod_cidr for peer in plan.regions)], "-1", ANY)
 
 
 def reconcile_ingress(ec2: Ec2, group: Json, rules: Iterable[IngressRule]) -> None:
