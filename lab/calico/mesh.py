@@ -69,7 +69,7 @@ class CalicoWatch:
         self._felix = Reflector(client, FELIX_CONFIGURATIONS)
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE, fieldSelector=f"metadata.name={BGP_SECRET}")
         self.ipam = Ipam(client, nodes=self.nodes, pools=self.pools, affinities=self.affinities, blocks=self.blocks)
-        self._all = [each for each in vars(self).values() if isinstance(each, Reflector)]
+        self._all = [value for value in vars(self).values() if isinstance(value, Reflector)]
 
     async def run(self, changed: asyncio.Event) -> None:
         """Watch until cancelled, and set `changed` on every change that can affect routing or filtering."""
@@ -199,7 +199,7 @@ class CalicoMesh:
     """The simulated Calico of all clusters. The nodes' network namespaces must exist."""
 
     IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATOR)
-    """It needs an API client for each of these in every cluster."""
+    """The identities for which the simulated Calico needs an API client in every cluster."""
 
     def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._watches = {region.name: CalicoWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}

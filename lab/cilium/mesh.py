@@ -50,7 +50,7 @@ class CiliumMesh:
     """The simulated Cilium of all clusters. The nodes' network namespaces must exist."""
 
     IDENTITIES = (CILIUM, CILIUM_OPERATOR)
-    """It needs an API client for each of these in every cluster."""
+    """The identities for which the simulated Cilium needs an API client in every cluster."""
 
     def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._topology = topology
@@ -59,7 +59,7 @@ class CiliumMesh:
         self._remote_endpoints = RemoteEndpointMap()
         self._agents: dict[str, _AgentSupervisor] = {}
         self._balancers = [
-            LoadBalancer(clients[each.name, CILIUM], each, self._remote_endpoints) for each in topology.regions
+            LoadBalancer(clients[region.name, CILIUM], region, self._remote_endpoints) for region in topology.regions
         ]
         self._operators = [clients[region, CILIUM_OPERATOR] for region in self._watches]
 

@@ -35,11 +35,11 @@ _PATRONI_SETTINGS = (
 """(name, summary, requirement, dynamic configuration)."""
 
 _OPTIONS = {"region-does-not-rejoin": ("--outage=power-primary",)}
-"""Without failover, the partition that comes first would exceed the RTO and stop the run."""
+"""Run options by fault. Without failover, the partition that comes first would exceed the RTO and stop the run."""
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults. Those on nodes or pods are in every region, because any of them may have the primary."""
+    """Yield the faults that show in an outage. Those on nodes or pods are in every region, as any may be primary."""
     first, second, _ = lab.regions
     plan = database_of(lab.plan)
     ttl = round(3 * lab.budgets.rto.total_seconds())
@@ -111,7 +111,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-SURV-013",
         *(Patch(region.name, stateful_set_path(plan, region), no_grace) for region in lab.regions),
         confirm=all_of(
-            *(field_equals(each.name, pod_path(plan, each.name), ("spec", grace), 0) for each in lab.regions)
+            *(field_equals(region.name, pod_path(plan, region.name), ("spec", grace), 0) for region in lab.regions)
         ),
     )
     yield database_fault(

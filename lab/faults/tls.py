@@ -46,7 +46,7 @@ hostssl all root all trust
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the database's certificates, keys and client authentication."""
     for kind in (_certificates, _keys, _authentication):
         yield from kind(lab)
 
@@ -164,8 +164,8 @@ def _keys(lab: LabTopology) -> Iterator[Fault]:
 
 def _mount_secrets_world_readable(stateful_set: dict[str, Any]) -> dict[str, Any]:
     volumes = [
-        each | {"secret": each["secret"] | {"defaultMode": 0o444}} if "secret" in each else each
-        for each in stateful_set["spec"]["template"]["spec"]["volumes"]
+        volume | {"secret": volume["secret"] | {"defaultMode": 0o444}} if "secret" in volume else volume
+        for volume in stateful_set["spec"]["template"]["spec"]["volumes"]
     ]
     return {"spec": {"template": {"spec": {"volumes": volumes}}}}
 

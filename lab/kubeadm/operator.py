@@ -50,7 +50,7 @@ def _service_labels(plan: DatabasePlan) -> dict[str, str]:
 
 
 def _port_name(port: KubeObject) -> str:
-    """The operator keeps the name grpc for a separate RPC port."""
+    """Return a port's name as the operator has it: "sql" for "grpc", which it keeps for a separate RPC port."""
     return "sql" if port["name"] == "grpc" else str(port["name"])
 
 
@@ -65,7 +65,7 @@ def _certificate_volume() -> KubeObject:
 def _add_containers(spec: KubeObject, plan: DatabasePlan, region: str) -> None:
     """Add the init container that writes the locality, and an idle one in place of the certificate reloader."""
     mounts = spec["containers"][0].setdefault("volumeMounts", [])
-    certificates = [each for each in mounts if each["mountPath"] == plan.certificate_folder]
+    certificates = [mount for mount in mounts if mount["mountPath"] == plan.certificate_folder]
     locality = {"name": "cockroach-env", "mountPath": "/etc/cockroach-env"}
     write = f"print('--locality=region={region}', file=open('{locality['mountPath']}/locality', 'w'))"
     mounts.append(locality | {"readOnly": True})

@@ -29,7 +29,7 @@ NODE_INTERFACE = "eth0"
 PEERING_RATE = 300_000_000
 """In bit/s. Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
 IPIP_PEERING_RATE = 30_000_000
-"""What the TUN relay, which stands in for a missing ipip module, can carry for all regions at once."""
+"""The rate in bit/s that the TUN relay, which stands in for a missing ipip module, carries for all regions at once."""
 
 _GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
 
@@ -47,7 +47,7 @@ _SYSCTLS = {
     "net/ipv4/ping_group_range": "0 2147483647",
 }
 _CLOUD_SYSCTLS = {"net/ipv4/icmp_ratelimit": "0"}
-"""Routers and the internet answer every traceroute. Nodes keep Linux's limit on ICMP errors, as those of users do."""
+"""Sysctls with which routers and the internet answer every traceroute. Nodes keep Linux's limit on ICMP errors."""
 
 
 def _gateway_link(region: LabRegion) -> tuple[IPv4Interface, IPv4Interface]:
@@ -105,12 +105,12 @@ def _create_links(topology: LabTopology, region: LabRegion) -> None:
         net.ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
         for node in region.nodes:
             net.add_veth(node.alias, NODE_INTERFACE, node.netns, topology.node_mtu)
-        for each in topology.peerings_of(region.name):
-            other = each.b if each.a == region.name else each.a
+        for peering in topology.peerings_of(region.name):
+            other = peering.b if peering.a == region.name else peering.a
             if topology.wide_area:
                 net.ip.link("add", ifname=other, kind="tuntap", mode="tap", ifr={"no_pi": 1})
                 net.set_up(other, mtu=topology.node_mtu, txqlen=20000)  # the queue holds a burst of probes
-            elif each.a == region.name:
+            elif peering.a == region.name:
                 net.add_veth(other, region.name, topology.region(other).router, topology.node_mtu)
         net.add_veth(INTERNET, region.name, INTERNET, UNDERLAY_MTU)
 

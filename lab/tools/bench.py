@@ -133,7 +133,7 @@ METRICS = {
 RECORDING = "tests/recordings/real-calico"
 
 WARM_UP = ("DB-FORM-001",)
-"""An untimed run of this waits for the new database, and caches the bytecode."""
+"""The requirements of an untimed first run, which waits for the new database and caches the bytecode."""
 
 FAILED = ("violated", "inconclusive")
 
@@ -212,8 +212,8 @@ class Bench:
                 yield samples, {f"mesh{nodes}_{unit}": value for unit, value in run.sample().items()}
             if dropped := mesh.dropped_packets():
                 raise BenchError(f"the relay between the regions dropped {dropped} packets; use an idle host")
-        for each in verdicts:
-            self.verdict_changes |= changed_verdicts(verdicts[0], each)
+        for run_verdicts in verdicts:
+            self.verdict_changes |= changed_verdicts(verdicts[0], run_verdicts)
 
     def faults(self) -> Measurements:
         """Time runs on the larger of those meshes while one node has a fault."""
@@ -362,7 +362,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Measurements]] = {
 }
 
 SHARED_SETUP = ("mesh20", "mesh40", "init", "down")
-"""These take all their samples in one call."""
+"""The benchmarks that take all their samples in one call."""
 
 
 def _gather_among_tenants(checkout: Checkout, *, pods: int) -> dict[str, float]:

@@ -17,7 +17,7 @@ from meshproof.probes.database.https import client_context, https_get
 from meshproof.probes.database.interface import Dialer
 
 TIMEOUT = timedelta(seconds=5)
-"""Allows for two retransmissions of a SYN."""
+"""The time after which an endpoint counts as silent. Allows for two retransmissions of a SYN."""
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """The first message of PostgreSQL's wire protocol. Its answer needs neither a login nor a quorum."""
@@ -42,7 +42,7 @@ def find_silent(
             answered = https_get(dialer, *endpoint, "/health", None, within=TIMEOUT).status is not None
         return not answered and time.monotonic() - start >= TIMEOUT.total_seconds()
 
-    endpoints = [each for region in regions for each in _endpoints(fleet, members, region)]
+    endpoints = [endpoint for region in regions for endpoint in _endpoints(fleet, members, region)]
     return frozenset(endpoint for endpoint, is_silent in map_concurrently(times_out, endpoints) if is_silent)
 
 

@@ -55,7 +55,7 @@ def has_database_role(pod: KubeObject, plan: Plan) -> bool:
 
 
 def lasting_pods(pods: Iterable[KubeObject], role: PolicyRole, clusters: Clusters) -> list[KubeObject]:
-    """Leave out the pods of a role that may not last through an observation that is being repeated.
+    """Return a role's pods, without those that may not last through an observation that is being repeated.
 
     Those are the pods that were created during the run. A controller's successors are tried in the first repetition.
     """
@@ -80,7 +80,7 @@ def role_pods(
     running = sorted(running_pods(pods, role), key=lambda pod: pod["spec"].get("nodeName") not in preferred_nodes)
     if role.name == DATABASE:
         return running
-    return [pod for pod in running if sum(has_role(pod, each) for each in policy.roles) == 1][:PODS_PER_ROLE]
+    return [pod for pod in running if sum(has_role(pod, declared) for declared in policy.roles) == 1][:PODS_PER_ROLE]
 
 
 def has_role(pod: KubeObject, role: PolicyRole) -> bool:

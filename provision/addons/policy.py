@@ -46,22 +46,22 @@ def peer_rules(plan: Plan, intent: PolicyPlan, region: RegionPlan, *, ingress: b
     """Return the intended ingress or egress rules of a region's database pods."""
     regions = defaultdict(list)
     for role in intent.roles:
-        for each in plan.regions:
-            peer, database = (role.name, each.name), (DATABASE, region.name)
+        for other in plan.regions:
+            peer, database = (role.name, other.name), (DATABASE, region.name)
             if ports := intent.ports(peer, database) if ingress else intent.ports(database, peer):
-                regions[role, tuple(sorted(ports))].append(each)
+                regions[role, tuple(sorted(ports))].append(other)
     return [PeerRule(role, tuple(peer_regions), ports) for (role, ports), peer_regions in regions.items()]
 
 
 def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
-    """Selectors match local pods and the network sets of remote ones; `nets` limits a rule to some regions."""
+    """Build the GlobalNetworkPolicy. Selectors match local pods and remote network sets; `nets` limits the regions."""
     intent = network_sets.with_namespaces(plan, intent, region)
 
     def peer(rule: PeerRule) -> Manifest:
         nets = (
             {}
             if rule.regions == plan.regions
-            else {"nets": [str(cidr) for each in rule.regions for cidr in each.pod_cidrs]}
+            else {"nets": [str(cidr) for other in rule.regions for cidr in other.pod_cidrs]}
         )
         return {"selector": _calico_role(rule.role), **nets}
 
@@ -93,7 +93,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 
 
 def _calico_role(role: PolicyRole) -> str:
-    """A GlobalNetworkSet has no namespace, so it gets a label for the role, which counts only on such a set."""
+    """Return the selector for a role's pods and its GlobalNetworkSets, which have a label in place of a namespace."""
     labels = role.labels | ({SERVICE_ACCOUNT: role.service_account} if role.service_account else {})
     pods = filter(None, (_selector(labels), f"{NAMESPACE} in {{{', '.join(map(json.dumps, role.namespaces))}}}"))
     return f"({' && '.join(pods)}) || ({_selector(network_sets.role_label(role))} && !has({NAMESPACE}))"
@@ -101,12 +101,12 @@ def _calico_role(role: PolicyRole) -> str:
 
 def _cidr_rules(intent: PolicyPlan, region: RegionPlan, *, ingress: bool) -> list[tuple[list[str], tuple[int, ...]]]:
     """Return the CIDRs and ports of each external flow in one direction."""
-    flows = (each for each in intent.external_flows(region.name, ingress=ingress) if each.cidrs)
-    return [(list(map(str, each.cidrs)), each.ports) for each in flows]
+    flows = (flow for flow in intent.external_flows(region.name, ingress=ingress) if flow.cidrs)
+    return [(list(map(str, flow.cidrs)), flow.ports) for flow in flows]
 
 
 def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
-    """Every peer names its cluster, because the default changed from all to the local one in Cilium 1.19."""
+    """Build the clusterwide policy. Every peer names its cluster, because the default changed in Cilium 1.19."""
 
     def to_ports(ports: Iterable[int]) -> list[Manifest]:
         return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
@@ -121,7 +121,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         return [
             *(
                 {
-                    f"{side}Endpoints": [pods(rule.role.name, each) for each in rule.regions],
+                    f"{side}Endpoints": [pods(rule.role.name, other) for other in rule.regions],
                     "toPorts": to_ports(rule.ports),
                 }
                 for rule in peer_rules(plan, intent, region, ingress=ingress)
@@ -134,11 +134,11 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 
     by_name = [
         {
-            "toFQDNs": [{"matchPattern" if "*" in name else "matchName": name} for name in each.dns_names],
-            "toPorts": to_ports(each.ports),
+            "toFQDNs": [{"matchPattern" if "*" in name else "matchName": name} for name in flow.dns_names],
+            "toPorts": to_ports(flow.ports),
         }
-        for each in intent.external_flows(region.name, ingress=False)
-        if each.dns_names
+        for flow in intent.external_flows(region.name, ingress=False)
+        if flow.dns_names
     ]
     proxy = {"rules": {"dns": [{"matchPattern": "*"}]}} if by_name else {}  # toFQDNs learns addresses from the proxy
     labels = stub_zones.LABELS | {identity.NAMESPACE: dns.NAMESPACE, identity.CLUSTER: mesh_name(region)}
@@ -173,7 +173,7 @@ def kubernetes_policy(
 
     def rules(field: str, *, ingress: bool) -> list[Manifest]:
         pods = (
-            ([peer for each in rule.regions for peer in peers(rule.role, each)], rule.ports)
+            ([peer for other in rule.regions for peer in peers(rule.role, other)], rule.ports)
             for rule in peer_rules(plan, intent, region, ingress=ingress)
         )
         external = (
@@ -200,7 +200,7 @@ def kubernetes_policy(
 
 
 def _subject(intent: PolicyPlan) -> dict[str, str]:
-    """Omit the region label, so that a database pod without it is still isolated."""
+    """Return the labels that select database pods: not the region label, so that a pod without it is isolated too."""
     return intent.role(DATABASE).labels
 
 

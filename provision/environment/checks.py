@@ -35,11 +35,11 @@ from meshproof.provision.environment.sections.provider import AwsSettings, SshSe
 
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
-"""Ids above 255 require `max-connected-clusters=511`."""
+"""The valid Cilium cluster ids. Ids above 255 require `max-connected-clusters=511`."""
 MAX_PEERING_MTU = {"aws": 8500}
 """Largest MTU, in bytes, of inter-region VPC peering."""
 MAX_BULK_TRANSFER_S = 600
-"""With its timeout, a bulk transfer must end well before the probe pods expire."""
+"""The longest bulk transfer in seconds. With its timeout, it must end well before the probe pods expire."""
 
 PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTERMESH}
 """The CNI that each built-in profile implies."""
@@ -136,7 +136,11 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
         if context in kubeconfig.contexts:
             yield from _check_context(kubeconfig, context, at, region, servers)
             continue
-        used = {environment.context_of(each) for each in environment.regions if environment.kubeconfig_of(each) == path}
+        used = {
+            environment.context_of(region)
+            for region in environment.regions
+            if environment.kubeconfig_of(region) == path
+        }
         unused = [name for name in kubeconfig.contexts if name not in used]
         advice = one_of(context, unused) if unused else "a context for this region; other regions use all that it has"
         yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
@@ -464,7 +468,7 @@ def _selects_by_node_cidr(environment: Environment) -> str:
 
 
 def _pods_share_vpc(environment: Environment, region: RegionPlan) -> bool:
-    """Natively routed pods may use part of the VPC, and even the node subnet if the VPC allocates each address."""
+    """Return whether pods may use part of the VPC: with native routing, and of the node subnet only as /32s."""
     return environment.encapsulation is Encapsulation.NONE and (
         region.block_size == ADDRESS_BITS or not overlaps(region.pod_cidrs, *region.node_cidrs)
     )
@@ -486,7 +490,7 @@ def _check_region_references(environment: Environment) -> Iterator[Problem]:
     known = [region.name for region in environment.regions]
     references: list[tuple[Location, str]] = []
     if environment.database:
-        for key in ("namespaces", *(f"{each}_by_region" for each in REGIONAL_KEYS)):
+        for key in ("namespaces", *(f"{key}_by_region" for key in REGIONAL_KEYS)):
             references += [(("database", key, name), name) for name, _ in getattr(environment.database, key)]
         addresses = environment.database.access.addresses if environment.database.access else {}
         references += [(("database", "access", "addresses", name), name) for name in addresses]

@@ -44,7 +44,7 @@ class StoppedInstances:
         ec2.wait_for_state(self.instances, "stopped")
 
     def apply(self) -> str:
-        """Start them and wait until they run. Raises `OutageError`."""
+        """Start the instances and wait until they run. Raises `OutageError`."""
 
         def restore(ec2: Ec2) -> None:
             ec2.start(self.instances)
@@ -142,7 +142,9 @@ class AwsOutages:
     def _plan_steps(
         self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], request: OutageRequest
     ) -> OutageSteps:
-        faults = {each.region: each for each in _in_regions("prepare outage", self.account, request.regions, prepare)}
+        faults = {
+            fault.region: fault for fault in _in_regions("prepare outage", self.account, request.regions, prepare)
+        }
 
         def inject() -> tuple[()]:
             _in_regions(
@@ -172,7 +174,7 @@ class AwsOutages:
         types = ec2.describe("instance_types", InstanceTypes=sorted({node["InstanceType"] for node in nodes}))
         for risk, present in {
             "their instance store would be erased": any(
-                each.get("InstanceStorageSupported") is not False for each in types
+                details.get("InstanceStorageSupported") is not False for details in types
             ),
             "Auto Scaling would terminate them": any("aws:autoscaling:groupName" in tags_of(node) for node in nodes),
             "Spot Instances may not start again": any(node.get("InstanceLifecycle") == "spot" for node in nodes),
@@ -196,7 +198,7 @@ class AwsOutages:
 
 
 def _deny_entries(acl: Json, cidrs: list[str], other_subnets: set[str]) -> list[Json]:
-    """Entries in both directions, numbered from 1: the lowest matching number decides."""
+    """Return deny entries for both directions, numbered from 1 so that they match first. Raises OutageError."""
     name = acl["NetworkAclId"]
     if other_subnets:
         raise OutageError(
@@ -227,7 +229,7 @@ def _numbered_entries(acl: str, cidrs: list[str]) -> list[Json]:
 
 
 def _dry_run(ec2: Ec2, operation: str, **parameters: Any) -> None:
-    """EC2 answers a permitted dry run with the error DryRunOperation."""
+    """Call an operation as a dry run. EC2 answers a permitted one with the error DryRunOperation."""
     ec2.call(operation, ignore="DryRunOperation", DryRun=True, **parameters)
 
 

@@ -113,7 +113,11 @@ class DisruptionLease:
 
     def _edit_records(self, rollbacks: Sequence[Rollback], *, add: bool) -> None:
         def edit_in(handle: ClusterHandle) -> None:
-            given = [each for each in rollbacks if each.kind in CLUSTER_KINDS and each.region == handle.region]
+            given = [
+                rollback
+                for rollback in rollbacks
+                if rollback.kind in CLUSTER_KINDS and rollback.region == handle.region
+            ]
 
             def edit(records: list[KubeObject]) -> list[KubeObject]:
                 others = [record for record in records if _from_record(record, handle) not in given]
@@ -279,7 +283,7 @@ def _inherited_records(expired: KubeObject, region: str) -> list[KubeObject]:
 
 
 def _to_record(rollback: Rollback) -> KubeObject:
-    """Leave out how this machine reaches the cluster."""
+    """Serialize a rollback for the Lease, without the region, kubeconfig and context of this machine."""
     return {key: value for key, value in to_json(rollback).items() if key not in ("region", "kubeconfig", "context")}
 
 

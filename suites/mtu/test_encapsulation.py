@@ -53,12 +53,15 @@ from meshproof.suites import skips
 PROTOCOLS = {Encapsulation.IPIP: 4, Encapsulation.VXLAN: 17, Encapsulation.GENEVE: 17}
 PROTOCOL_NAMES = {1: "ICMP", 4: "IP-in-IP", 6: "TCP", 17: "UDP"}
 FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
-"""Linux clears the outer DF bit for these by default. IP-in-IP copies the inner DF bit."""
+"""The encapsulations for which Linux clears the outer DF bit by default. IP-in-IP copies the inner DF bit."""
 
 PCAP_HEADER_BYTES = 24
 
 TUNNEL_HOPS = 2
-"""The two nodes. Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one."""
+"""How often a tunnelled packet is routed: once on each of the two nodes.
+
+Routers between them decrement only the outer TTL (RFC 2003, 3.1). Cilium's eBPF counts only one.
+"""
 
 _ProbePacket = tuple[NodeKey, NodeKey, CapturedPacket]
 """The sending node, the receiving node, and a marked packet between them."""
@@ -82,14 +85,16 @@ def check_encapsulated(plan: Plan, inventory: Inventory, addressing: Addressing,
     """Verify that cross-cluster packets use the planned encapsulation and outer node addresses (NET-MTU-004)."""
     encapsulation = plan.encapsulation
     headers = _check_outer_headers(plan, inventory, facts)
-    pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
+    pairs = {
+        (a, b) for capture in facts.captures for a, b in permutations((_node(capture.source), _node(capture.target)))
+    }
     return conclude(
         expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
         "with node addresses in the outer header",
         examined=headers.examined,
         what=f"captured cross-cluster packets{coverage_note(pairs)}",
         measured=format_counts(
-            _outer_header(packet) for each in facts.captures for packet in each.packets if packet.marked
+            _outer_header(packet) for capture in facts.captures for packet in capture.packets if packet.marked
         ),
         violations=[
             *headers.violations,
@@ -156,7 +161,7 @@ def count_hops(matrix: ReachabilityMatrix) -> dict[tuple[NodeKey, NodeKey], int]
 
 
 def _hop_limit(hops: Mapping[tuple[NodeKey, NodeKey], int]) -> int:
-    """A datapath that routes a packet twice on one node does so within its cluster too."""
+    """Return how often a tunnelled packet may be routed: `TUNNEL_HOPS`, or more if that occurs within a cluster."""
     local = (count for (sender, receiver), count in hops.items() if sender[0] == receiver[0])
     return max([TUNNEL_HOPS, *local])
 
@@ -220,7 +225,7 @@ def _wrong_outer_headers(
     encapsulation = plan.encapsulation
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
     devices = grouped(((device.region, device.node), device) for device in tunnels)
-    other_port = unplanned_tunnel_port(plan, (each for each in tunnels if each.kind == encapsulation.value))
+    other_port = unplanned_tunnel_port(plan, (tunnel for tunnel in tunnels if tunnel.kind == encapsulation.value))
     deviations: defaultdict[tuple[str, bool, Setting | None], set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
     for source, target, packet in probes:
         setting = other_port if packet.inner_destination and _misses_port(packet, devices[target]) else None
@@ -285,7 +290,7 @@ def _pod_addresses_in_outer_header(plan: Plan, captures: Iterable[Capture]) -> I
 
 
 def _packets_with_pod_address(plan: Plan, capture: Capture) -> Iterator[CapturedPacket]:
-    """Leave out the probes, and the traffic between regions that may omit the tunnel."""
+    """Yield the packets with a pod IP in the outer header, except probes and traffic that may omit the tunnel."""
     exempt = [
         cidr
         for region in plan.regions
@@ -337,7 +342,9 @@ def test_external_tunnel_packets_reach_no_pod(
 
 def _control_packets(crafted: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, Sequence[CraftedTunnelPacket]]:
     """Return the packets that nodes of the mesh sent, by their receiving node."""
-    return grouped(((each.region, each.node), each) for each in crafted if each.sender is PacketOrigin.MESH_NODE)
+    return grouped(
+        ((packet.region, packet.node), packet) for packet in crafted if packet.sender is PacketOrigin.MESH_NODE
+    )
 
 
 def _delivered_packets(external: Sequence[CraftedTunnelPacket]) -> Iterator[Finding]:
@@ -485,9 +492,9 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
             for sources, targets in group_by_location(pairs)
         ]
 
-    cleartext = [each for each in encapsulation.encryption if each.cleartext]
-    hidden = [each for each in encapsulation.encryption if not each.cleartext]
-    senders = {(each.sender.region, each.sender.node) for each in encapsulation.encryption}
+    cleartext = [sample for sample in encapsulation.encryption if sample.cleartext]
+    hidden = [sample for sample in encapsulation.encryption if not sample.cleartext]
+    senders = {(sample.sender.region, sample.sender.node) for sample in encapsulation.encryption}
     return conclude(
         expected=f"pod traffic between clusters leaves every node encrypted with {protocol}",
         examined=len(encapsulation.encryption),
@@ -496,8 +503,8 @@ def test_no_cleartext_between_clusters(plan: Plan, inventory: Inventory, encapsu
         violations=findings(cleartext, "payload in cleartext", _cleartext_cause(plan)),
         gaps=[
             *gap_findings([*inventory.gaps, *encapsulation.gaps]),
-            *findings((each for each in hidden if not each.answered), "the probe got no reply"),
-            *findings((each for each in hidden if not each.ciphertext), f"no {protocol} packet was captured"),
+            *findings((sample for sample in hidden if not sample.answered), "the probe got no reply"),
+            *findings((sample for sample in hidden if not sample.ciphertext), f"no {protocol} packet was captured"),
             *missing_node_gaps(planned_nodes(plan, inventory), senders, "a packet capture", encapsulation.gaps),
         ],
     )

@@ -130,7 +130,7 @@ def _wrong_pool_settings(
     deviations = _pool_deviations(subject + f" ({pool.name})", plan, addressing, pool, owner=owner)
     spec = remote_pool_spec(pool.cidr, *_encapsulation(plan, owner, addressing))
     if pool.cidr.subnet_of(cidr):  # a wider pool has other addresses, which a patch would affect
-        return [_with_pool_patch(each, pool, spec) for each in deviations]
+        return [_with_pool_patch(deviation, pool, spec) for deviation in deviations]
     return list(deviations)
 
 
@@ -141,7 +141,7 @@ def _describe_disabled_pools(addressing: Addressing) -> str:
 def _missing_pool(
     subject: str, name: str, spec: Spec, local: Sequence[AddressPool], matching: Sequence[AddressPool]
 ) -> Finding:
-    """Calico rejects a pool that overlaps another, and a change of a pool's CIDR."""
+    """Return the finding for a missing IPPool. It has no fix if a pool overlaps, because Calico would reject it."""
     create = create_calico_object(local[0], "IPPool", name, spec, taken={pool.name for pool in local})
     finding = Finding(
         subject,
@@ -161,7 +161,7 @@ def _missing_pool(
 
 
 def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding:
-    """A pool that still allocates addresses may be in use, and the environment file wrong."""
+    """Add a patch of the IPPool to a finding; only a check if the pool is enabled, because it may be in use."""
     if not pool.disabled:
         advice = NextCheck(f"Check whether pods of {pool.region} have addresses of the IPPool {pool.name}.")
         return replace(finding, advice=advice, correction=Correction(SetupStep.IP_POOLS))
@@ -173,7 +173,7 @@ def _with_pool_patch(finding: Finding, pool: AddressPool, spec: Spec) -> Finding
 
 
 def _suspect_file(finding: Finding, key: str) -> Finding:
-    """Where the cluster has another CIDR in place of a planned one, either of the two can be mistyped."""
+    """Advise comparing the file's `key` with the CIDR that the cluster has instead: either can be mistyped."""
     text = f"Compare `regions[].{key}` in the environment file with the CIDR that the cluster has instead."
     return replace(finding, advice=NextCheck(text))
 
@@ -378,7 +378,9 @@ def test_tunnels_are_accepted_from_remote_nodes_only(
 
 def _describe_tunnel_sources(configuration: MeshConfiguration) -> str:
     identities = configuration.identities
-    return format_groups((each.region, cidr) for each in identities for cidr in each.accepted_tunnel_sources)
+    return format_groups(
+        (identity.region, cidr) for identity in identities for cidr in identity.accepted_tunnel_sources
+    )
 
 
 _SourceSets = dict[NodeKey, dict[str, list[IPv4Network]]]
@@ -396,23 +398,23 @@ def _tunnel_source_sets(plan: Plan, inventory: Inventory, forwarding: Forwarding
         sets: defaultdict[str, list[IPv4Network]] = defaultdict(list)
         for row in rows:
             if row.name == CALICO_BPF_HOSTS:
-                sets[row.name] += (each for each in row.members if each not in public)
+                sets[row.name] += (member for member in row.members if member not in public)
             elif row.name in names:
                 sets[row.name] += row.members
         return sets
 
     def can_deviate(row: FilterSet) -> bool:
-        """Members in the local subnets cannot, and differ between nodes, because none lists itself."""
+        """Return whether an IP set can be wrong. One with only local nodes cannot, and differs between nodes."""
         if row.name not in names or row.region not in remote:
             return False
-        local = all(covers(plan.region(row.region).node_cidrs, each) for each in row.members)
+        local = all(covers(plan.region(row.region).node_cidrs, member) for member in row.members)
         return not (row.members and local) or overlaps(remote[row.region], *row.members)
 
     return node_tables(forwarding.filter_sets, merge, can_deviate)
 
 
 def _cluster_setting_deviations(plan: Plan, inventory: Inventory, identity: MeshIdentity) -> list[Finding]:
-    """Felix filters tunnel packets itself, so a subnet that its list lacks is a missing firewall rule."""
+    """Report wrong tunnel sources in FelixConfiguration/default. A missing subnet acts as a missing firewall rule."""
     subject, accepted = ClusterRef(identity.region), identity.accepted_tunnel_sources
     findings = _source_deviations(subject, accepted, plan, inventory, identity.region)
     if not (missing := _missing_sources(accepted, plan, inventory, identity.region)):
@@ -446,7 +448,7 @@ def _node_setting_deviations(
                 effect="replaces the list of FelixConfiguration default on that node",
             )
             if found := _source_deviations(NodeRef(identity.region, node), accepted, plan, inventory, identity.region):
-                yield (identity.region, node), [replace(each, setting=setting) for each in found]
+                yield (identity.region, node), [replace(deviation, setting=setting) for deviation in found]
 
 
 def _packet_filter_deviations(

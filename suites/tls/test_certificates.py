@@ -45,7 +45,7 @@ TLS_PAIR = ("tls.crt", "tls.key")
 
 GROUP_AND_OTHERS = 0o077
 GROUP_READ = 0o040
-"""An fsGroup adds this to a Secret's files, which belong to root. CockroachDB accepts such keys."""
+"""The permission bit that an fsGroup adds to a Secret's files, which root owns. CockroachDB accepts such keys."""
 
 NODE, ROOT = "node", "root"
 """The principals that CockroachDB requires."""
@@ -94,8 +94,8 @@ def _ca_bundles(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Sequence[Certi
 
 def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
     anchors = {ca.key for ca in tls.trusted_cas}
-    handshakes = [each for each in tls.presented if each.port is DatabasePort.SQL]
-    chains = {(each.region, each.pod): each.chain for each in handshakes if each.chain}
+    handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.SQL]
+    chains = {(handshake.region, handshake.pod): handshake.chain for handshake in handshakes if handshake.chain}
     foreign = {pod: chain for pod, chain in chains.items() if not chains_to(chain, anchors)}
     return conclude(
         expected="every database pod presents a certificate from the planned CA",
@@ -118,7 +118,7 @@ def _check_served_issuers(plan: Plan, tls: Tls) -> Verdict:
 def _foreign_issuer(
     plan: Plan, tls: Tls, pod: tuple[str, str], chain: Sequence[Certificate], *, is_trusted_elsewhere: bool
 ) -> Finding:
-    """The file's CA can be the wrong one only if no pod has a certificate from it."""
+    """Return the finding for a certificate from another CA, with a fix if other pods show that the file's is right."""
     trusted = _describe_bundle(tls.trusted_cas)
     finding = Finding(PodRef(*pod), trusted, f"certificate issued by another CA ({chain[-1].issuer})")
     if not is_trusted_elsewhere:
@@ -164,7 +164,9 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
         expected="every node certificate is valid for the names that peers and clients dial",
         examined=found.examined,
         what="node certificates",
-        measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
+        measured=format_values(
+            name for _, _, certificate in _node_certificates(plan, tls) for name in certificate.names
+        ),
         violations=[*found.violations, *verified.violations, *rejected_by_go(tls)],
         warnings=[*_left_out(tls), *found.warnings],
         gaps=gaps + verified.gaps,
@@ -172,8 +174,10 @@ def test_node_certificates_have_planned_sans(plan: Plan, tls: Tls, workloads: Wo
 
 
 def _dialled_names_by_pod(plan: Plan, tls: Tls, workloads: Workloads) -> dict[PlannedMember, set[str]]:
-    """Cover the planned pods and those that exist."""
-    pods = {(pod.region, pod.name) for pod in workloads.pods} | {(each.region, each.pod) for each in tls.presented}
+    """Return the host names under which each database pod is dialled, for the planned pods and those that exist."""
+    pods = {(pod.region, pod.name) for pod in workloads.pods} | {
+        (handshake.region, handshake.pod) for handshake in tls.presented
+    }
     existing = (PlannedMember(region, pod, database_of(plan).pod_fqdn(region, pod)) for region, pod in pods)
     return dialled_names(plan, workloads, (*planned_members(plan, pods), *existing))
 
@@ -200,9 +204,9 @@ def _check_pod_name_verification(plan: Plan, tls: Tls) -> Findings:
 def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -> list[PlannedMember]:
     """Return the pods that a certificate must cover: all, unless some serve it and others serve their own."""
     served = {
-        (each.region, each.pod): each.chain[0].fingerprint
-        for each in tls.presented
-        if each.port is DatabasePort.SQL and each.chain
+        (handshake.region, handshake.pod): handshake.chain[0].fingerprint
+        for handshake in tls.presented
+        if handshake.port is DatabasePort.SQL and handshake.chain
     }
     observed = [member for member in members if (member.region, member.pod) in served]
     own = [member for member in observed if served[member.region, member.pod] == certificate.fingerprint]
@@ -212,7 +216,7 @@ def _holders(tls: Tls, certificate: Certificate, members: list[PlannedMember]) -
 def _check_sans(
     plan: Plan, workloads: Workloads, location: str, region: str, certificate: Certificate, dialled: set[str]
 ) -> Findings:
-    """A usual SAN that nothing is known to dial produces a remark. Clients may use any name of their Service."""
+    """Check that a certificate covers the `dialled` names and one of its Service. Other usual SANs get a remark."""
     database = database_of(plan)
     public, namespace = database.public_service_in(region), database.namespace(region)
     missing = sorted(name for name in dialled if not matches_hostname(certificate, name))
@@ -244,7 +248,7 @@ def _usual_san_remarks(plan: Plan, location: str, region: str, certificate: Cert
 
 def _has_other_defect(chain: tuple[Certificate, ...], tls: Tls) -> bool:
     """Return whether issuer, validity or key usage explains a failed verification; other requirements cover these."""
-    valid = all(each.not_before <= tls.at <= each.not_after for each in (*chain, *tls.trusted_cas))
+    valid = all(certificate.not_before <= tls.at <= certificate.not_after for certificate in (*chain, *tls.trusted_cas))
     wrong_usage = not chain[0].server and not tls.handshakes_only  # SEC-TLS-007 needs the Secrets
     return not chains_to(chain, {ca.key for ca in tls.trusted_cas}) or not valid or wrong_usage
 
@@ -263,7 +267,9 @@ def test_node_certificates_are_regional(plan: Plan, tls: Tls) -> Verdict:
         expected="every region has its own node key, and no SAN matches another region's names",
         examined=len(certificates) + len(impersonations),
         what="node certificates and impersonation attempts",
-        measured=format_groups(((region, each.key[:16]) for _, region, each in certificates), "public key digest"),
+        measured=format_groups(
+            ((region, certificate.key[:16]) for _, region, certificate in certificates), "public key digest"
+        ),
         warnings=_left_out(tls),
         violations=[
             *_sans_of_other_regions(plan, tls, certificates),
@@ -335,7 +341,7 @@ def test_common_names_and_key_usages(plan: Plan, tls: Tls, workloads: Workloads)
         examined=found.examined,
         what="node and client certificates",
         measured=format_counts(
-            f"CN={each.certificates[0].subject}" for each in _planned_entries(plan, tls) if each.certificates
+            f"CN={entry.certificates[0].subject}" for entry in _planned_entries(plan, tls) if entry.certificates
         ),
         violations=found.violations,
         gaps=found.gaps,
@@ -473,7 +479,7 @@ def _check_secrets(database: DatabasePlan, tls: Tls, region: str) -> Findings:
     unread = gap_findings(gap for gap in tls.gaps_in("files") if gap.region == region)
     found = Findings()
     for secret, stem in zip(secret_names(database, tls.secrets, region), (NODE, f"client.{ROOT}"), strict=True):
-        entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
+        entries = {entry.entry: entry for entry in tls.secrets if (entry.region, entry.secret) == (region, secret)}
         location = f"Secret {database.namespace(region)}/{secret} of " + RegionRef(region)
         if entries:
             found.violations += _secret_defects(location, entries, stem, needs_ca=not (mounts_ca or unread))
@@ -486,12 +492,12 @@ def _check_secrets(database: DatabasePlan, tls: Tls, region: str) -> Findings:
 
 
 def _mounts_ca(tls: Tls, region: str) -> bool:
-    """The operator takes the CA from a ConfigMap."""
+    """Return whether a region's pods mount a CA bundle. The operator takes it from a ConfigMap, not the Secret."""
     return any(file.ca_bundle for file in tls.files if file.region == region)
 
 
 def _is_secret_needed(database: DatabasePlan, tls: Tls, region: str, stem: str) -> bool:
-    """The root client's Secret is optional, unless the plan names it or pods mount its key."""
+    """Return whether a Secret must exist. The root client's must only if the plan names it or pods mount its key."""
     declared = database.client_secret != DatabasePlan.client_secret
     return stem == NODE or declared or _mounts_deleted_root_key(tls, region)
 
@@ -613,15 +619,15 @@ def _regions_with_certificates(tls: Tls) -> set[str]:
 
 
 def _renewal_remarks(tls: Tls, budget: timedelta) -> Iterator[str]:
-    """Only its Secret shows whether a certificate is renewed automatically."""
+    """Yield a remark if a certificate expires within the budget, and no Secret shows whether it is renewed."""
     if tls.handshakes_only and tls.first_expiry and tls.at < tls.first_expiry < tls.at + budget:
         yield f"a certificate expires on {tls.first_expiry:%Y-%m-%d}, unless it is renewed before"
 
 
 def _unread_pods(tls: Tls) -> list[Finding]:
     """Return a gap for each pod whose SQL port did not present its certificate."""
-    failed = (each for each in tls.presented if each.port is DatabasePort.SQL and not each.chain)
-    details = {PodRef(each.region, each.pod): each.detail for each in failed}
+    failed = (handshake for handshake in tls.presented if handshake.port is DatabasePort.SQL and not handshake.chain)
+    details = {PodRef(handshake.region, handshake.pod): handshake.detail for handshake in failed}
     return [Finding(pod, "a certificate to be presented", detail) for pod, detail in details.items()]
 
 
@@ -677,9 +683,11 @@ def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
 
 
 def _unread_regions(plan: Plan, tls: Tls, read: set[str], what: str) -> list[Finding]:
-    """Without the Secrets, only the SQL port shows a certificate."""
+    """Return a gap for each region whose certificates were not read. Without Secrets, only the SQL port shows one."""
     port = database_of(plan).sql_port
-    closed = [each.name for each in plan.regions if tls.handshakes_only and not client_regions(plan, each.name, port)]
+    closed = [
+        region.name for region in plan.regions if tls.handshakes_only and not client_regions(plan, region.name, port)
+    ]
     untried = [closed_port_gap(RegionRef(region), port) for region in closed]
     return [*missing_region_gaps(plan, read.union(closed), what), *untried]
 
@@ -742,6 +750,6 @@ def _mounted_node_secret(leaves: Sequence[tuple[SecretEntry, Certificate]], *, d
 
 def _root_client_secret(leaves: Sequence[tuple[SecretEntry, Certificate]], node_secret: str, *, default: str) -> str:
     issuers = {leaf.issuer for entry, leaf in leaves if entry.secret == node_secret}
-    preferred = sorted(leaves, key=lambda each: (not each[0].mounted, each[1].issuer not in issuers))
+    preferred = sorted(leaves, key=lambda leaf: (not leaf[0].mounted, leaf[1].issuer not in issuers))
     names = (entry.secret for entry, leaf in preferred if leaf.subject == ROOT and entry.secret != node_secret)
     return next(names, default)

@@ -59,12 +59,12 @@ class _Findings:
     def add(
         self, subject: str, expected: str, problems: Iterable[PathProblem], correction: Correction | None = None
     ) -> None:
-        for each in problems:
-            if each.unknown:
-                self.gaps.append(Finding(subject, expected, each.observed, cause=each.cause))
+        for problem in problems:
+            if problem.unknown:
+                self.gaps.append(Finding(subject, expected, problem.observed, cause=problem.cause))
             else:
                 self.violations.append(
-                    Finding(subject, expected, each.observed, cause=each.cause, correction=correction)
+                    Finding(subject, expected, problem.observed, cause=problem.cause, correction=correction)
                 )
 
 
@@ -174,7 +174,7 @@ def _connection_problems(
 
 
 def _peering_problems(plan: Plan, end: PeeringEnd, other: RegionPlan) -> Iterator[PathProblem]:
-    """An active peering must lead to the other region's nodes, and admit their traffic."""
+    """Yield the ways in which an active peering fails to lead to the other region's nodes or to admit their traffic."""
     if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
         yield PathProblem(f"{end.name} connects to {end.peer_network}")
     options = {"allowVirtualNetworkAccess": end.allows_traffic}
@@ -190,7 +190,7 @@ def _peering_problems(plan: Plan, end: PeeringEnd, other: RegionPlan) -> Iterato
 def _gateway_problems(
     networks: CloudNetworks, region: RegionPlan, inactive: list[PeeringEnd], routes: list[CloudRoute]
 ) -> Iterator[PathProblem]:
-    """Without an active peering, the routes must use a gateway that is attached."""
+    """Yield the problems of a path without an active peering: its routes must use a gateway that is attached."""
     gateways = (RouteTarget.TRANSIT, *(() if inactive else OPAQUE_TARGETS))
     indirect = [route for route in routes if route.target in gateways]
     for route in indirect:
@@ -280,7 +280,7 @@ def _is_best_match(table: RouteTable, route: CloudRoute, cidrs: Iterable[IPv4Net
 
 
 def _overlaps_unencapsulated_traffic(plan: Plan, route: CloudRoute) -> bool:
-    cluster_cidrs = [*plan.pod_cidrs, *(each.service_cidr for each in plan.regions)]
+    cluster_cidrs = [*plan.pod_cidrs, *(region.service_cidr for region in plan.regions)]
     return plan.encapsulation is Encapsulation.NONE and overlaps(cluster_cidrs, route.destination)
 
 
@@ -303,15 +303,17 @@ def test_source_dest_check_permits_pod_traffic(
         expected="the source/destination check is off on every node, or every pool of its cluster always encapsulates",
         examined=found.examined,
         what="instances",
-        measured=format_counts(f"check {'off' if each.ip_forwarding else 'on'}" for each in node_networks.instances),
+        measured=format_counts(
+            f"check {'off' if instance.ip_forwarding else 'on'}" for instance in node_networks.instances
+        ),
         violations=found.violations,
         gaps=found.gaps,
     )
 
 
 def _mesh_pools(plan: Plan, addressing: Addressing, region: RegionPlan) -> list[AddressPool]:
-    """Disabled pools count too: they determine the encapsulation of packets sent to their CIDR."""
-    cidrs = [cidr for each in plan.regions for cidr in (*each.pod_cidrs, each.service_cidr)]
+    """Return a region's pools that overlap a pod or service CIDR. Disabled ones determine encapsulation too."""
+    cidrs = [cidr for other in plan.regions for cidr in (*other.pod_cidrs, other.service_cidr)]
     return [pool for pool in addressing.pools if pool.region == region.name and overlaps(cidrs, pool.cidr)]
 
 

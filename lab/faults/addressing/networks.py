@@ -31,7 +31,7 @@ _TIMEOUT = timedelta(seconds=20)
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the addressing faults that apply to any CNI."""
     first, second, third = lab.regions
     planned = second.plan.network
     assert planned is not None, "every lab region has a VPC CIDR"
@@ -104,12 +104,12 @@ class CreateNode:
         wait_for(lambda: self._delete_pods(control), timedelta(seconds=60), f"the DaemonSets to forget {self.name}")
 
     def _delete_pods(self, control: Control) -> bool:
-        """Return whether none will follow: the controller recreates them until it has seen the deletion of the Node."""
+        """Delete the Node's pending pods, and return whether the DaemonSets have seen that the Node is gone."""
 
         def items(path: str) -> list[KubeObject]:
             return list((control.get(self.region, path) or {})["items"])
 
-        desired: list[int] = [each["status"]["desiredNumberScheduled"] for each in items("/apis/apps/v1/daemonsets")]
+        desired: list[int] = [item["status"]["desiredNumberScheduled"] for item in items("/apis/apps/v1/daemonsets")]
         for pod in items("/api/v1/pods?fieldSelector=status.phase=Pending"):
             if f"'{self.name}'" in str(pod["spec"].get("affinity")):
                 control.delete(self.region, "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"]))

@@ -14,7 +14,7 @@ from meshproof.model.layer import Layer
 from meshproof.model.plan import Cni
 
 LOW_MTU, LOW_TUNNEL_MTU = 1400, 1350
-"""In bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""
+"""Reduced MTUs in bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""
 
 PERFORMANCE = frozenset({"NET-POD-012", "NET-POD-013"})
 """Latency and throughput, which fragmentation and retransmission degrade."""
@@ -39,7 +39,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     )
     rule = "icmp type destination-unreachable icmp code frag-needed counter drop"
     filters = (
-        NftFilter(router_location(each), chain("output", rule) + chain("forward", rule)) for each in (first, second)
+        NftFilter(router_location(region), chain("output", rule) + chain("forward", rule)) for region in (first, second)
     )
     yield Fault(
         name="frag-needed-filtered",

@@ -55,7 +55,7 @@ _LEARNED = frozenset({"NET-ROUTE-016", "NET-ROUTE-018"})
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults. A region's first node is its route reflector."""
+    """Yield the routing faults of a Calico lab. A region's first node is its route reflector."""
     for kind in (_sessions, _routes, _pools, _convergence):
         yield from kind(lab)
 
@@ -311,7 +311,7 @@ def _pools(lab: LabTopology) -> Iterator[Fault]:
 def _convergence(lab: LabTopology) -> Iterator[Fault]:
     """Yield faults around the last node of the first region, which the checks drain and restart."""
     region, remote = lab.regions[0], lab.regions[1].nodes[-1]
-    node, blocks = region.nodes[-1], ", ".join(str(each.block) for each in region.nodes)
+    node, blocks = region.nodes[-1], ", ".join(str(node.block) for node in region.nodes)
     only_known = f"if net ~ {region.plan.pod_cidr} && !(net ~ [ {blocks} ]) then reject;"
     yield Fault(
         name="new-blocks-withheld",

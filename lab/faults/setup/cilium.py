@@ -36,7 +36,7 @@ _AGENTS = CNI_AGENTS[Cni.CILIUM_CLUSTERMESH]
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """Yield the faults."""
+    """Yield the faults in the set-up of Cilium Cluster Mesh."""
     first, second, third = lab.regions
     yield Fault(
         name="setup-cluster-ids",
@@ -97,8 +97,8 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _close_kvstore(lab: LabTopology, region: LabRegion) -> Step:
-    """Peered networks are allowed unless a rule denies them. The restart ends the connections that predate it."""
-    remote = tuple(each.plan.node_cidr for each in lab.regions if each is not region)
+    """Return a step that denies the kvstore's port to other regions, and restarts it to end older connections."""
+    remote = tuple(other.plan.node_cidr for other in lab.regions if other is not region)
     rule = SecurityRule("Deny", False, TCP, remote, (region.kvstore_port, region.kvstore_port), priority=400)
     return WithRestart(add_rule(lab, region, rule), region.name, KVSTORE)
 
@@ -157,7 +157,7 @@ class UseOwnCa:
         cluster = str(self.region.plan.cluster_name)
         with TemporaryDirectory() as folder:
             secrets = mesh_secrets(create_mesh_pki(Path(folder), [cluster]), cluster, {})
-        data = {each["metadata"]["name"]: each["data"] for each in secrets}
+        data = {secret["metadata"]["name"]: secret["data"] for secret in secrets}
         patches = [
             Patch(self.region.name, f"{SYSTEM}/secrets/{name}", {"data": data[name]})
             for name in (SERVER_SECRET, ADMIN_SECRET, REMOTE_SECRET)

@@ -32,10 +32,10 @@ from meshproof.probes.runtime.clusters import raise_open_file_limit
 
 READY = "ready"
 KUBECONFIG = "admin.kubeconfig"
-"""Has a context for each region, whose API server is `bench_relay.ROUND_TRIP` away."""
+"""The admin kubeconfig, with a context for each region, whose API server is `bench_relay.ROUND_TRIP` away."""
 
 MAX_NODES_WITH_PODS = 80
-"""Per region. A larger mesh can only be read."""
+"""The nodes per region up to which pods can run. A larger mesh can only be read."""
 
 _ETCD = "http://127.0.0.1:2379"
 _ETCD_FOLDERS = {"Node": "minions", "Service": "services/specs"}
@@ -123,7 +123,7 @@ async def _wait_for(api: aiohttp.ClientSession, url: str, server: subprocess.Pop
 
 async def _store(region: Region, objects: Iterable[KubeObject]) -> None:
     """Write to etcd, because the API server would need minutes for 10,000 pods."""
-    puts = ({"requestPut": _etcd_entry(region, each)} for each in objects)
+    puts = ({"requestPut": _etcd_entry(region, manifest)} for manifest in objects)
     while batch := list(islice(puts, _PUTS_PER_TRANSACTION)):
         async with aiohttp.request("POST", f"{_ETCD}/v3/kv/txn", json={"success": batch}, raise_for_status=True):
             pass

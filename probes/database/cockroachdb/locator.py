@@ -12,7 +12,7 @@ from meshproof.probes.database.members import MemberCache
 
 
 class NodeLocator:
-    """Remembers the pods' answers, because they cannot be asked during an outage. Any thread may look a region up."""
+    """Maps node IDs to pods and regions. It caches them for outages, and any thread may look a region up."""
 
     def __init__(self, plan: Plan, console: ConsoleClient, members: MemberCache) -> None:
         self._plan = plan
@@ -25,7 +25,9 @@ class NodeLocator:
         """Return the nodes with `pod` set where possible. Asks the pods if a node is new, or its pod was renamed."""
         running = {self._pods.get(node.name) for node in nodes if node.live is not False}
         if not running.issubset(self._members.pods):
-            self._pods |= {node: (x.region, x.pod) for node, x in self._console.identify(self._members).items()}
+            self._pods |= {
+                node: (member.region, member.pod) for node, member in self._console.identify(self._members).items()
+            }
         self._nodes = tuple(replace(node, pod=self._pods.get(node.name)) for node in nodes)
         return self._nodes
 

@@ -160,7 +160,7 @@ class PatroniClient:
         return self._dialer.forward(source, host, self.plan.sql_port)
 
     def _describe_error(self, region: str, host: str, error: Exception) -> str:
-        """Prefer the error at the tunnel's remote end: the client sees only a closed connection."""
+        """Describe a failed connection, preferably by the error at the tunnel's remote end, which says more."""
         reason = self._dialer.last_error(region, host, self.plan.sql_port)
         return f"{host}: {reason}" if reason and not getattr(error, "code", "") else str(error)
 
@@ -257,7 +257,7 @@ class PatroniClient:
 
     def _request_members(self, preferred: Collection[str]) -> tuple[patroni.PatroniMember, ...]:
         errors = []
-        for member in sorted(self.members, key=lambda each: each.name not in preferred):
+        for member in sorted(self.members, key=lambda member: member.name not in preferred):
             try:
                 return patroni.parse_cluster(self.request(member, patroni.CLUSTER))
             except (ValueError, KeyError) as error:
@@ -272,7 +272,7 @@ class PatroniClient:
                 return sql_status.read_report(session, member.pod, LOGIN_TIMEOUT)
 
         results = [result for _, result in map_concurrently(read, tuple(self.members), catch=DatabaseError)]
-        if reports := [each for each in results if not isinstance(each, DatabaseError)]:
+        if reports := [result for result in results if not isinstance(result, DatabaseError)]:
             return reports
         raise DatabaseError("no member reports its status: " + "; ".join(map(str, results)))
 

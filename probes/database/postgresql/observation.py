@@ -44,7 +44,7 @@ CLOCK_PRECISION_S, CLOCK_SAMPLES, MAX_CLOCK_SAMPLES = 0.05, 5, 60
 """A clock is sampled until the uncertainty interval is this narrow (seconds); after 5 samples, until it is usable."""
 
 CLOCK_PAUSE_S = 0.5
-"""Between further samples, so that they outlast a busy phase of the run."""
+"""Seconds between further clock samples, so that they outlast a busy phase of the run."""
 
 DURABLE = frozenset({"on", "remote_write", "remote_apply"})
 """Settings of `synchronous_commit` with which a commit waits for a standby."""
@@ -151,7 +151,7 @@ def _read_statuses(database: PatroniClient) -> dict[str, tuple[patroni.MemberSta
     if database.has_api:
         return _parse_statuses(database.request_all(database.members, patroni.MEMBER))
     with ignore_errors("reading the statuses", DatabaseError):  # `_links` leaves the gap
-        return {each.member.host: (each.status, each.uptime) for each in database.read_reports()}
+        return {report.member.host: (report.status, report.uptime) for report in database.read_reports()}
     return {}
 
 

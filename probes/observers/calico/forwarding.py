@@ -23,12 +23,12 @@ from meshproof.probes.runtime.tables import Buckets, SharedTable, collect_rows, 
 
 SET_PREFIX = "cali40"
 BPF_DUMP = "{ calico-node -bpf routes dump || calico component node bpf routes dump; }"
-"""From 3.33, the image has only the program `calico`."""
+"""The command that prints Felix's BPF routes. From 3.33, the image has only the program `calico`."""
 
 _BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && {BPF_DUMP}'
 _NETFILTER_SETS = f"{HAS_IPSET} && ipset save; {HAS_NFTABLES} && nft -j list sets"
 _SETS = f'{{ {_NETFILTER_SETS}; {_BPF_ROUTES}; }} 2>/dev/null | reduce "$known0"'
-"""Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
+"""The script that prints Felix's IP sets. It uses ipset, nftables or BPF maps, so the other commands may fail."""
 
 
 def observe_forwarding(clusters: Clusters, probe_set: ProbeSet) -> Forwarding:
@@ -48,7 +48,9 @@ def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
 
     def read_node(cluster: Cluster, agent: AgentPod) -> Buckets[FilterSet]:
         def parse(bucket: str) -> Iterator[FilterSet]:
-            return (row(region, "", name, each) for name, members in read_sets(bucket) for each in ((), *zip(members)))
+            return (
+                row(region, "", name, member) for name, members in read_sets(bucket) for member in ((), *zip(members))
+            )
 
         region, metadata = agent.region, agent.pod["metadata"]
         known = shared[region].known()
@@ -65,7 +67,7 @@ def _filter_sets(clusters: Clusters) -> tuple[Rows[FilterSet], list[Gap]]:
 
     tables = node_results(clusters.each(agents, lambda agent: agent.region, read_node), gaps, "Felix IP sets")
     sets = [((agent.region, agent.node), table) for agent, table in tables]
-    return collect_rows(sets, lambda each: (each.name, each.members)), gaps
+    return collect_rows(sets, lambda ip_set: (ip_set.name, ip_set.members)), gaps
 
 
 def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
@@ -84,8 +86,8 @@ def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
         elif words[1:3] == ["remote", "host"] and not {"in-pool", "tunneled"} & set(words):  # not a tunnel address
             members.setdefault(CALICO_BPF_HOSTS, []).append(IPv4Network(words[0].removesuffix(":")))
         elif line.startswith("{"):
-            for item in json.loads(line).get("nftables", ()):
-                nft_set = item.get("set") or {}
+            for entry in json.loads(line).get("nftables", ()):
+                nft_set = entry.get("set") or {}
                 if str(nft_set.get("name", "")).startswith(SET_PREFIX):
                     networks = (_nft_networks(element) for element in nft_set.get("elem") or ())
                     members.setdefault(nft_set["name"], []).extend(network for group in networks for network in group)

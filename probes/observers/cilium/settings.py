@@ -51,7 +51,7 @@ SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"
 COMMAND = ("/usr/bin/clustermesh-apiserver", "kvstoremesh-dbg")
 TROUBLESHOOT_TIMEOUT_S, BUSY_TIMEOUT_S = 5, 20
-"""Per remote cluster: the default of `troubleshoot --timeout`, and that of later attempts."""
+"""Seconds per remote cluster: the default of `troubleshoot --timeout`, and that of later attempts."""
 BUSY_PERIOD, BUSY_INTERVAL = timedelta(minutes=2), timedelta(seconds=5)
 """For how long, and after what pause, a read that timed out is repeated."""
 
@@ -147,7 +147,7 @@ def _parse_config(
 
 
 def _inline_aliases(name: str, content: Mapping[str, Any]) -> dict[str, tuple[IPv4Address, ...]]:
-    """Since 1.20 the Helm chart writes the addresses into the file itself."""
+    """Return the addresses by host name that the Helm chart, since 1.20, writes into an etcd configuration."""
     try:
         aliases = content.get("cilium-host-aliases") or ()
         return {alias["hostname"]: tuple(filter(None, map(parse_ipv4, alias["ips"]))) for alias in aliases}
@@ -213,7 +213,7 @@ def observe_kvstore_clients(
         else:
             pods += ((region, pod) for pod in replicas)
     for (region, pod), result in clusters.each(
-        pods, lambda item: item[0], lambda cluster, item: _query(clusters, cluster, item[1])
+        pods, lambda pair: pair[0], lambda cluster, pair: _query(clusters, cluster, pair[1])
     ):
         if isinstance(result, ProbeError):
             gaps.append(_kvstoremesh_gap(region, result))
@@ -249,7 +249,9 @@ def _query(
 
     connections = run(timedelta(0), "status", "-o", "json").read(parse_remotes)
     return connections, troubleshoot(
-        clusters, lambda timeout, option: run(timeout, "troubleshoot", option), [each.name for each in connections]
+        clusters,
+        lambda timeout, option: run(timeout, "troubleshoot", option),
+        [connection.name for connection in connections],
     )
 
 

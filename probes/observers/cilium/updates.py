@@ -50,7 +50,7 @@ from meshproof.probes.runtime.cni_api import AGENT_SELECTOR, cilium_namespace
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MAX_NODES = 32
-"""In each cluster. Each run draws another sample."""
+"""The number of nodes that are tested in each cluster. Each run draws another sample."""
 
 KVSTORE = "clustermesh-apiserver"
 DOMAIN = "mesh.cilium.io"
@@ -71,7 +71,7 @@ def observe_updates(clusters: Clusters, probe_set: ProbeSet, service: GlobalTest
         published_nodes=tuple(node for nodes in published.values() for node in nodes),
         gaps=(*gaps, *clients.gaps),
         without_agents=True,
-        aliases=tuple((region, tuple(host.partition(".")[0] for host in each)) for region, each in hosts.items()),
+        aliases=tuple((region, tuple(host.partition(".")[0] for host in names)) for region, names in hosts.items()),
         alias_addresses=tuple(
             (region, host.partition(".")[0], addresses)
             for region, aliases in hosts.items()
@@ -84,7 +84,7 @@ def _published_nodes(cluster: Cluster) -> list[PublishedNode]:
     nodes = []
     for item in cilium_objects(cluster, "ciliumnodes"):
         listed = (item.get("spec") or {}).get("addresses") or ()
-        addresses = (parse_ipv4(each.get("ip")) for each in listed if each.get("type") == "InternalIP")
+        addresses = (parse_ipv4(address.get("ip")) for address in listed if address.get("type") == "InternalIP")
         nodes.append(PublishedNode(cluster.region, item["metadata"]["name"], tuple(filter(None, addresses))))
     return nodes
 
@@ -132,7 +132,7 @@ class _Clients:
                 self.pending.append(pod)
 
     def _is_final(self, trial: LoadBalancingTrial) -> bool:
-        """A cluster whose pods are unreachable will serve no connection, whether or not the node has its backends."""
+        """Return whether every cluster has served a connection, except those whose pods are unreachable."""
         missing = self.service.objects.keys() - dict(trial.served_by).keys()
         return not missing or bool(trial.served_by and trial.failed and missing.isdisjoint(trial.direct))
 
@@ -162,7 +162,10 @@ def _served_certificates(
         endpoints += _cluster_ip_endpoints(cluster, mesh_name(plan.region(pod.region)))
         if not endpoints:
             return []
-        targets = [TlsTarget(each.address, each.port, f"{each.remote}.{DOMAIN}", request=b"") for each in endpoints]
+        targets = [
+            TlsTarget(endpoint.address, endpoint.port, f"{endpoint.remote}.{DOMAIN}", request=b"")
+            for endpoint in endpoints
+        ]
         handshakes = run_operation(cluster, pod, tls_operation(targets))["targets"]
         return [
             dates.of_datastore(regions[endpoint.remote].name, pod.region, target.name)
@@ -171,11 +174,11 @@ def _served_certificates(
         ]
 
     results = clusters.each(first_pods(pods), lambda pod: pod.region, fetch)
-    return tuple(each for _, served in results if not isinstance(served, ProbeError) for each in served)
+    return tuple(certificate for _, served in results if not isinstance(served, ProbeError) for certificate in served)
 
 
 def _read_dates(handshake: Handshake) -> CertificateCheck | None:
-    """The trusted CAs are in a Secret, so the certificate stays unverified."""
+    """Parse the certificate of a handshake, if any. It stays unverified, because the trusted CAs are in a Secret."""
     if chain := presented_chain(handshake):
         with ignore_errors("reading a kvstore's certificate", ValueError):
             return replace(verify_certificate(chain[0], DOMAIN, []), verified=None, problem="")
@@ -194,7 +197,7 @@ def _node_port_endpoints(cluster: Cluster, ports: Mapping[str, int], *, limit: i
 
 
 def _kvstore_hosts(cluster: Cluster) -> dict[str, tuple[IPv4Address, ...]]:
-    """The chart gives the addresses to whichever connects to other clusters: KVStoreMesh, or else the agents."""
+    """Return the addresses of remote kvstores by host name, from the hostAliases of KVStoreMesh or else an agent."""
     clients = [*_cilium_pods(cluster, SELECTOR)[:1], *_cilium_pods(cluster, AGENT_SELECTOR)[:1]]
     return next(filter(None, map(host_aliases, clients)), {})
 
@@ -213,7 +216,7 @@ def _cilium_pods(cluster: Cluster, selector: str) -> list[KubeObject]:
 
 
 def _node_ports(clusters: Clusters) -> dict[str, int]:
-    """A load balancer is left out, because the policy of the probe pods need not allow its address."""
+    """Return each kvstore's NodePort by cluster name. The probe pods' policy need not allow a load balancer."""
     specs = clusters.observe_regions(_service_spec, [], "the kvstore's port")
     return {
         mesh_name(clusters.fleet.plan.region(region)): int(spec["ports"][0]["nodePort"])

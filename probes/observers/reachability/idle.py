@@ -20,13 +20,13 @@ from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet
 from meshproof.probes.runtime.traffic import PACKET_BYTES
 
 TIMEOUT_S = 3.5
-"""Allows for four retransmissions of data, or two of a SYN."""
+"""The timeout of an idle connection's check in seconds. Allows for four retransmissions of data, or two of a SYN."""
 
 MAX_HEARTBEATS = 128
-"""Node pairs. Up to 21 nodes in each of three regions, they include every node."""
+"""The limit of node pairs with a heartbeat. Up to 21 nodes in each of three regions, they include every node."""
 
 MIN_LOST_BEATS = 4
-"""Random loss of 1% in each direction loses this many in a row once in a week."""
+"""How many lost heartbeats in a row are a blackout. Random loss of 1% in each direction causes one in a week."""
 
 BEAT_BYTES = 2 * PACKET_BYTES
 CONNECTIONS_BYTES = 16 * PACKET_BYTES
@@ -63,7 +63,7 @@ def observe_idle(clusters: Clusters, probe_set: ProbeSet) -> IdleConnections:
         if not prober.failed("heartbeat", pairs[0], results)
         for pair, result in zip(pairs, ops.check_heartbeat.result(results[0])["targets"], strict=True)
     )
-    return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(each.sent for each in beats))
+    return IdleConnections(tuple(samples), tuple(prober.gaps), beats, BEAT_BYTES * sum(beat.sent for beat in beats))
 
 
 def _hold_and_beat(prober: PairProber, *, check: bool) -> list[list[tuple[list[NodePair], Results]]]:

@@ -45,10 +45,10 @@ MAX_ROUNDS = 8
 """The maximum number of transfers for a pair that is too slow."""
 
 MAX_PASSES = 3
-"""Repeats raise the median of a pair's peers, and with it the limit that the pair has to meet."""
+"""The limit of passes over slow pairs. Repeats raise the median of a pair's peers, and with it the pair's limit."""
 
 MAX_REPEATED_PEERS = 16
-"""For each pair of regions. Among thousands of round trips one is usually late, which must not repeat them all."""
+"""The limit of unsuspected pairs measured again, per region pair. One late round trip must not repeat thousands."""
 
 MAX_HOST_PAIRS = 4
 """The node pairs that are measured in the host network too: of each region pair, and of those that are slow."""
@@ -56,19 +56,19 @@ MAX_HOST_PAIRS = 4
 TRANSFER_BYTES, TRANSFER_SECONDS = 4 << 20, 1.0
 NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS = 448 << 10, 0.25
 FIRST_TRANSFER_BYTES, FIRST_NODE_TRANSFER_BYTES = 512 << 10, 128 << 10
-"""These can show that a path is fast enough, by a stricter limit. Only the larger sizes show that it is too slow."""
+"""The bytes of first transfers. They can show that a path is fast enough, but not that it is too slow."""
 
 NEAR_RTT_US = 5000
-"""On a longer path, `FIRST_TRANSFER_BYTES` hardly leave slow start, and would pass a tunnel that is too slow."""
+"""The RTT in microseconds above which `FIRST_TRANSFER_BYTES` hardly leave slow start, and would pass a slow tunnel."""
 
 FIRST_MARGIN = 2
 """The factor by which a first transfer must exceed its limit."""
 
 MAX_RETRIED_SHARE = 0.2
-"""Of the first transfers. If more are slow, that is no chance. So few fit the share of the repeats."""
+"""The share of slow first transfers up to which they are retried. A larger share is unlikely to be chance."""
 
 NODES_PER_SOURCE, MAX_FIRST_SOURCES = 16, 8
-"""One in so many of a region's nodes sends at first, up to that number. So few hardly compete on any link."""
+"""A region's nodes per first sender, and the limit of first senders. So few hardly compete on any link."""
 
 OVERHEAD = 1.1
 """Bytes on the wire for each byte of a transfer."""
@@ -390,19 +390,19 @@ class Transfers:
         return samples
 
     def _count_bytes(self, pair: NodePair, rounds: Sequence[TransferRound]) -> None:
-        for each in rounds:
-            self.sent += each["bytes"]
-            if each["changed"] is not None:
-                self.compared[pair] += each["bytes"]
-                self.changed[pair] += each["changed"]
+        for result in rounds:
+            self.sent += result["bytes"]
+            if result["changed"] is not None:
+                self.compared[pair] += result["bytes"]
+                self.changed[pair] += result["changed"]
 
 
 def read_transfer(pair: NodePair, rounds: Sequence[TransferRound]) -> ThroughputSample:
     """Combine the rounds of a `transfer` operation."""
     rate, steady, ceiling, arrived = (
-        max(each[key] for each in rounds) for key in ("rate", "steady", "ceiling", "bytes")
+        max(result[key] for result in rounds) for key in ("rate", "steady", "ceiling", "bytes")
     )
-    fastest = max(rounds, key=lambda each: each["rate"])
+    fastest = max(rounds, key=lambda result: result["rate"])
     return ThroughputSample(
         pair=pair,
         rate=round(rate),
@@ -441,7 +441,9 @@ def _compare_with_nodes(transfers: Transfers, pairs: list[NodePair], ratio: floa
     hosts = run(dict.fromkeys(prober.between_hosts(large), 0), size)
     pods = run({pair: ratio * hosts[_on_hosts(pair)].rate for pair in large if _on_hosts(pair) in hosts}, size)
     # Rates compare only at the same size.
-    return {pair: each for pair, each in samples.items() if replace(pair, on_host=False) not in large} | hosts | pods
+    return (
+        {pair: sample for pair, sample in samples.items() if replace(pair, on_host=False) not in large} | hosts | pods
+    )
 
 
 def _well_above_limit(budgets: Budgets, first: Mapping[NodePair, ThroughputSample]) -> set[NodePair]:
@@ -482,8 +484,8 @@ def below_raised_limit(
     samples: Iterable[ThroughputSample], goals: Mapping[NodePair, float], limits: Mapping[NodePair, float]
 ) -> list[NodePair]:
     """Return the pairs that met their last goal, if any, but miss their limit, slowest first. All are bytes/s."""
-    slow = (each for each in samples if goals.get(each.pair, 0) <= each.steady < limits[each.pair])
-    return [each.pair for each in sorted(slow, key=lambda each: each.rate)]
+    slow = (sample for sample in samples if goals.get(sample.pair, 0) <= sample.steady < limits[sample.pair])
+    return [sample.pair for sample in sorted(slow, key=lambda sample: sample.rate)]
 
 
 def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSample]:

@@ -27,13 +27,13 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 MARK_PREFIX, TRACE_PREFIX = b"mark ", b"trace"
-"""As in `meshproof.probes.agent.listeners`. The runner does not import the agent, which needs Linux."""
+"""The datagram prefixes of `meshproof.probes.agent.listeners`, which needs Linux and so is not imported."""
 
 MANY, FEW = 16, 2
 """Probes with one TTL: enough to locate the loss of every second packet, and enough to show that a hop answers."""
 
 MAX_HOPS, MAX_TUNNELLED_HOPS = 8, 4
-"""A tunnel hides the routers, but a route reflector at each end may forward the packet."""
+"""The highest TTL without and with a tunnel. A tunnel hides routers, but not a route reflector at each end."""
 
 RECEIVING_HOP = 2
 """The receiving node, if a tunnel leads straight to it."""
@@ -42,21 +42,27 @@ MAX_OPTION_HOPS = 16
 """The overflow count of the IP timestamp option has four bits."""
 
 ONE_WAY_TIMEOUT_S, ONE_WAY_TRIES = 1.3, 13
-"""Covers the second for which an earlier error can keep a route from sending another, and a long round trip."""
+"""The seconds and tries of a one-way probe. They cover a route's 1 s pause between errors, and a long round trip."""
 
 SPACING_S = 0.002
-"""Between two probes of a sender. A node sends at most 50 ICMP errors within 20 ms, to all addresses together
-(`icmp_msgs_burst`). On a fast machine, unpaced probes of one end use them up, and those of the other end get none."""
+"""Seconds between two probes of a sender.
+
+A node sends at most 50 ICMP errors within 20 ms, to all addresses together (`icmp_msgs_burst`). On a fast machine,
+unpaced probes of one end use them up, and those of the other end get none.
+"""
 
 ERROR_INTERVAL_S = 1.0
-"""By default, a node sends one address six ICMP errors at once, and then one in this time (`icmp_ratelimit`)."""
+"""Seconds between a node's ICMP errors to one address, after a burst of six (the default `icmp_ratelimit`)."""
 
 FIRST_PASS = ((1, None), (FULL_TTL, RECEIVING_HOP), (2, None), (3, None), (4, None), (FULL_TTL, None))
-"""As (TTL, `overflow_at`). At most three of these probes reach the other end. If a node rejects the answers to them,
-the other end has three errors left for its own probes."""
+"""The probes of the first pass, as (TTL, `overflow_at`).
+
+At most three of them reach the other end. If a node rejects the answers to them, the other end has three errors left
+for its own probes.
+"""
 
 UNUSED_PORT = 33434
-"""That of traceroute."""
+"""The port to probe where nothing listens: that of traceroute."""
 
 _Results = list[tuple[TtlProbe, BatchSpec]]
 
@@ -81,13 +87,13 @@ class NodeAddresses:
         found = []
         for node in cluster.items("/api/v1/nodes"):
             name, annotations = node["metadata"]["name"], node["metadata"].get("annotations") or {}
-            found += [(each["address"], name) for each in node.get("status", {}).get("addresses") or ()]
+            found += [(entry["address"], name) for entry in node.get("status", {}).get("addresses") or ()]
             found += [(annotations[key], name) for key in TUNNEL_ADDRESS_ANNOTATIONS if key in annotations]
         if self._clusters.fleet.plan.cni is not Cni.CILIUM_CLUSTERMESH:
             return found
         for node in cilium_objects(cluster, "ciliumnodes"):
             addresses = node.get("spec", {}).get("addresses") or ()
-            found += [(each.get("ip", ""), node["metadata"]["name"]) for each in addresses]
+            found += [(entry.get("ip", ""), node["metadata"]["name"]) for entry in addresses]
         return found
 
 
@@ -133,8 +139,10 @@ class _TtlTracer:
         with ThreadPoolExecutor(1) as pool:
             # After a second, the target repeats its SYN-ACK. If that one passes, a reset ends the connection.
             meanwhile = pool.submit(self._half_open, delay=ONE_SYN_S / 2)
-            rest = self._send_all(senders, lambda cluster, each: _send(cluster, _remainder(each, first.get(each, []))))
-        results = {sender: errors.get(sender, []) + first.get(sender, []) + each for sender, each in rest.items()}
+            rest = self._send_all(
+                senders, lambda cluster, sender: _send(cluster, _remainder(sender, first.get(sender, [])))
+            )
+        results = {sender: errors.get(sender, []) + first.get(sender, []) + probes for sender, probes in rest.items()}
         attempts = [(probe, spec) for probe, spec in results[senders[0]] if _is_attempt(probe)]
         if not attempts:
             raise ProbeError(f"{self._source.identity}: every probe was inconclusive")
@@ -154,7 +162,7 @@ class _TtlTracer:
     def _send_all(
         self, senders: Sequence[_Sender], send: Callable[[Cluster, _Sender], _Results]
     ) -> dict[_Sender, _Results]:
-        """A trace can do without its peers."""
+        """Run all senders concurrently, and return their results. Raises ProbeError unless only a peer has failed."""
         results = {}
         for sender, result in self._clusters.each(senders, lambda sender: sender.pod.region, send):
             if not isinstance(result, ProbeError):
@@ -175,14 +183,14 @@ class _TtlTracer:
         assert pod is not None
         region = flow.source.region if reply else flow.target.region
         address = flow.source_address if reply else flow.target_address
-        peer = min(self._peers, key=lambda each: each.region != region, default=None)
+        peer = min(self._peers, key=lambda peer: peer.region != region, default=None)
         ttls = FULL_TTL, *range(1, 1 + (MAX_TUNNELLED_HOPS if self._tunnelled else MAX_HOPS))
         own: list[tuple[ProbeRole, BatchSpec]] = []
         # The controls follow the flow's probes, so their answers show that the rate limit was not reached before.
         for ttl in ttls:
             number = 2 * FEW if ttl == 1 else MANY  # concurrent traces share the sending node's rate limit
             own += ((ProbeRole.FLOW, self._like_flow(pod, ttl, reply=reply)) for _ in range(number))
-            own += ((ProbeRole.CONTROL, each) for each in self._controls(pod, str(address), receiver, ttl))
+            own += ((ProbeRole.CONTROL, control) for control in self._controls(pod, str(address), receiver, ttl))
         if self._tunnelled and self._plan.encapsulation is Encapsulation.IPIP:
             own += self._probes_with_option(pod, str(address), receiver, reply=reply)
         if peer and peer.region == region:  # a route that discards packets also discards the other controls
@@ -191,7 +199,7 @@ class _TtlTracer:
         yield _Sender(pod, reply, own, listener)
         if peer:
             repeated = (ttl for ttl in ttls for _ in range(MANY if ttl == FULL_TTL else FEW))
-            yield _Sender(peer, reply, [(ProbeRole.PEER, self._like_flow(peer, x, reply=reply)) for x in repeated])
+            yield _Sender(peer, reply, [(ProbeRole.PEER, self._like_flow(peer, ttl, reply=reply)) for ttl in repeated])
 
     def _probes_with_option(
         self, pod: ProbePod, address: str, receiver: ProbePod | None, *, reply: bool
@@ -242,8 +250,8 @@ class _TtlTracer:
         if self._flow.protocol is ProbeProtocol.UDP:
             operation = ops.listener_counters(name=target.listener_name)
             marks = run_without_control(self._clusters.cluster(target.region), target, operation)["seen"]["marked"]
-            return sum(each["mark"] in marks for each in dropped)
-        ports, clients = {each["source_port"] for each in dropped}, half_open | self._half_open(delay=0)
+            return sum(packet["mark"] in marks for packet in dropped)
+        ports, clients = {packet["source_port"] for packet in dropped}, half_open | self._half_open(delay=0)
         # The source address may have been translated, and another client may use one of the ports.
         return max(Counter(address for address, port in clients if port in ports).values(), default=0)
 
@@ -259,7 +267,7 @@ class _TtlTracer:
 
     def _with_nodes(self, pod: ProbePod, probes: Sequence[TtlProbe], nodes: dict[str, Place]) -> Iterator[TtlProbe]:
         """Add `TtlProbe.node`. A pod's interface has no address on its node, which then uses any of its others."""
-        gateways = {each.sender for each in probes if each.expired and each.ttl == 1}
+        gateways = {probe.sender for probe in probes if probe.expired and probe.ttl == 1}
         for probe in probes:
             node = nodes.get(str(probe.sender)) or self._cluster_of(probe.sender)
             yield replace(probe, node=node or (Place(*pod.node_key) if probe.sender in gateways else None))
