@@ -99,7 +99,7 @@ copy_clone() {
 
 # Give the chroot the host's resolver and certificate authorities. They are in /run, so the machine does not get them.
 prepare_chroot() {
-    for each in dev proc sys; do mount --rbind "/$each" "$root/$each"; done
+    for directory in dev proc sys; do mount --rbind "/$directory" "$root/$directory"; done
     mount -t tmpfs -o mode=755 tmpfs "$root/run"
     hostname debian
     install -D /etc/resolv.conf "$root/run/systemd/resolve/stub-resolv.conf"

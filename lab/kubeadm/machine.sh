@@ -30,7 +30,7 @@ mount_cgroups() {
     if [[ -e /sys/fs/cgroup/cgroup.controllers ]]; then
         mount -t cgroup2 cgroup2 sys/fs/cgroup
         enter_system_cgroup sys/fs/cgroup
-        for each in $(<sys/fs/cgroup/cgroup.controllers); do echo "+$each" >sys/fs/cgroup/cgroup.subtree_control; done
+        for controller in $(<sys/fs/cgroup/cgroup.controllers); do echo "+$controller" >sys/fs/cgroup/cgroup.subtree_control; done
         return
     fi
     mount -t tmpfs -o mode=755 tmpfs sys/fs/cgroup
@@ -39,7 +39,7 @@ mount_cgroups() {
         mkdir "sys/fs/cgroup/${controllers#name=}"
         mount -t cgroup -o "${controllers/name=/none,name=}" cgroup "sys/fs/cgroup/${controllers#name=}"
         enter_system_cgroup "sys/fs/cgroup/${controllers#name=}"
-        [[ $controllers != *,* ]] || for each in ${controllers//,/ }; do ln -s "$controllers" "sys/fs/cgroup/$each"; done
+        [[ $controllers != *,* ]] || for controller in ${controllers//,/ }; do ln -s "$controllers" "sys/fs/cgroup/$controller"; done
     done
 }
 
