@@ -97,25 +97,27 @@ class FlowEvaluator:
                     probe = None if attempt.trial is None else self._trials[attempt.trial]
                     results.append(FlowVerdict(flow, region, outcome, text, layer, probe))
                     connections.setdefault((attempt.source, attempt.trial), set()).add(outcome)
-            if all(each.outcome is not Outcome.VIOLATED for each in results):
+            if all(result.outcome is not Outcome.VIOLATED for result in results):
                 results += self._denied_by_objects(flow, region)
             worst = min(
                 results,
-                key=lambda each: (-each.outcome.rank, [*FlowLayer, None].index(each.layer)),
+                key=lambda result: (-result.outcome.rank, [*FlowLayer, None].index(result.layer)),
                 default=FlowVerdict(flow, region, Outcome.INCONCLUSIVE, "it was not probed"),
             )
-            alike = sum(worst.outcome in each for each in connections.values())
+            alike = sum(worst.outcome in outcomes for outcomes in connections.values())
             share = f" ({alike} of {len(connections)} connections)" if alike and len(connections) > 1 else ""
             unprobed = [text for name, home, text in self._flows.unprobed if (name, home) == (flow.name, region)]
             limits = ", ".join(unprobed + ["IPv6"] * self._plan.dual_stack)
-            probes = tuple(each.probe for each in results if each.probe and each.outcome is worst.outcome)
+            probes = tuple(result.probe for result in results if result.probe and result.outcome is worst.outcome)
             yield replace(worst, evidence=worst.evidence + share + (limits and f"; not probed: {limits}"), alike=probes)
 
     def _denied_by_objects(self, flow: DeclaredFlow, region: str) -> Iterator[FlowVerdict]:
         denied = () if flow.closed else self._required.denied_of_flow(flow, region)
-        for each in not_overruled(denied, self._trials):
-            ends = f"real pod {each.denial.flow.source.name} to {each.target.description}"
-            yield FlowVerdict(flow, region, Outcome.VIOLATED, f"{describe_denial(each)} [{ends}]", FlowLayer.POLICY)
+        for connection in not_overruled(denied, self._trials):
+            ends = f"real pod {connection.denial.flow.source.name} to {connection.target.description}"
+            yield FlowVerdict(
+                flow, region, Outcome.VIOLATED, f"{describe_denial(connection)} [{ends}]", FlowLayer.POLICY
+            )
 
     def _rtt(self, attempt: FlowAttempt) -> float:
         return 0 if attempt.trial is None else self._flows.trials[attempt.trial].rtt or 0
@@ -182,14 +184,16 @@ class FlowEvaluator:
             return FlowLayer.POLICY, self._policy.describe(probe)
         ends = {probe.trial.source, probe.trial.target}
         routes = [
-            each for each in self._flows.routes if ({each.source, each.target}, each.port) == (ends, probe.trial.port)
+            route
+            for route in self._flows.routes
+            if ({route.source, route.target}, route.port) == (ends, probe.trial.port)
         ]
-        for each in routes:
-            node, address = self._flows.participants[each.source].node, self._flows.participants[each.target].address
-            if not forwards(each.route):
-                return FlowLayer.ROUTE, f"the route of {node} to {address} is {each.route}"
-            if tunnelled and each.route == each.underlay:
-                return FlowLayer.ROUTE, f"{node} has no route to {address} but the underlay's, {each.route}"
+        for route in routes:
+            node, address = self._flows.participants[route.source].node, self._flows.participants[route.target].address
+            if not forwards(route.route):
+                return FlowLayer.ROUTE, f"the route of {node} to {address} is {route.route}"
+            if tunnelled and route.route == route.underlay:
+                return FlowLayer.ROUTE, f"{node} has no route to {address} but the underlay's, {route.route}"
         if broken := self._broken_path(attempt):
             if not tunnelled:
                 return FlowLayer.ROUTE, f"{broken}; the VPC's routes or firewalls do not deliver it"
@@ -224,13 +228,13 @@ class FlowEvaluator:
     def _missing_control(self, attempt: FlowAttempt, probe: ObservedFlow, witnesses: list[ObservedFlow]) -> str:
         """Return why a failed probe does not show that its flow is closed; "" if it does."""
         outcome = probe.trial.outcome
-        own = (each for each in self._trials if each.source == probe.source)
+        own = (other for other in self._trials if other.source == probe.source)
         accepted = self._accepts_others(probe)
         unsent = attempt.path is not None and self._trials[attempt.path].result is FlowResult.UNDECIDED
         decision = self._policy.decide(probe) if probe.target.kind is PeerKind.MEMBER else None
         if outcome in _ANSWERS and not accepted:
             return "the port refuses every probe, so a listener may be reachable"
-        if all(each.trial.outcome is not ProbeOutcome.OPEN for each in own):
+        if all(other.trial.outcome is not ProbeOutcome.OPEN for other in own):
             return "the source reaches nothing else either"
         if probe.trial.protocol == "UDP" and not accepted:
             return "UDP without an answer proves nothing"
@@ -247,17 +251,17 @@ class FlowEvaluator:
     def _witnesses(self, probe: ObservedFlow) -> list[ObservedFlow]:
         """Return the probes that show that the target would have answered. With TCP, any port shows that."""
         return [
-            each
-            for each in sorted(self._trials, key=lambda each: each.source.region != probe.source.region)
-            if (each.target.region, each.target.address) == (probe.target.region, probe.target.address)
-            and each.trial.outcome in _ANSWERS
-            and each is not probe
-            and (probe.trial.protocol == "TCP" or each.port_label == probe.port_label)
+            other
+            for other in sorted(self._trials, key=lambda other: other.source.region != probe.source.region)
+            if (other.target.region, other.target.address) == (probe.target.region, probe.target.address)
+            and other.trial.outcome in _ANSWERS
+            and other is not probe
+            and (probe.trial.protocol == "TCP" or other.port_label == probe.port_label)
         ]
 
     def _accepts_others(self, probe: ObservedFlow) -> bool:
-        same_port = (each for each in self._witnesses(probe) if each.port_label == probe.port_label)
-        return any(each.trial.outcome is ProbeOutcome.OPEN for each in same_port)
+        same_port = (other for other in self._witnesses(probe) if other.port_label == probe.port_label)
+        return any(other.trial.outcome is ProbeOutcome.OPEN for other in same_port)
 
     def _broken_path(self, attempt: FlowAttempt) -> str:
         """Describe the failure of the probe pods between the same two nodes; "" if there is none."""

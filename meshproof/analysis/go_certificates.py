@@ -35,7 +35,7 @@ def go_rejection(certificate: Certificate, *, is_anchor: bool) -> str:
 def _rejection_in_chain(certificate: Certificate, handshake: PresentedChain, tls: Tls) -> str:
     """Return why Go rejects a certificate together with its issuer or its leaf, or ""."""
     # With client.node.crt, the served certificate is not used as a client's. Only the Secrets tell.
-    is_client = not tls.handshakes_only and not any(each.entry == "client.node.crt" for each in tls.secrets)
+    is_client = not tls.handshakes_only and not any(secret.entry == "client.node.crt" for secret in tls.secrets)
     if (
         is_client
         and certificate.is_ca
@@ -68,7 +68,7 @@ def rejected_by_go(tls: Tls) -> list[Finding]:
 
 
 def _path(chain: tuple[Certificate, ...], anchors: tuple[Certificate, ...]) -> Iterator[Certificate]:
-    unvisited = {each.key: each for each in (*chain[1:], *anchors)}
+    unvisited = {certificate.key: certificate for certificate in (*chain[1:], *anchors)}
     certificate: Certificate | None = chain[0]
     while certificate:
         yield certificate

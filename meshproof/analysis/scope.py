@@ -102,9 +102,9 @@ def restrict_inventory(inventory: Inventory, plan: Plan, unobserved: Iterable[Po
             others.append(pod)
     others += (pod for pod in unobserved if covers(plan.region(pod.region).pod_cidrs, pod.ip))
     services = tuple(
-        each
-        for each in inventory.services
-        if (each.region, each.namespace) in namespaces or _service_matters(each, plan)
+        service
+        for service in inventory.services
+        if (service.region, service.namespace) in namespaces or _service_matters(service, plan)
     )
     return replace(inventory, pods=tuple(kept), services=services, other_pods=tuple(_addresses(others)))
 

@@ -123,14 +123,14 @@ def analyse_trace(trace: Trace) -> TraceResult:
             changes[change.field, change.hops, change.reply] = change
     points = []
     for number in path.points:
-        passed = tuple(each[number] for each in captured if number in each)
+        passed = tuple(packets[number] for packets in captured if number in packets)
         points.append(PointResult(number, number in path.observable, passed))
     return TraceResult(trace.flow, path.hops(0, FIRST_REPLY), tuple(points), loss, lost, tuple(changes.values()))
 
 
 def _most_frequent_loss(trace: Trace, path: "_Path") -> tuple[Loss | None, int]:
     """Return the loss that ended most attempts, and how many it ended; (None, 0) if they are too few."""
-    losses = Counter(path.locate(each) for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN)
+    losses = Counter(path.locate(attempt) for attempt in trace.attempts if attempt.outcome is not ProbeOutcome.OPEN)
     if not losses:
         return None, 0
     loss, lost = losses.most_common(1)[0]
@@ -141,7 +141,7 @@ def _most_frequent_loss(trace: Trace, path: "_Path") -> tuple[Loss | None, int]:
 
 def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> TraceResult:
     result = TraceResult(trace.flow, path.hops(0, FIRST_REPLY), (), None, 0, ())
-    failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
+    failed = [attempt.outcome for attempt in trace.attempts if attempt.outcome is not ProbeOutcome.OPEN]
     if len(failed) < MIN_FAILURES:
         return result
     segment, reply = find_segment(trace, probes)
@@ -168,9 +168,9 @@ def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, 
 def _without_healthy_node(hops: tuple[Hop, ...], trace: Trace) -> tuple[Hop, ...]:
     """A node that reaches others is not the suspect, if the other end's node can be at fault and reaches none."""
     paths = {Hop.SOURCE_NODE: trace.source_paths, Hop.TARGET_NODE: trace.target_paths}
-    if not any(_is_cut_off(each) for hop, each in paths.items() if hop in hops):
+    if not any(_is_cut_off(counts) for hop, counts in paths.items() if hop in hops):
         return hops
-    healthy = {hop for hop, each in paths.items() if each.working > each.failing}
+    healthy = {hop for hop, counts in paths.items() if counts.working > counts.failing}
     return tuple(hop for hop in hops if hop not in healthy)
 
 
@@ -194,8 +194,8 @@ def places_of(flow: TracedFlow, loss: Loss) -> list[Place | None]:
 def routes_at(trace: Trace, loss: Loss) -> list[TracedRoute]:
     """Return the routing decisions for the lost packet on the nodes that may have lost it."""
     places = [place_of(trace.flow, hop) for hop in loss.hops]
-    same_direction = [each for each in trace.routes if each.reply == loss.reply]
-    return [each for each in same_direction if Place(each.region, each.node) in places]
+    same_direction = [lookup for lookup in trace.routes if lookup.reply == loss.reply]
+    return [lookup for lookup in same_direction if Place(lookup.region, lookup.node) in places]
 
 
 def _captured_layer(trace: Trace, loss: Loss) -> Layer | None:
@@ -207,19 +207,19 @@ def _captured_layer(trace: Trace, loss: Loss) -> Layer | None:
     if loss.kind is LossKind.MISROUTED:
         return Layer.FIB
     routes = routes_at(trace, loss)
-    if not all(forwards(each.route) for each in routes):
+    if not all(forwards(lookup.route) for lookup in routes):
         return Layer.FIB
     if len(loss.hops) > 1 or not routes:
         return None
     if loss.kind is LossKind.REJECTED:
         return Layer.POLICY
-    if any(each.outcome is ProbeOutcome.OPEN for each in trace.attempts):  # partial loss can also be congestion
+    if any(attempt.outcome is ProbeOutcome.OPEN for attempt in trace.attempts):  # partial loss can also be congestion
         return None
-    return Layer.POLICY if any(_passes_both_nodes(trace.flow, each) for each in trace.controls) else None
+    return Layer.POLICY if any(_passes_both_nodes(trace.flow, control) for control in trace.controls) else None
 
 
 def _passes_both_nodes(flow: TracedFlow, control: TraceAttempt) -> bool:
-    nodes = {(each.point.region, each.point.node) for each in control.packets}
+    nodes = {(packet.point.region, packet.point.node) for packet in control.packets}
     ends = {(end.region, end.node) for end in (flow.source, flow.target)}
     return control.outcome is ProbeOutcome.OPEN and ends <= nodes
 
@@ -248,7 +248,7 @@ class _Path:
 
     def captured(self, attempt: TraceAttempt) -> dict[int, TracedPacket]:
         """Return the first packet at each point that has one, in the order of the path."""
-        packets = {(each.point, each.reply): each for each in reversed(attempt.packets)}
+        packets = {(packet.point, packet.reply): packet for packet in reversed(attempt.packets)}
         keys = {number: (point, number >= FIRST_REPLY) for number, point in self.points.items()}
         return {number: packets[key] for number, key in keys.items() if key in packets}
 
@@ -276,7 +276,7 @@ class _Path:
             return ROUND_TRIP[departure]
         if first == delivery:  # the node that should deliver it may have sent it on
             onward = replace(self.points[first - 1], outgoing=True)
-            if any((each.point, each.reply) == (onward, reply) for each in attempt.packets):
+            if any((seen.point, seen.reply) == (onward, reply) for seen in attempt.packets):
                 return ROUND_TRIP[first]
         return None
 
@@ -319,12 +319,14 @@ class _Path:
         if attempt.outcome is ProbeOutcome.DROPPED:
             return max(numbers, default=-1) + 1
         # Any hop can send a reset with the target's source address, so a captured reset shows no progress.
-        return min(FIRST_REPLY, max((each for each in numbers if each <= FIRST_REPLY), default=-1) + 1)
+        return min(FIRST_REPLY, max((number for number in numbers if number <= FIRST_REPLY), default=-1) + 1)
 
     def _bypassed(self) -> set[int]:
         """Return the points that an attempt passed without being captured, whatever the controls show."""
         attempts = self._trace.attempts
-        return {number for each in attempts for number in range(self._progress(each)) - self.captured(each).keys()}
+        return {
+            number for attempt in attempts for number in range(self._progress(attempt)) - self.captured(attempt).keys()
+        }
 
     def _is_misrouted(self, packet: TracedPacket, *, arrived: bool) -> bool:
         """Return whether a packet left its node for another tunnel endpoint than the flows that work.
@@ -333,8 +335,12 @@ class _Path:
         """
         if not self._trace.flow.target.node:
             return False
-        working = [each for each in (*self._trace.controls, *self._trace.attempts) if each.outcome is ProbeOutcome.OPEN]
-        endpoints = {each.tunnel_endpoint for each in _packets(working) if each.point == packet.point}
+        working = [
+            attempt
+            for attempt in (*self._trace.controls, *self._trace.attempts)
+            if attempt.outcome is ProbeOutcome.OPEN
+        ]
+        endpoints = {seen.tunnel_endpoint for seen in _packets(working) if seen.point == packet.point}
         if endpoints:
             return packet.tunnel_endpoint not in endpoints
         return self._trace.tunnelled and packet.tunnel_endpoint is None and not arrived
@@ -353,11 +359,13 @@ def _visible_points(trace: Trace) -> set[CapturePoint]:
     An eBPF redirect hides one direction of a pod's interface, so each needs its own control. For an uplink, either
     direction will do, provided that packets leave in clear text: IPsec shows them only on arrival, after decryption.
     """
-    seen = {each.point for each in _packets((*trace.controls, *trace.attempts))}
-    uplinks = {each for each in seen if each.uplink}
-    if not any(each.outgoing for each in uplinks):
+    seen = {packet.point for packet in _packets((*trace.controls, *trace.attempts))}
+    uplinks = {point for point in seen if point.uplink}
+    if not any(point.outgoing for point in uplinks):
         return seen - uplinks
-    return seen | {CapturePoint(each.region, each.node, uplink=True, outgoing=not each.outgoing) for each in uplinks}
+    return seen | {
+        CapturePoint(point.region, point.node, uplink=True, outgoing=not point.outgoing) for point in uplinks
+    }
 
 
 def _packets(attempts: Sequence[TraceAttempt]) -> Iterator[TracedPacket]:

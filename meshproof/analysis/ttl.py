@@ -64,7 +64,7 @@ def find_segment(trace: Trace, probes: TtlProbes) -> tuple[Segment, bool | None]
     if is_translated(trace):
         return Segment(), None
     flow = trace.flow
-    failed = [each.outcome for each in trace.attempts if each.outcome is not ProbeOutcome.OPEN]
+    failed = [attempt.outcome for attempt in trace.attempts if attempt.outcome is not ProbeOutcome.OPEN]
     probes = replace(probes, requests=usable_probes(probes.requests), replies=usable_probes(probes.replies))
     rate = _failure_rate(trace, probes)
     requests = _Direction(probes.requests, flow.source, flow.target, flow.target_address, rate, trace.tunnelled)
@@ -87,8 +87,8 @@ def is_translated(trace: Trace) -> bool:
     A packet does not expire at its destination. After DNAT, however, every ICMP error has the original destination as
     its sender, so that it shows no place. The controls have other ports, and may take another path.
     """
-    expired = (each for each in trace.ttl.requests if each.expired and not each.by_option) if trace.ttl else ()
-    return any(each.role is ProbeRole.FLOW and each.sender == trace.flow.target_address for each in expired)
+    expired = (probe for probe in trace.ttl.requests if probe.expired and not probe.by_option) if trace.ttl else ()
+    return any(probe.role is ProbeRole.FLOW and probe.sender == trace.flow.target_address for probe in expired)
 
 
 def _ends_half_open_connection(reply: Segment) -> bool:
@@ -100,17 +100,17 @@ def _ends_half_open_connection(reply: Segment) -> bool:
 
 def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
     """Return one direction's probes with a TTL, or for a hop that answered none of them, its probes with the option."""
-    by_ttl = [each for each in probes if not each.by_option]
-    by_option = [each for each in probes if each.by_option]
+    by_ttl = [probe for probe in probes if not probe.by_option]
+    by_option = [probe for probe in probes if probe.by_option]
     if not _are_treated_alike(by_ttl, by_option):
         return tuple(by_ttl)
     hops = _answering_hops(by_option) - _answering_hops(by_ttl)
-    kept = [each for each in by_ttl if each.ttl not in hops or each.role is ProbeRole.PEER]
-    return (*kept, *(each for each in by_option if each.ttl in hops))
+    kept = [probe for probe in by_ttl if probe.ttl not in hops or probe.role is ProbeRole.PEER]
+    return (*kept, *(probe for probe in by_option if probe.ttl in hops))
 
 
 def _answering_hops(probes: Sequence[TtlProbe]) -> set[int]:
-    return {each.ttl for each in probes if each.icmp and each.role is not ProbeRole.PEER} - {FULL_TTL}
+    return {probe.ttl for probe in probes if probe.icmp and probe.role is not ProbeRole.PEER} - {FULL_TTL}
 
 
 def _are_treated_alike(plain: Sequence[TtlProbe], by_option: Sequence[TtlProbe]) -> bool:
@@ -131,7 +131,7 @@ def _are_treated_alike(plain: Sequence[TtlProbe], by_option: Sequence[TtlProbe])
 
 
 def _full_path(probes: Sequence[TtlProbe], role: ProbeRole) -> list[TtlProbe]:
-    return [each for each in probes if each.role is role and each.ttl == FULL_TTL]
+    return [probe for probe in probes if probe.role is role and probe.ttl == FULL_TTL]
 
 
 def _share_lost(probes: Sequence[TtlProbe]) -> float:
@@ -140,10 +140,10 @@ def _share_lost(probes: Sequence[TtlProbe]) -> float:
 
 def _failure_rate(trace: Trace, probes: TtlProbes) -> float:
     """Return the share of the flow's requests that fail. Those with a low TTL count too, if it suffices to arrive."""
-    limited = [each for each in probes.requests if each.role is ProbeRole.FLOW and each.ttl < FULL_TTL]
-    sufficient = {each.ttl for each in limited if each.outcome is ProbeOutcome.OPEN}
-    outcomes = [each.outcome for each in trace.attempts]
-    outcomes += [each.outcome for each in limited if each.ttl in sufficient]
+    limited = [probe for probe in probes.requests if probe.role is ProbeRole.FLOW and probe.ttl < FULL_TTL]
+    sufficient = {probe.ttl for probe in limited if probe.outcome is ProbeOutcome.OPEN}
+    outcomes = [attempt.outcome for attempt in trace.attempts]
+    outcomes += [probe.outcome for probe in limited if probe.ttl in sufficient]
     return 1 - outcomes.count(ProbeOutcome.OPEN) / len(outcomes)
 
 
@@ -173,7 +173,7 @@ class _Direction:
             return segment
         ttl, first = self._furthest_answer()
         segment = Segment(first, max(first, self._last_possible_position(ttl)))
-        is_loop = any(each.expired and each.ttl == FULL_TTL for each in self._flow)
+        is_loop = any(probe.expired and probe.ttl == FULL_TTL for probe in self._flow)
         return replace(segment, misrouted=True, layer=Layer.FIB) if is_loop else segment
 
     def are_lost(self) -> bool:
@@ -182,7 +182,7 @@ class _Direction:
         return not any(map(_is_delivered, probes)) or _count_missing(probes, _is_delivered) >= MIN_EVIDENCE
 
     def _of(self, role: ProbeRole) -> list[TtlProbe]:
-        return [each for each in self._probes if each.role is role]
+        return [probe for probe in self._probes if probe.role is role]
 
     def _position(self, probe: TtlProbe) -> Position | None:
         """Return where the probe's ICMP error came from; None if there was none, or if that is unknown."""
@@ -205,7 +205,7 @@ class _Direction:
     def _misrouting(self) -> Segment | None:
         """Return the node that sent the packet on instead of delivering it, or that sent it outside the tunnel."""
         previous = Segment(Position.SENDING_NODE, Position.SENDING_NODE)
-        for probe in sorted(self._flow, key=lambda each: each.ttl):
+        for probe in sorted(self._flow, key=lambda probe: probe.ttl):
             position = self._position(probe)
             if position in (None, Position.RECEIVING_POD):
                 continue
@@ -224,7 +224,7 @@ class _Direction:
         """
         if probe.node or not self._tunnelled:
             return False
-        routers_answer_controls = any(each.expired and not each.node for each in self._controls)
+        routers_answer_controls = any(probe.expired and not probe.node for probe in self._controls)
         return not (routers_answer_controls and any(map(_is_delivered, self._controls)))
 
     def _rejection(self) -> Segment | None:
@@ -255,7 +255,7 @@ class _Direction:
         return error.icmp.unreachable
 
     def _expired_at(self, sender: IPv4Address | None) -> list[TtlProbe]:
-        return [each for each in self._flow if each.expired and each.sender == sender]
+        return [probe for probe in self._flow if probe.expired and probe.sender == sender]
 
     def _layer_of(self, error: TtlProbe) -> Layer | None:
         """Return FIB if a route sent an ICMP error, POLICY if a filter did, and None if that is unknown.
@@ -263,7 +263,7 @@ class _Direction:
         Both can send the same codes. A route does so before the TTL is checked, and a filter afterwards.
         """
         assert error.icmp is not None
-        if any(not each.by_option for each in self._expired_at(error.sender)):
+        if any(not probe.by_option for probe in self._expired_at(error.sender)):
             # "Unreachable" can also mean that a neighbour does not answer ARP.
             return None if error.icmp.unreachable else Layer.POLICY
         if error.icmp.unreachable:
@@ -273,16 +273,16 @@ class _Direction:
 
     def _rejects_before_ttl(self, sender: IPv4Address | None) -> bool:
         """Return whether a hop has rejected a probe whose TTL would have run out there."""
-        last_hop = max((each.ttl for each in self._flow if each.expired and not each.by_option), default=0)
+        last_hop = max((probe.ttl for probe in self._flow if probe.expired and not probe.by_option), default=0)
         rejected = filter(_is_rejected, self._flow)
-        return any(each.sender == sender and each.ttl == last_hop + 1 for each in rejected)
+        return any(probe.sender == sender and probe.ttl == last_hop + 1 for probe in rejected)
 
     def _furthest_answer(self) -> tuple[int, Position]:
         """Return the highest TTL with which the flow is known to reach a hop, and that hop."""
         furthest = 0, Position.SENDING_POD
-        by_ttl = grouped((each.ttl, each) for each in self._flow if each.ttl < FULL_TTL)
+        by_ttl = grouped((probe.ttl, probe) for probe in self._flow if probe.ttl < FULL_TTL)
         for ttl, probes in sorted(by_ttl.items()):
-            senders = [self._position(each) for each in probes if each.expired]
+            senders = [self._position(probe) for probe in probes if probe.expired]
             positions = [position for position in senders if position is not None]
             if positions and self._avoid_loss(probes, _has_expired):
                 furthest = ttl, max(furthest[1], min(positions))
@@ -293,11 +293,11 @@ class _Direction:
 
         If a node answers other probes but not those of the flow, the flow is lost at that node or before it.
         """
-        own = [each for each in self._probes if each.role is not ProbeRole.PEER]
-        by_ttl = grouped((each.ttl, each) for each in own if reached_ttl < each.ttl < FULL_TTL)
+        own = [probe for probe in self._probes if probe.role is not ProbeRole.PEER]
+        by_ttl = grouped((probe.ttl, probe) for probe in own if reached_ttl < probe.ttl < FULL_TTL)
         silent = []
         for probes in filter(_flow_is_unanswered, by_ttl.values()):
-            silent.append({self._position(each) for each in probes if each.expired})
+            silent.append({self._position(probe) for probe in probes if probe.expired})
         if {Position.SENDING_NODE} in silent:
             return Position.SENDING_NODE
         if {Position.RECEIVING_NODE} in silent:
@@ -317,7 +317,7 @@ class _Direction:
 
         if self._rate == 1:
             return any(map(reaches, probes))
-        return test([each for each in probes if each.ttl == FULL_TTL], reaches)
+        return test([probe for probe in probes if probe.ttl == FULL_TTL], reaches)
 
     def _avoid_loss(self, probes: Sequence[TtlProbe], is_answered: "_Test") -> bool:
         """Return whether so many probes were answered that their path cannot include the place of the loss."""
@@ -342,16 +342,16 @@ def _flow_is_unanswered(probes: Sequence[TtlProbe]) -> bool:
 
     The later errors show that the hop answers, and that its rate limit had not been reached.
     """
-    answers = [index for index, each in enumerate(probes) if each.expired]
+    answers = [index for index, probe in enumerate(probes) if probe.expired]
     if len(answers) < MIN_EVIDENCE:
         return False
-    earlier = [each for each in probes[: answers[-MIN_EVIDENCE]] if each.role is ProbeRole.FLOW]
+    earlier = [probe for probe in probes[: answers[-MIN_EVIDENCE]] if probe.role is ProbeRole.FLOW]
     return sum(map(_is_stopped, earlier)) >= MIN_EVIDENCE
 
 
 def _count_missing(probes: Sequence[TtlProbe], is_answered: _Test) -> int:
     """Count the unanswered probes before the last answered one. A rate limit explains those after it."""
-    answered = [index for index, each in enumerate(probes) if is_answered(each)]
+    answered = [index for index, probe in enumerate(probes) if is_answered(probe)]
     return answered[-1] + 1 - len(answered) if answered else 0
 
 

@@ -109,9 +109,9 @@ class LazyGroup(click.Group):
             identifier = name.replace("-", "_")
             module = next((module for module, names in SHARED_MODULES.items() if name in names), identifier)
             command = getattr(import_module(f"meshproof.cli.commands.{module}"), identifier)
-            for each in command.commands.values() if isinstance(command, click.Group) else [command]:
-                if _SUITE not in each.params:
-                    each.params += [_SUITE, _LOG_LEVEL]
+            for leaf in command.commands.values() if isinstance(command, click.Group) else [command]:
+                if _SUITE not in leaf.params:
+                    leaf.params += [_SUITE, _LOG_LEVEL]
             if _LOG_LEVEL not in command.params:  # a group
                 command.params.append(_LOG_LEVEL)
         return name, command, remaining

@@ -26,7 +26,9 @@ class WatchedCommand:
     def handling_signals(self) -> Iterator[None]:
         """Raise KeyboardInterrupt for the first signal if it precedes `start`. No other can abort the cleanup."""
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-        handled = [each for each in numbers if each != signal.SIGHUP or signal.getsignal(each) != signal.SIG_IGN]
+        handled = [
+            signum for signum in numbers if signum != signal.SIGHUP or signal.getsignal(signum) != signal.SIG_IGN
+        ]
         previous = {number: signal.signal(number, self._handle) for number in handled}
         try:
             yield

@@ -147,7 +147,7 @@ def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is
         return database.unhealthy_reason() or next((absence.text for absence in absences), "")
 
     def is_futile() -> bool:
-        is_lasting = any(each.is_lasting for each in _find_absences(clusters, probe_set))
+        is_lasting = any(absence.is_lasting for absence in _find_absences(clusters, probe_set))
         return clusters.cancelled or is_lasting or is_cut_off()
 
     return wait_for_replication(read_status, is_futile)
@@ -160,7 +160,7 @@ def _may_be_new(clusters: Clusters) -> bool:
 def _condition_of(absences: list[_Absence]) -> DatabaseCondition:
     if not absences:
         return HEALTHY
-    first = max(absences, key=lambda each: each.is_down)
+    first = max(absences, key=lambda absence: absence.is_down)
     return DatabaseCondition(first.text, degraded=True, explained=first.is_down)
 
 

@@ -101,7 +101,7 @@ def planned_pods(fleet: Fleet, region: str, node: str) -> Iterator[tuple[str, Ku
 
 
 def _containers(pod: KubeObject) -> set[str]:
-    return {each["name"] for key in ("initContainers", "containers") for each in pod["spec"].get(key) or ()}
+    return {container["name"] for key in ("initContainers", "containers") for container in pod["spec"].get(key) or ()}
 
 
 def _resources(pod: KubeObject, key: str) -> Mapping[str, str]:
@@ -125,7 +125,7 @@ def _check_quotas(cluster: Cluster, namespace: str, pod: KubeObject, counts: Map
     with suppress_status(HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):  # the RBAC check reports the former
         quotas = cluster.items(f"{NAMESPACES}/{namespace}/resourcequotas")
     usage = _quota_usage(pod, counts)
-    for quota in (each for each in quotas if _is_in_scope(pod, each["spec"])):
+    for quota in (quota for quota in quotas if _is_in_scope(pod, quota["spec"])):
         for name, hard in quota["spec"].get("hard", {}).items():
             used = quota.get("status", {}).get("used", {}).get(name, "0")
             if usage.get(name) and usage[name] > parse_quantity(hard) - parse_quantity(used):

@@ -74,7 +74,7 @@ def _does_database_respond(clusters: Clusters, probe_set: ProbeSet, source: str)
     """
     if Capability.DATABASE_WORKLOAD not in clusters.fleet.effective_capabilities:
         return False
-    for target in (each for each in clusters.regions if each != source):
+    for target in (region for region in clusters.regions if region != source):
         outcomes = _connect_to_database(clusters, probe_set, source, target)
         if outcomes is None or outcomes & {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}:
             return True

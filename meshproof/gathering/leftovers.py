@@ -40,16 +40,18 @@ def drop_leftover_databases(
 def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Iterator[str]:
     """Describe the Kubernetes objects that still exist, or whose absence cannot be confirmed, by region."""
     created = {event.resource.name for event in events if not event.deleted}
-    by_region = grouped((each.region, each) for each in _not_deleted(events) if isinstance(each, KubeResource))
+    by_region = grouped(
+        (resource.region, resource) for resource in _not_deleted(events) if isinstance(resource, KubeResource)
+    )
     pending = {region: _without_garbage(resources, created) for region, resources in by_region.items()}
     for region, found in clusters.each(pending, str, lambda cluster, region: _existing(cluster, pending[region])):
         left = pending[region] if isinstance(found, ProbeError) else _without_garbage(found, created)
-        for each in left:
-            log.warning("not removed: %s", each)
+        for resource in left:
+            log.warning("not removed: %s", resource)
         if left and isinstance(found, ClusterUnreachable):
             yield f"up to {pluralize(len(left), 'object')} in {region}, which is unreachable; run.log names them"
             continue
-        for remedy, resources in grouped((_remedy(each), each) for each in left).items():
+        for remedy, resources in grouped((_remedy(resource), resource) for resource in left).items():
             yield f"{_describe(resources)} (in {region}); {remedy}"
 
 
@@ -65,8 +67,8 @@ def _not_deleted(events: Sequence[ResourceEvent]) -> list[Resource]:
 
 def _without_garbage(existing: Sequence[KubeResource], created: set[str]) -> list[KubeResource]:
     """Leave out the objects whose owners are gone. The garbage collector deletes them."""
-    gone = created - {each.name for each in existing}
-    return [each for each in existing if not (each.owners and gone.issuperset(each.owners))]
+    gone = created - {resource.name for resource in existing}
+    return [resource for resource in existing if not (resource.owners and gone.issuperset(resource.owners))]
 
 
 def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeResource]:
@@ -90,4 +92,4 @@ def _describe(resources: Sequence[KubeResource]) -> str:
     for resource in resources:
         *_, scope, namespace, plural, name = resource.path.split("/")
         names.setdefault(plural, []).append(f"{namespace}/{name}" if scope == "namespaces" else name)
-    return "; ".join(f"{plural} {format_list(each, 2)}" for plural, each in names.items())
+    return "; ".join(f"{plural} {format_list(group, 2)}" for plural, group in names.items())

@@ -196,9 +196,9 @@ def resumes_crash_loop(before: KubeObject | None, after: KubeObject | None, now:
         return True
     # The status keeps the last crash for good, so a readiness probe may recover long after it.
     running = (
-        (each.get("state") or {}).get("running") or {} for each in after["status"].get("containerStatuses") or ()
+        (status.get("state") or {}).get("running") or {} for status in after["status"].get("containerStatuses") or ()
     )
-    starts = (datetime.fromisoformat(each["startedAt"]) for each in running if each.get("startedAt"))
+    starts = (datetime.fromisoformat(state["startedAt"]) for state in running if state.get("startedAt"))
     return not is_ready(before) and any(now - start < PROGRESS_DEADLINE for start in starts)
 
 

@@ -219,8 +219,8 @@ class LiveSource:
         """Let the cleanup use the clusters that were given up during the run, and have returned."""
         if self._up is None or (clusters := self._clusters) is None:
             return
-        given_up = [each for each in clusters.unreachable if each.during_run]
-        silent = [each for each in given_up if not responds(clusters.fleet.cluster(each.region))]
+        given_up = [cluster for cluster in clusters.unreachable if cluster.during_run]
+        silent = [cluster for cluster in given_up if not responds(clusters.fleet.cluster(cluster.region))]
         clusters.read_unreachable = lambda: (*clusters.fleet.unreachable, *silent)
 
     def _forget_changes(self) -> None:
@@ -335,7 +335,7 @@ class LiveSource:
         """Return the network policy that now denies the probes, or "". After `close`, only the facts are read."""
         if not self._closed:
             return self._denial.reason(self.clusters(run, fleet))
-        policies, regions = _gathered(run, "policies", Policies), (each.region for each in fleet.clusters)
+        policies, regions = _gathered(run, "policies", Policies), (cluster.region for cluster in fleet.clusters)
         return describe_denial(ProbeTraffic(fleet, policies), regions) if policies else ""
 
     def clusters(self, run: Run, fleet: Fleet) -> Clusters:
@@ -359,8 +359,8 @@ class LiveSource:
     def probe_set(self, run: Run) -> ProbeSet:
         """Return the probe pods as they were last deployed, without those of unreachable clusters."""
         probe_set = from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
-        for each in read_unreachable(run):
-            probe_set = probe_set.without(each.region, ClusterUnreachable(each.region, each.lost))
+        for cluster in read_unreachable(run):
+            probe_set = probe_set.without(cluster.region, ClusterUnreachable(cluster.region, cluster.lost))
         return probe_set
 
     def intact_probe_set(self, run: Run, fleet: Fleet) -> ProbeSet:
@@ -403,7 +403,7 @@ class LiveSource:
         if disrupts and Capability.DISRUPTION in fleet.capabilities and not fleet.unreachable:
             progress.stage("Lease for disruptions")
             holder = deploy.run_label(run.id)
-            lease = exclusive_disruption(fleet, holder, lambda: [each.region for each in read_unreachable(run)])
+            lease = exclusive_disruption(fleet, holder, lambda: [cluster.region for cluster in read_unreachable(run)])
             self._lease.enter_context(lease)
         elif regions := recorded_outages(fleet):
             self._leftovers.append(f"another run's outage (in {', '.join(regions)}); run `meshproof heal FILE`")
@@ -435,7 +435,7 @@ class LiveSource:
 
             def remove() -> None:
                 deploy.remove(clusters, deployed)
-                if any(each.during_run for each in clusters.unreachable):
+                if any(cluster.during_run for cluster in clusters.unreachable):
                     return
                 with ignore_errors("deleting the journal of the probe pods", OSError):
                     journal.path.unlink()

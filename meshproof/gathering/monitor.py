@@ -356,7 +356,7 @@ class ChangeMonitor:
     def _read_updates(self, view: ClusterView, tracker: ChangeTracker) -> None:
         now = datetime.now(UTC)
         tracker.set_connected(now, connected=view.is_current(PODS, NODES) or view.is_watch_denied(PODS, NODES))
-        tracker.abandon(now, [each.region for each in self._clusters.unreachable])
+        tracker.abandon(now, [cluster.region for cluster in self._clusters.unreachable])
         for kind in (NODES, PODS):
             for update in view.changes(kind, self._read_until[view, kind]):
                 tracker.update(kind, update.before, update.after, now)

@@ -72,7 +72,10 @@ def check_database(fleet: Fleet, *, verbose: bool) -> list[Diagnostic]:
             found += _try_reads(clusters, tunnels, verbose=verbose)
     except ProbeError as error:
         found.append(Diagnostic("error", f"probe pods: {error}"))
-    return [replace(each, text="\n".join(map(escape_controls, redact(each.text).split("\n")))) for each in found]
+    return [
+        replace(diagnostic, text="\n".join(map(escape_controls, redact(diagnostic.text).split("\n"))))
+        for diagnostic in found
+    ]
 
 
 def _try_reads(clusters: Clusters, tunnels: Tunnels, *, verbose: bool) -> Iterator[Diagnostic]:
@@ -82,13 +85,13 @@ def _try_reads(clusters: Clusters, tunnels: Tunnels, *, verbose: bool) -> Iterat
     attempts, grants = CockroachDB(clusters.fleet, tunnels, member_cache(clusters)).try_reads()
     if failure := tunnels.failure():  # its errors would be attributed to the database
         raise ProbeError(failure)
-    for each in attempts:
-        name = f"{each.name} ({', '.join(each.columns)})" if each.columns and (verbose or each.error) else each.name
-        if each.error:
-            yield Diagnostic("error" if each.required else "warning", f"{name}, for {each.purpose}: {each.error}")
+    for read in attempts:
+        name = f"{read.name} ({', '.join(read.columns)})" if read.columns and (verbose or read.error) else read.name
+        if read.error:
+            yield Diagnostic("error" if read.required else "warning", f"{name}, for {read.purpose}: {read.error}")
         else:
             yield Diagnostic("ok", name)
     if grants:
         heading = "the user is not an admin, and needs these privileges; CREATEDB was not tried:"
         text = "\n  ".join([heading, *(f"{statement};" for statement in grants)])
-        yield Diagnostic("warning" if any(each.error for each in attempts) else "ok", text)
+        yield Diagnostic("warning" if any(read.error for read in attempts) else "ok", text)

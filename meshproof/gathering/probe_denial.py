@@ -42,6 +42,6 @@ class ProbeDenial:
 def describe_denial(traffic: ProbeTraffic, regions: Iterable[str]) -> str:
     """Return the first policy that denies the probes in one of the regions, and the remedy; or ""."""
     for region in regions:
-        if fatal := [each for each in traffic.obstacles(region) if each.fatal]:
+        if fatal := [obstacle for obstacle in traffic.obstacles(region) if obstacle.fatal]:
             return f"{region}: {fatal[0].problem}; `meshproof doctor` gives the remedy"
     return ""

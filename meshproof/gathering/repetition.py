@@ -109,7 +109,7 @@ class _PendingRetry:
 
     def is_new(self, symptom: _Symptom) -> bool:
         """Return whether no change could explain both this occurrence and an earlier one."""
-        return all(symptom.events.isdisjoint(each.events) for each in self.occurrences)
+        return all(symptom.events.isdisjoint(earlier.events) for earlier in self.occurrences)
 
     def is_recurrence(self, symptom: _Symptom) -> bool:
         """Return whether a symptom has come back too often to be the effect of changes."""
@@ -177,7 +177,7 @@ class Repeater:
     def is_pending_retry(self, failure: Failure, observation: Observation) -> bool:
         """Return whether a change may explain part of a failure, without waiting or recording anything."""
         symptoms = _symptoms(failure, observation, self._log.read().changes)
-        return any(each.causes and each.key not in self._final for each in symptoms)
+        return any(symptom.causes and symptom.key not in self._final for symptom in symptoms)
 
     def _await_confirmed_changes(self) -> tuple[ClusterChange, ...]:
         """Return the changes. If a watch is interrupted, which is a tentative change, first give it time to resume."""
@@ -188,7 +188,7 @@ class Repeater:
 
     def _report_or_retry(self, failure: Failure, symptoms: Iterable[_Symptom]) -> list[_Symptom]:
         """Record the violations that no change explains, and return the symptoms to retry."""
-        undecided = [each for each in symptoms if each.key not in self._final]
+        undecided = [symptom for symptom in symptoms if symptom.key not in self._final]
         to_report: list[_Symptom] = []
         to_retry: list[_Symptom] = []
         for symptom in undecided:
@@ -199,7 +199,7 @@ class Repeater:
                 self._final.add(symptom.key)  # not recorded, so the check's last result decides
             else:
                 to_retry.append(symptom)
-        findings = [each.finding for each in to_report if each.finding]
+        findings = [symptom.finding for symptom in to_report if symptom.finding]
         if failure.violation and findings:
             self._log.add_violation(FinalViolation.of(failure.check, with_findings(failure.violation, findings)))
         return to_retry
@@ -217,7 +217,7 @@ class Repeater:
     def _prepare(self, symptoms: list[_Symptom]) -> None:
         """Wait until the symptoms can be observed again, and remember them."""
         self._await_recovery(symptoms)
-        self._await_quiet(max(each.observation.dependency for each in symptoms))
+        self._await_quiet(max(symptom.observation.dependency for symptom in symptoms))
         self._log.set_wait("")
         for symptom in symptoms:
             pending = self._pending.setdefault(symptom.key, _PendingRetry(self._now(), []))
@@ -226,9 +226,9 @@ class Repeater:
 
     def _await_recovery(self, symptoms: list[_Symptom]) -> None:
         """Wait for `RECOVERY_TIME` if every symptom has been retried before: an immediate retry would fail again."""
-        self._announce(cause for each in symptoms for cause in each.causes)
-        if all(each.key in self._pending for each in symptoms):
-            recovered = max(self._pending[each.key].since for each in symptoms) + RECOVERY_TIME
+        self._announce(cause for symptom in symptoms for cause in symptom.causes)
+        if all(symptom.key in self._pending for symptom in symptoms):
+            recovered = max(self._pending[symptom.key].since for symptom in symptoms) + RECOVERY_TIME
             poll(lambda: self._now() >= recovered, wait=POLL_INTERVAL, sleep=self._sleep)
 
     def _announce(self, changes: Iterable[ClusterChange]) -> None:
@@ -261,6 +261,6 @@ class Repeater:
 
 
 def _discard(failure: Failure, symptoms: Iterable[_Symptom]) -> DiscardedResult:
-    causes = dict.fromkeys(cause for each in symptoms for cause in each.causes)
+    causes = dict.fromkeys(cause for symptom in symptoms for cause in symptom.causes)
     ordered = sorted(causes, key=lambda cause: cause.dependency)
     return DiscardedResult(failure.check, failure.observed, tuple(map(str, ordered)))

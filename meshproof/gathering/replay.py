@@ -113,7 +113,7 @@ class Recording:
         except (OSError, ValueError):
             return ""
         obstacles = ProbeTraffic(self._fleet, policies).client_obstacles.values()
-        return next((f"{each.owner_action}: {each.problem}" for each in obstacles if each.fatal), "")
+        return next((f"{obstacle.owner_action}: {obstacle.problem}" for obstacle in obstacles if obstacle.fatal), "")
 
     def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
         """Do nothing: a recording is static."""

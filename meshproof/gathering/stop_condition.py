@@ -84,7 +84,7 @@ class _LastingSymptom:
         listed = {sample.region for sample in samples.pods or ()}
         if listed != self._regions:  # the next listing shows any restart
             return ""
-        values = {each.node: getattr(each, self._symptom.gauge) for each in samples.ranges or ()}
+        values = {sample.node: getattr(sample, self._symptom.gauge) for sample in samples.ranges or ()}
         total = sum(filter(None, values.values()))
         if not self._follow_members(samples):
             self._was_absent = False
@@ -108,7 +108,7 @@ class _LastingSymptom:
         self._pods = pods
         ready = sum(pod.ready for _, pod in pods)
         ranges = samples.ranges or ()
-        live = [each.live_nodes for each in ranges if each.live_nodes is not None]
+        live = [sample.live_nodes for sample in ranges if sample.live_nodes is not None]
         return is_unchanged and min([ready, *live]) >= max(len(pods), self._planned)
 
 
@@ -147,15 +147,15 @@ class StopCondition:
             del self._polls[0]
         unobserved = grouped(
             (region, (start, end + POLL_INTERVAL.total_seconds()))
-            for (start, _), (end, each) in pairwise(self._polls)
-            for region in each.unobserved
+            for (start, _), (end, result) in pairwise(self._polls)
+            for region in result.unobserved
         )
-        samples = sum((each.samples for _, each in self._polls), Samples())
+        samples = sum((result.samples for _, result in self._polls), Samples())
         window = Window(since, now, unobserved=unobserved, only_new=True, polled=True)
-        for each in measure_service(self._plan, self._baseline, samples, window):
-            has_lasted = each.streak and each.seconds >= self._limit
-            if has_lasted or each.crashes > MAX_CRASHES:
-                return f"the service degraded: {each.subject}: {each.describe()}"
+        for indicator in measure_service(self._plan, self._baseline, samples, window):
+            has_lasted = indicator.streak and indicator.seconds >= self._limit
+            if has_lasted or indicator.crashes > MAX_CRASHES:
+                return f"the service degraded: {indicator.subject}: {indicator.describe()}"
         for symptom in self._lasting:
             if description := symptom.evaluate(poll.samples, now):
                 return f"the service degraded: {description}"
@@ -205,7 +205,7 @@ class ServiceSampler:
             thread.join()
         if len(results) < len(threads):
             raise RuntimeError("a poll of the database's service crashed")
-        unobserved = frozenset(region for region, each in results.items() if not each.operations)
+        unobserved = frozenset(region for region, result in results.items() if not result.operations)
         return Poll(sum(results.values(), Samples()), unobserved)
 
     def close(self) -> None:

@@ -54,7 +54,7 @@ class ViolatedCheck:
 
     @cached_property
     def _regions(self) -> set[str]:
-        return {place.region for each in self.locations for place in (*each.places, *each.targets)}
+        return {place.region for location in self.locations for place in (*location.places, *location.targets)}
 
 
 def start_tracing(

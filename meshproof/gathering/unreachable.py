@@ -92,22 +92,24 @@ def find_unreachable(fleet: Fleet, say: Callable[[str], None]) -> tuple[Unreacha
     try:
         _require_any_response(contacts)
         grace = timedelta(seconds=time.monotonic() - start) + GRACE_PERIOD  # every login may be slow
-        silent = {each.handle.region: each for each in contacts if not each.responds(grace)}
+        silent = {contact.handle.region: contact for contact in contacts if not contact.responds(grace)}
         for region in silent:
             say(_describe_silence(region))
         found = ask_from_new_pods(fleet, silent) if silent else []
         return tuple(
-            each for each in found if _stays_away(each, silent[each.region], fleet.cluster(each.region).request_timeout)
+            cluster
+            for cluster in found
+            if _stays_away(cluster, silent[cluster.region], fleet.cluster(cluster.region).request_timeout)
         )
     finally:
-        for each in contacts:
-            each.close()
+        for contact in contacts:
+            contact.close()
 
 
 def _require_any_response(contacts: Sequence[Contact]) -> None:
-    timeout = max(each.handle.request_timeout for each in contacts)
-    if not poll(lambda: any(each.responds() for each in contacts), within=timeout, wait=0.01):
-        errors = [each.error for each in contacts]
+    timeout = max(contact.handle.request_timeout for contact in contacts)
+    if not poll(lambda: any(contact.responds() for contact in contacts), within=timeout, wait=0.01):
+        errors = [contact.error for contact in contacts]
         raise CompoundError(f"{len(errors)} of {len(errors)} clusters cannot be used", errors)
 
 
@@ -132,7 +134,7 @@ def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[Unreachabl
         preflight.check(clusters)  # it also rules out that a policy of these clusters denies the probes
         with probe_pods(clusters, heal_earlier=False) as probes_on:
             probe_set = probes_on({(region, "") for region in clusters.reachable_regions})
-            found = [each for _, each in map_concurrently(partial(ask_other_regions, clusters, probe_set), regions)]
+            found = [answer for _, answer in map_concurrently(partial(ask_other_regions, clusters, probe_set), regions)]
     return found
 
 

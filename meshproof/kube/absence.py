@@ -147,7 +147,7 @@ def list_unfiltered(cluster: Cluster, path: str) -> list[KubeObject]:
 
 def _is_running(pod: KubeObject, container: str | None) -> bool:
     statuses = pod.get("status", {}).get("containerStatuses") or ()
-    return any("running" in each.get("state", {}) for each in statuses if container in (None, each["name"]))
+    return any("running" in status.get("state", {}) for status in statuses if container in (None, status["name"]))
 
 
 def _bound(pods: Iterable[KubeObject]) -> Iterator[KubeObject]:

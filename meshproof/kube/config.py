@@ -192,9 +192,9 @@ def read_kubeconfig(path: str | Path) -> Kubeconfig:
     for file in files:
         _merge(merger, file)
     entries = {
-        (section, str(item["name"])): (item.value.get(section) or {}, Path(item.path).parent)
+        (section, str(entry["name"])): (entry.value.get(section) or {}, Path(entry.path).parent)
         for section in SECTIONS
-        for item in (merger.config.value[f"{section}s"] if merger.config else ())
+        for entry in (merger.config.value[f"{section}s"] if merger.config else ())
     }
     merged = Kubeconfig(str(path), entries)
     if not merged.contexts:
@@ -209,7 +209,7 @@ def _merge(merger: Any, file: Path) -> None:
     try:
         merger.load_config(str(file))
         for section in SECTIONS:
-            names = Counter(str(item["name"]) for item in merger.config_files[str(file)].get(f"{section}s") or ())
+            names = Counter(str(entry["name"]) for entry in merger.config_files[str(file)].get(f"{section}s") or ())
             if repeated := [name for name, count in names.items() if count > 1]:
                 raise KubeconfigError(f"has two {section}s named {repeated[0]!r}")
     except ConfigException:

@@ -23,7 +23,9 @@ def list_stateful_sets(cluster: Cluster, database: DatabasePlan) -> list[KubeObj
     """Return the StatefulSets that refer to the headless Service, by `serviceName` or name. Raises ApiError."""
     service = database.service_in(cluster.region)
     items = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
-    return [each for each in items if service in (each["metadata"]["name"], each["spec"].get("serviceName"))]
+    return [
+        workload for workload in items if service in (workload["metadata"]["name"], workload["spec"].get("serviceName"))
+    ]
 
 
 def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> list[KubeObject]:

@@ -34,8 +34,8 @@ def read_join_variables(cluster: Cluster, spec: KubeObject, database: DatabasePl
 
 
 def _config_map_names(container: KubeObject, namespace: str) -> set[str]:
-    variables = {each["name"]: each for each in container.get("env") or ()}
-    imported = {each["configMapRef"]["name"] for each in container.get("envFrom") or () if "configMapRef" in each}
+    variables = {variable["name"]: variable for variable in container.get("env") or ()}
+    imported = {source["configMapRef"]["name"] for source in container.get("envFrom") or () if "configMapRef" in source}
     names: set[str] = set()
     for name in join_references(command_of(container), literal_environment(container, namespace)):
         if name not in variables:
@@ -63,7 +63,7 @@ def _imported(sources: Iterable[KubeObject], maps: Mapping[str, Mapping[str, str
         prefix = source.get("prefix", "")
         data = maps.get(source.get("configMapRef", {}).get("name"))
         if data is None:
-            variables = [each for each in variables if not each["name"].startswith(prefix)]
+            variables = [variable for variable in variables if not variable["name"].startswith(prefix)]
         else:
             variables += ({"name": prefix + key, "value": value} for key, value in data.items())
     return variables

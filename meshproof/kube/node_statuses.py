@@ -38,9 +38,9 @@ def delete_abandoned(cluster: Cluster) -> str | None:
     """
     for api_version in API_VERSIONS:
         with suppress_status(HTTPStatus.NOT_FOUND):
-            for each in cluster.items(collection(api_version)):
-                name = each["metadata"]["name"]
-                created = datetime.fromisoformat(each["metadata"]["creationTimestamp"])
+            for status in cluster.items(collection(api_version)):
+                name = status["metadata"]["name"]
+                created = datetime.fromisoformat(status["metadata"]["creationTimestamp"])
                 if name.startswith(NAME_PREFIX) and datetime.now(UTC) - created >= ABANDONED_AFTER:
                     cluster.delete(f"{collection(api_version)}/{name}")
             return api_version

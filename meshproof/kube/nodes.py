@@ -32,14 +32,16 @@ def became_unschedulable(node: KubeObject, *, after: datetime) -> bool:
     """Return whether `spec.unschedulable` may have been set after a time. Its taint, which has the time, follows it."""
     spec = node.get("spec") or {}
     taints = spec.get("taints") or ()
-    added = next((each.get("timeAdded") for each in taints if each["key"] == UNSCHEDULABLE_TAINT), "")
+    added = next((taint.get("timeAdded") for taint in taints if taint["key"] == UNSCHEDULABLE_TAINT), "")
     return bool(spec.get("unschedulable")) and (not added or datetime.fromisoformat(added) > after)
 
 
 def is_unreachable(node: KubeObject) -> bool:
     """Return whether the node's kubelet has posted its status, and has then stopped doing so."""
     conditions = (node.get("status") or {}).get("conditions") or ()
-    return any((each["type"], each.get("reason")) == ("Ready", "NodeStatusUnknown") for each in conditions)
+    return any(
+        (condition["type"], condition.get("reason")) == ("Ready", "NodeStatusUnknown") for condition in conditions
+    )
 
 
 def is_new(node: KubeObject, at: datetime) -> bool:

@@ -96,7 +96,7 @@ def _project(value: Any, fields: Mapping[str, Any] | None) -> Any:
     if fields is None or value is None:
         return value
     if isinstance(value, list):
-        return [_project(item, fields) for item in value]
+        return [_project(member, fields) for member in value]
     return {key: _project(value[key], inner) for key, inner in fields.items() if key in value}
 
 

@@ -140,9 +140,11 @@ def _placement_problem(pod: KubeObject) -> Problem | None:
 
 def _container_problem(pod: KubeObject) -> Problem | None:
     containers = [*_statuses(pod, "initContainerStatuses"), *_statuses(pod, "containerStatuses")]
-    problems = filter(None, (_failure(each, _unready_since(pod)) for each in containers if not each.get("ready")))
+    problems = filter(
+        None, (_failure(container, _unready_since(pod)) for container in containers if not container.get("ready"))
+    )
     # One container can crash because another one never started.
-    return min(problems, key=lambda each: each.state.may_follow_from_network, default=None)
+    return min(problems, key=lambda problem: problem.state.may_follow_from_network, default=None)
 
 
 def _failure(container: KubeObject, unready_since: str) -> Problem | None:
@@ -180,7 +182,7 @@ def _waiting_problem(pod: KubeObject, events: Sequence[KubeObject]) -> Problem:
     event = last_event(pod, [event for event in events if not _names_other_secret(event, pod)], _SETUP_EVENTS)
     if event and not has_sandbox:
         return problem_of(_SETUP_EVENTS[event["reason"]], event)
-    waiting = ((each.get("state") or {}).get("waiting") for each in _statuses(pod, "containerStatuses"))
+    waiting = ((status.get("state") or {}).get("waiting") for status in _statuses(pod, "containerStatuses"))
     return problem_of(State.STARTING, next(filter(None, waiting), {}))
 
 
@@ -194,4 +196,4 @@ def _statuses(pod: KubeObject, key: str) -> list[KubeObject]:
 
 def _condition(item: KubeObject, kind: str) -> KubeObject:
     conditions = (item.get("status") or {}).get("conditions") or ()
-    return next((each for each in conditions if each["type"] == kind), {})
+    return next((condition for condition in conditions if condition["type"] == kind), {})

@@ -63,7 +63,7 @@ def with_settings(pod: KubeObject, settings: PodSettings) -> KubeObject:
     metadata["labels"] = dict(settings.labels) | NO_SIDECAR_LABELS | metadata.get("labels", {})
     metadata["annotations"] = NO_SIDECAR_ANNOTATIONS | SAFE_TO_EVICT | metadata.get("annotations", {})
     if settings.pull_secrets:
-        names = [*(each["name"] for each in spec.get("imagePullSecrets", ())), *settings.pull_secrets]
+        names = [*(secret["name"] for secret in spec.get("imagePullSecrets", ())), *settings.pull_secrets]
         spec["imagePullSecrets"] = [{"name": name} for name in dict.fromkeys(names)]
     if settings.priority_class:
         spec["priorityClassName"] = settings.priority_class

@@ -59,15 +59,18 @@ def require_no_reconciler(
     managers.update(manager for key, manager in _MARKERS.items() if key in markers)
     if markers.get("addonmanager.kubernetes.io/mode") == "Reconcile":
         managers.add("kube-addon-manager")
-    reconcilers = sorted(each for each in managers - _ONE_OFF_MANAGERS if not each.startswith(_ONE_OFF_PREFIXES))
-    if active := [each for each in reconcilers if each not in suspended]:
-        steps = (f"run `{_SUSPEND[each]}`" if each in _SUSPEND else f"suspend {each}" for each in active)
+    reconcilers = sorted(
+        manager for manager in managers - _ONE_OFF_MANAGERS if not manager.startswith(_ONE_OFF_PREFIXES)
+    )
+    if active := [manager for manager in reconcilers if manager not in suspended]:
+        steps = (f"run `{_SUSPEND[manager]}`" if manager in _SUSPEND else f"suspend {manager}" for manager in active)
         raise PreconditionError(
             "a reconciler might undo the outage",
             observed=f"{subject} is managed by {' and '.join(active)}",
             remedy=f"{' and '.join(steps)}, then set outages.suspended: [{', '.join(reconcilers)}]",
         )
     states = (
-        f"{x} ({'declared as suspended' if x in reconcilers else 'does not reconcile'})" for x in sorted(managers)
+        f"{manager} ({'declared as suspended' if manager in reconcilers else 'does not reconcile'})"
+        for manager in sorted(managers)
     )
     return Established("Managers", f"{subject}: {', '.join(states)}")

@@ -87,7 +87,7 @@ def require_stateless_recreation(cluster: Cluster, pods: Iterable[KubeObject]) -
 
 
 def _by_name(objects: Iterable[KubeObject]) -> dict[str, KubeObject]:
-    return {each["metadata"]["name"]: each for each in objects}
+    return {resource["metadata"]["name"]: resource for resource in objects}
 
 
 def _require_controller(pod: KubeObject) -> tuple[str, str]:
@@ -139,7 +139,7 @@ def _require_healthy_node(pod: KubeObject, node: KubeObject) -> None:
     if is_cordoned(node):
         observed = f"{subject} is cordoned or is being removed"
         raise PreconditionError(_NOT_SCHEDULED, observed=observed, remedy="uncordon the node, or finish draining it")
-    conditions = {each["type"]: each["status"] for each in node["status"]["conditions"]}
+    conditions = {condition["type"]: condition["status"] for condition in node["status"]["conditions"]}
     for condition, healthy in _HEALTHY_NODE.items():
         if conditions[condition] != healthy:
             raise PreconditionError(_NOT_SCHEDULED, observed=f"{subject} has {condition}={conditions[condition]}")

@@ -75,7 +75,7 @@ def _locate_stores(pod: KubeObject, database: DatabasePlan) -> Iterator[tuple[st
     volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
     mounts = {normpath(mount["mountPath"]): mount for mount in container.get("volumeMounts") or ()}
     for path in _paths(pod, container, database):
-        directory = max((each for each in mounts if f"{path}/".startswith(f"{each}/")), key=len, default="")
+        directory = max((mount for mount in mounts if f"{path}/".startswith(f"{mount}/")), key=len, default="")
         if not directory:
             yield path, {}
         elif mounts[directory].get("subPathExpr"):
@@ -117,7 +117,7 @@ def _require_pinned_host_path(pod: KubeObject, node: KubeObject, path: str, volu
 def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: KubeObject) -> str:
     name = volume["persistentVolumeClaim"]["claimName"]
     claims = cluster.items(f"/api/v1/namespaces/{pod['metadata']['namespace']}/persistentvolumeclaims")
-    claim = {each["metadata"]["name"]: each for each in claims}[name]
+    claim = {claim["metadata"]["name"]: claim for claim in claims}[name]
     _require_bound(f"PersistentVolumeClaim {name}", claim)
     volume_name = claim["spec"]["volumeName"]
     persistent = cluster.get(f"/api/v1/persistentvolumes/{volume_name}")
@@ -164,8 +164,8 @@ def _is_on_one_node(volume_spec: KubeObject, node: KubeObject) -> bool:
         return False
     name = node["metadata"]["name"]
     return any(
-        each["operator"] == "In"
-        and len(each["values"]) == 1
-        and (each["key"] in (_HOSTNAME, "metadata.name") or ("csi" in volume_spec and name in each["values"]))
-        for each in (*terms[0].get("matchExpressions", ()), *terms[0].get("matchFields", ()))
+        term["operator"] == "In"
+        and len(term["values"]) == 1
+        and (term["key"] in (_HOSTNAME, "metadata.name") or ("csi" in volume_spec and name in term["values"]))
+        for term in (*terms[0].get("matchExpressions", ()), *terms[0].get("matchFields", ()))
     )

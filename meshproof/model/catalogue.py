@@ -189,7 +189,7 @@ def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Ve
         verdict = not_tested("", f"needs {step}", opt_in=True)
         return verdict if fleet.plan.database else replace(verdict, remedy=f"add {step} to {FILE}")
     steps = [step for capability, step in ENABLED_BY.items() if capability in needs - fleet.enabled_capabilities]
-    tier = max(MINIMUM_TIER.get(each, Tier.READ_ONLY) for each in missing)
+    tier = max(MINIMUM_TIER.get(capability, Tier.READ_ONLY) for capability in missing)
     if Capability.POLICY_UPDATES in missing:
         steps.append("a run without --outage" if fleet.chosen_outages else ENABLED_BY[Capability.DISRUPTION])
     declared = min(tier, Tier.SECRETS)
@@ -291,9 +291,9 @@ class Catalogue:
         modes, reached = self.failure_modes, set(entry.causes)
         for name in reversed(list(modes)):  # each precedes those that it implies
             if name in reached:
-                reached.update(each for each in modes[name].implies if not modes[each].is_ruled_out(outcomes))
-        symptoms = {each.id for each in self.requirements if not reached.isdisjoint(each.symptom_of)}
-        symptoms -= {each for each, outcome in outcomes.items() if outcome is Outcome.NOT_APPLICABLE}
+                reached.update(implied for implied in modes[name].implies if not modes[implied].is_ruled_out(outcomes))
+        symptoms = {symptom.id for symptom in self.requirements if not reached.isdisjoint(symptom.symptom_of)}
+        symptoms -= {key for key, outcome in outcomes.items() if outcome is Outcome.NOT_APPLICABLE}
         return replace(entry, higher_layer_effects=entry.higher_layer_effects & (reached | symptoms))
 
     def select(self, selectors: Iterable[str]) -> tuple[Requirement, ...]:
@@ -309,7 +309,7 @@ class Catalogue:
                 raise CatalogueError(
                     f"{name} is neither a requirement nor an area{did_you_mean(name, self._ids() | areas)}"
                 )
-        return tuple(item for item in self.requirements if not names or item.id in names or item.area in names)
+        return tuple(listed for listed in self.requirements if not names or listed.id in names or listed.area in names)
 
     def _ids(self) -> set[str]:
         return {requirement.id for requirement in self.requirements}
@@ -339,7 +339,7 @@ def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
     requirements: list[Requirement] = []
     for folder in folders.values():
         area = list(_read_area(folder / "requirements.yaml", index.get("commands", {})))
-        if other := next((item for item in requirements if area and item.area == area[0].area), None):
+        if other := next((listed for listed in requirements if area and listed.area == area[0].area), None):
             raise CatalogueError(f"{folder}/requirements.yaml: area: the suite {other.suite} has {other.area} too")
         requirements += area
     modes = index["failure_modes"]
@@ -351,7 +351,7 @@ def _load(suites: Path, added: tuple[Path, ...]) -> Catalogue:
 
 def _question(name: str, entry: Any, requirements: Sequence[Requirement]) -> Question:
     """Parse a question, and resolve the areas in `related` to ids."""
-    ids, areas = {item.id for item in requirements}, {item.area for item in requirements}
+    ids, areas = {requirement.id for requirement in requirements}, {requirement.area for requirement in requirements}
     sentences = partial(_fields, parsers=dict.fromkeys(ids, _text), required=())
     parsers: _Parsers = {
         "title": _text,
@@ -363,7 +363,7 @@ def _question(name: str, entry: Any, requirements: Sequence[Requirement]) -> Que
     with _error_context(name):
         values = _fields(entry, parsers, ("title", "essential", "refuted_by"))
     essential, named = values["essential"], set(values.get("related", ()))
-    related = (item.id for item in requirements if {item.id, item.area} & named and item.id not in essential)
+    related = (listed.id for listed in requirements if {listed.id, listed.area} & named and listed.id not in essential)
     return replace(Question(name, **values), related=tuple(related))
 
 
@@ -397,23 +397,23 @@ def _link(
     """Validate the names in the causal links and resolve them to requirement ids."""
 
     def symptoms(name: str) -> frozenset[str]:
-        return frozenset(item.id for item in requirements if name in item.symptom_of)
+        return frozenset(requirement.id for requirement in requirements if name in requirement.symptom_of)
 
     def expand(names: Iterable[str]) -> frozenset[str]:
         return frozenset().union(*(expansion[_name(name, expansion)] for name in names))
 
-    ids = {item.id for item in requirements}
+    ids = {requirement.id for requirement in requirements}
     expansion = {identifier: frozenset({identifier}) for identifier in ids}
     for name in modes:
         with _error_context(f"failure mode {name}"):
             _names(list(modes[name].controls), ids)
         expansion[name] = symptoms(name) | expand(modes[name].implies)
-    for item in requirements:
-        with _error_context(f"{folders[item.suite] / 'requirements.yaml'}: {item.id}"):
-            _names(list(item.symptom_of), expansion)
-            _names([*item.depends_on, *item.controls], ids)
-            direct = expand(item.explains) | symptoms(item.id)
-            yield replace(item, higher_layer_effects=expand(item.causes), direct_effects=direct)
+    for requirement in requirements:
+        with _error_context(f"{folders[requirement.suite] / 'requirements.yaml'}: {requirement.id}"):
+            _names(list(requirement.symptom_of), expansion)
+            _names([*requirement.depends_on, *requirement.controls], ids)
+            direct = expand(requirement.explains) | symptoms(requirement.id)
+            yield replace(requirement, higher_layer_effects=expand(requirement.causes), direct_effects=direct)
 
 
 def _failure_modes(data: Any) -> dict[str, FailureMode]:
@@ -465,7 +465,7 @@ def _names(values: Any, known: Collection[str] = ()) -> tuple[str, ...]:
 
 def enum_member(kind: type[E], value: Any) -> E:
     """Return the member with this value. Raises CatalogueError, which lists the valid values."""
-    values = [each.value for each in kind]
+    values = [member.value for member in kind]
     if value not in values:
         raise CatalogueError(f"expected one of {', '.join(values)}; found {value!r}")
     return kind(value)
@@ -486,7 +486,7 @@ _INDEX: _Parsers = {
     "commands": lambda data: {name: _names(templates) for name, templates in _typed(dict, data).items()},
 }
 _AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
-_METHOD: _Parsers = {each.name: _text for each in fields(Method)}
+_METHOD: _Parsers = {attribute.name: _text for attribute in fields(Method)}
 _ENTRY: _Parsers = {
     "severity": partial(enum_member, Severity),
     "level": partial(enum_member, Level),

@@ -63,7 +63,7 @@ class ClusterChange:
         places = (*location.places, *location.targets)
         if not places:
             return True
-        local_nodes = {each.node for each in places if each.region == self.region}
+        local_nodes = {place.node for place in places if place.region == self.region}
         if not self.node:
             return bool(local_nodes)
         return self.node in local_nodes or "" in local_nodes
@@ -72,7 +72,7 @@ class ClusterChange:
         """Return whether packets between the ends of a path may depend on the object."""
         if not location.has_both_ends:
             return True
-        to_pods = all(each.node or each.pod for each in location.targets)
+        to_pods = all(target.node or target.pod for target in location.targets)
         bypasses_services = to_pods and location.traffic  # a probe of a NodePort names no traffic
         if self.services_only and bypasses_services:
             return False
@@ -144,14 +144,16 @@ def merge_violations(later: Verdict, earlier: Verdict) -> Verdict:
 
     The same place is not enough: a waiver may cover only the later subject.
     """
-    known = {(each.subject, each.advisory, each.controls) for each in later.violations}
-    missing = [each for each in earlier.violations if (each.subject, each.advisory, each.controls) not in known]
+    known = {(finding.subject, finding.advisory, finding.controls) for finding in later.violations}
+    missing = [
+        finding for finding in earlier.violations if (finding.subject, finding.advisory, finding.controls) not in known
+    ]
     return with_findings(later, (*later.violations, *missing), later.gaps) if missing else later
 
 
 def recurrence_key(finding: Finding) -> Hashable:
     """Return what stays the same if a violation recurs. Figures, protocols and the addresses of probe pods vary."""
     location = locate(finding.subject)
-    names_node = any(each.node for each in (*location.places, *location.targets))
-    path = replace(location, traffic=()), frozenset(each.port for each in location.traffic)
+    names_node = any(place.node for place in (*location.places, *location.targets))
+    path = replace(location, traffic=()), frozenset(traffic.port for traffic in location.traffic)
     return path if names_node and location.has_both_ends else finding.subject, finding.advisory, finding.controls

@@ -219,16 +219,21 @@ def state_missing_access(verdict: Verdict, missing_capability: Verdict | None = 
         verdict: a decided verdict.
         missing_capability: the verdict for what the check `may_need` and the run lacks.
     """
-    if verdict.outcome is not Outcome.INCONCLUSIVE or any(each.reason is GapReason.BUG for each in verdict.findings):
+    if verdict.outcome is not Outcome.INCONCLUSIVE or any(
+        finding.reason is GapReason.BUG for finding in verdict.findings
+    ):
         return verdict
-    if withheld := [each for each in verdict.findings if each.reason is GapReason.WITHHELD]:
+    if withheld := [finding for finding in verdict.findings if finding.reason is GapReason.WITHHELD]:
         remedy = "run again once all members are live and reachable; `--requirement DB-FORM-001` shows which are"
-        findings = (*withheld, *(each for each in verdict.findings if each not in withheld))  # each has its decision
+        findings = (
+            *withheld,
+            *(finding for finding in verdict.findings if finding not in withheld),
+        )  # each has its decision
         return replace(not_tested(verdict.expected, withheld[0].observed), remedy=remedy, findings=findings)
-    denied = [each for each in verdict.findings if each.reason is GapReason.FORBIDDEN]
+    denied = [finding for finding in verdict.findings if finding.reason is GapReason.FORBIDDEN]
     if not denied:
         return missing_capability or verdict
-    if any(each.status.rank > denied[0].status.rank for each in verdict.findings):
+    if any(finding.status.rank > denied[0].status.rank for finding in verdict.findings):
         return verdict
     permission = "an RBAC permission"
     return not_tested(verdict.expected, f"needs {permission}: {denied[0].observed}", prerequisites=[permission])

@@ -381,7 +381,7 @@ class Fleet:
     @property
     def reachable(self) -> tuple[ClusterHandle, ...]:
         """The clusters that responded at the start."""
-        absent = {each.region for each in self.unreachable}
+        absent = {cluster.region for cluster in self.unreachable}
         return tuple(handle for handle in self.clusters if handle.region not in absent)
 
     @property
@@ -392,12 +392,12 @@ class Fleet:
     def may_inject(self, region: str, *modes: OutageMode) -> bool:
         """Return whether `chosen_outages` leaves one of these outages possible in a region."""
         chosen = self.chosen_outages
-        return not chosen or any(each.mode in modes and region in each.regions for each in chosen)
+        return not chosen or any(outage.mode in modes and region in outage.regions for outage in chosen)
 
     @property
     def effective_capabilities(self) -> frozenset[Capability]:
         """The enabled capabilities that the tier allows."""
-        denied = {each for each, tier in MINIMUM_TIER.items() if tier > self.tier}
+        denied = {capability for capability, tier in MINIMUM_TIER.items() if tier > self.tier}
         if self.plan.cni is not Cni.CILIUM_CLUSTERMESH:
             denied.discard(Capability.CILIUM_AGENTS)
         return self.enabled_capabilities - denied

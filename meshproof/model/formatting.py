@@ -32,7 +32,7 @@ def pluralize(number: int, noun: str) -> str:
 def format_list(items: Iterable[object], limit: int = 3) -> Subject:
     """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit; keep their places."""
     values = list(items)
-    texts = [str(item) for item in values]
+    texts = [str(value) for value in values]
     if len(texts) > limit + 1:
         texts[limit:] = [f"{len(texts) - limit} more"]
     return Subject(" and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]])), *values)
@@ -60,7 +60,9 @@ def describe_members(
     names = [ref(*member) for member in sorted(set(members)) if member[0] not in full_regions]
     if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
         return Subject(f"all {len(members)} {noun}", *parts)
-    others = [ref(each, name) for each in sorted(by_region) for name in sorted(by_region[each] - selected[each])]
+    others = [
+        ref(region, name) for region in sorted(by_region) for name in sorted(by_region[region] - selected[region])
+    ]
     if names and 0 < len(others) <= MAX_EXCEPTIONS < len(members):  # whole regions are clearer by their names
         return Subject(f"all {noun} but {format_list(others)}", *parts, *names)
     return format_list([*parts, *([format_list(names)] if names else [])])

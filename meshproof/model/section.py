@@ -65,7 +65,11 @@ class Section:
 
 def keys(section: Any) -> dict[str, Field[Any]]:
     """Return a section's fields by their names in the file."""
-    return {each.metadata.get("alias") or each.name: each for each in fields(section) if "exclude" not in each.metadata}
+    return {
+        member.metadata.get("alias") or member.name: member
+        for member in fields(section)
+        if "exclude" not in member.metadata
+    }
 
 
 @cache

@@ -94,14 +94,14 @@ class Subject(str):
         traffic: list[Traffic] = []
         destinations: list[Destination] = []
         outage, is_link = None, False
-        for each in about:
-            location = Location((each,)) if isinstance(each, Place) else locate(each)
+        for part in about:
+            location = Location((part,)) if isinstance(part, Place) else locate(part)
             places += location.places
             targets += location.targets
-            traffic += [each] if isinstance(each, Traffic) else location.traffic
-            destinations += [each] if isinstance(each, Destination) else location.destinations
+            traffic += [part] if isinstance(part, Traffic) else location.traffic
+            destinations += [part] if isinstance(part, Destination) else location.destinations
             is_link |= location.is_link
-            outage = each if isinstance(each, InOutage) else outage or location.outage
+            outage = part if isinstance(part, InOutage) else outage or location.outage
         subject.location = Location(
             places=tuple(dict.fromkeys(places)),
             targets=tuple(dict.fromkeys(targets)),

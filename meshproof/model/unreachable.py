@@ -77,14 +77,14 @@ def unreachable_verdict(clusters: Sequence[UnreachableCluster]) -> Verdict:
     return conclude(
         expected="every cluster responds",
         examined=0,
-        violations=[each.as_finding() for each in clusters if each.lost],
-        gaps=[each.as_finding() for each in clusters if not each.lost],
+        violations=[cluster.as_finding() for cluster in clusters if cluster.lost],
+        gaps=[cluster.as_finding() for cluster in clusters if not cluster.lost],
     )
 
 
 def lost_regions(clusters: Iterable[UnreachableCluster]) -> frozenset[str]:
     """Return the names of the regions that are `lost`."""
-    return frozenset(each.region for each in clusters if each.lost)
+    return frozenset(cluster.region for cluster in clusters if cluster.lost)
 
 
 def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
@@ -93,7 +93,7 @@ def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster])
         if cluster.lost and verdict.violations:
             verdict = _with_attributed_violations(verdict, cluster)
         elif not cluster.lost and verdict.outcome is Outcome.INCONCLUSIVE:
-            verdict = replace(verdict, findings=tuple(_as_unobserved(each, cluster) for each in verdict.findings))
+            verdict = replace(verdict, findings=tuple(_as_unobserved(finding, cluster) for finding in verdict.findings))
     return verdict
 
 
@@ -104,7 +104,7 @@ def _as_unobserved(gap: Finding, cluster: UnreachableCluster) -> Finding:
 
 
 def _with_attributed_violations(verdict: Verdict, cluster: UnreachableCluster) -> Verdict:
-    violations = [_attributed(each, cluster) for each in verdict.violations]
+    violations = [_attributed(finding, cluster) for finding in verdict.violations]
     verdict = with_findings(verdict, violations, verdict.gaps)
     if all(finding.advice == cluster.next_check for finding in violations):
         return replace(verdict, cause=violations[0].cause)
@@ -121,7 +121,7 @@ def _attributed(finding: Finding, cluster: UnreachableCluster) -> Finding:
 
 def _depends_on(location: Location, region: str) -> bool:
     """Return whether a location is in the region or has an end there, and includes no path between other regions."""
-    sources = {each.region for each in location.places}
+    sources = {place.region for place in location.places}
     if location.targets:
-        return {region} in (sources, {each.region for each in location.targets})
+        return {region} in (sources, {place.region for place in location.targets})
     return region in sources and len(sources) <= 2

@@ -223,12 +223,12 @@ class Verdict:
     def violations(self) -> tuple[Finding, ...]:
         """The findings of a violated verdict that are not gaps."""
         gaps = set(self.gaps)
-        return tuple(each for each in self.findings if each not in gaps and self.outcome is Outcome.VIOLATED)
+        return tuple(finding for finding in self.findings if finding not in gaps and self.outcome is Outcome.VIOLATED)
 
     @property
     def decisions(self) -> tuple[Decision, ...]:
         """The distinct decisions of its findings."""
-        return tuple(dict.fromkeys(each.decision for each in self.findings if each.decision))
+        return tuple(dict.fromkeys(finding.decision for finding in self.findings if finding.decision))
 
 
 def conclude(
@@ -262,7 +262,7 @@ def conclude(
         cause: the likely cause; defaults to that of the first violation.
         warnings: remarks that do not affect the outcome.
     """
-    violated = tuple(sorted(violations, key=lambda each: bool(each.advisory)))
+    violated = tuple(sorted(violations, key=lambda finding: bool(finding.advisory)))
     missing = _as_findings(gaps)
     unread = _as_findings(reference_gaps)
     voided = bool(unread and violated)

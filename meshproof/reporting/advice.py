@@ -96,4 +96,4 @@ class Advisor:
 
 def fixes_of(advice: Sequence[Advice]) -> list[Fix]:
     """Return the fixes among a cause's advice; none unless the first, which the screen shows, is one."""
-    return [item for item in advice if isinstance(item, Fix)] if isinstance(advice[0], Fix) else []
+    return [step for step in advice if isinstance(step, Fix)] if isinstance(advice[0], Fix) else []

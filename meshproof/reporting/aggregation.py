@@ -113,7 +113,7 @@ class CheckResult:
             examined=verdict.examined,
             findings=verdict.findings[:MAX_FINDINGS],
             prerequisites=verdict.prerequisites,
-            violations=tuple(LocatedFinding(each, locate(each.subject)) for each in verdict.violations),
+            violations=tuple(LocatedFinding(finding, locate(finding.subject)) for finding in verdict.violations),
             decisions=verdict.decisions,
             voided=verdict.voided,
         )
@@ -126,12 +126,12 @@ class CheckResult:
     def advisory(self) -> bool:
         """Whether the findings that give it its verdict are all advisories."""
         binding = Status.FAILS if self.verdict is Outcome.VIOLATED else Status.UNDECIDED
-        return bool(self.decisions) and all(each.status is not binding for each in self.decisions)
+        return bool(self.decisions) and all(decision.status is not binding for decision in self.decisions)
 
     @property
     def rank(self) -> tuple[bool, bool]:
         """Of the checks with one verdict, the first decides: one that fails the gate, and that says what is down."""
-        return self.advisory, not any(each.finding.layer is Layer.AVAILABILITY for each in self.violations)
+        return self.advisory, not any(violation.finding.layer is Layer.AVAILABILITY for violation in self.violations)
 
     @property
     def steps_to_enable(self) -> int:
@@ -172,7 +172,7 @@ class RequirementResult:
                 decisions += check.decisions_in(self.requirement)
         if not decisions:
             decisions += decide_outcome(self.verdict, self.requirement)
-        return frozenset(each.status for each in decisions)
+        return frozenset(decision.status for decision in decisions)
 
     @property
     def advisory(self) -> bool:
@@ -229,7 +229,7 @@ class RequirementResult:
     @property
     def violations(self) -> tuple[LocatedFinding, ...]:
         """Those of all its checks."""
-        return tuple(each for check in self.checks for each in check.violations)
+        return tuple(violation for check in self.checks for violation in check.violations)
 
     @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
@@ -244,8 +244,8 @@ class RequirementResult:
     @property
     def outages(self) -> tuple[InOutage, ...]:
         """The outages that its findings are about."""
-        locations = [each for check in self.checks for each in check.locations]
-        return tuple(dict.fromkeys(each.outage for each in locations if each.outage))
+        locations = [location for check in self.checks for location in check.locations]
+        return tuple(dict.fromkeys(location.outage for location in locations if location.outage))
 
     @property
     def remarks(self) -> tuple[str, ...]:
@@ -325,11 +325,11 @@ def aggregate_results(
     partial = {check.requirement for check in omitted if _is_needed(check, catalogue, fleet)}
     included = _wholly_requested(catalogue, requested, deselected)
     rows = []
-    for each in catalogue.requirements:
-        if each.id in results:
-            rows.append(_row(each, tuple(results[each.id]), partial=each.id in partial))
+    for requirement in catalogue.requirements:
+        if requirement.id in results:
+            rows.append(_row(requirement, tuple(results[requirement.id]), partial=requirement.id in partial))
         else:
-            rows.append(_unselected_row(each, fleet, narrowed=narrowed and each.id not in included))
+            rows.append(_unselected_row(requirement, fleet, narrowed=narrowed and requirement.id not in included))
     topology = topology or Topology()
     violated = _divide_violations(catalogue, rows, topology, losses, steps)
     linked = tuple(_with_causes(row, violated, topology) for row in rows)
@@ -372,7 +372,7 @@ def _wholly_requested(catalogue: Catalogue, requested: Sequence[str], deselected
     if not requested:
         return set()
     filtered = {check.requirement for check in deselected}
-    return {each.id for each in catalogue.select(requested) if each.id not in filtered}
+    return {requirement.id for requirement in catalogue.select(requested) if requirement.id not in filtered}
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
@@ -447,7 +447,7 @@ def _divide_violations(
     outcomes = {row.requirement.id: row.verdict for row in rows}
     findings = {
         catalogue.with_controls(row.requirement, outcomes): [
-            with_inferred_step(row.requirement.id, each, steps) for each in _violations(row)
+            with_inferred_step(row.requirement.id, violation, steps) for violation in _violations(row)
         ]
         for row in rows
         if row.verdict is Outcome.VIOLATED
@@ -464,7 +464,7 @@ def _violations(row: RequirementResult) -> Sequence[LocatedFinding]:
         return check.violations
     finding = Finding("", row.expected, row.reason, layer=check.layer)
     locations = check.locations or (Location(),)
-    return [LocatedFinding(finding, each) for each in locations]
+    return [LocatedFinding(finding, location) for location in locations]
 
 
 def _as_violation(row: RequirementResult, topology: Topology) -> Violation:
@@ -479,7 +479,7 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
     if not violated:
         return row
     identifier = row.requirement.id
-    parts = [each for each in violated if each.requirement.id == identifier]
+    parts = [violation for violation in violated if violation.requirement.id == identifier]
     if not parts:
         parts.append(_as_violation(row, topology))
     causes: dict[str, None] = {}
@@ -496,4 +496,4 @@ def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> S
     check = row.deciding_check
     if check is None or (check.started and check.gap_reason is None):
         return violated
-    return [each for each in violated if each.is_down] if row.unobserved else ()
+    return [violation for violation in violated if violation.is_down] if row.unobserved else ()

@@ -64,12 +64,12 @@ class Measured:
         senders = [matrix.endpoints[index] for index in set(probes.source)]
         pod_paths = [path for path in mtu.paths if not path.source.on_host]
         sizes = [path.largest or 0 for path in pod_paths]
-        ingress_scans = [each for each in enforcement.sweeps if each.control is not None]
+        ingress_scans = [sweep for sweep in enforcement.sweeps if sweep.control is not None]
         return cls(
             nodes=len(inventory.nodes) + len(inventory.excluded_nodes),
-            probed_nodes=len({(each.region, each.node) for each in senders}),
+            probed_nodes=len({(sender.region, sender.node) for sender in senders}),
             packet_size=min(sizes, default=0),
-            full_scan=bool(ingress_scans) and not any(each.ports for each in ingress_scans),
+            full_scan=bool(ingress_scans) and not any(scan.ports for scan in ingress_scans),
             enters_pods=PeerKind.MEMBER
             in {enforcement.participants[trial.source].kind for trial in enforcement.trials},
             pairs=_results_by_pair(matrix) if probes.lost else {},
@@ -134,9 +134,9 @@ def _uncovered_nodes(results: RunResults) -> list[Place]:
 
 
 def _down_places(rows: Sequence[RequirementResult]) -> list[Place]:
-    violations = (each for row in rows for each in row.violations if each.finding.status is Status.FAILS)
-    down = (each for each in violations if each.finding.layer is Layer.AVAILABILITY)
-    return list(dict.fromkeys(place for each in down for place in each.location.places))
+    violations = (violation for row in rows for violation in row.violations if violation.finding.status is Status.FAILS)
+    down = (violation for violation in violations if violation.finding.layer is Layer.AVAILABILITY)
+    return list(dict.fromkeys(place for violation in down for place in violation.location.places))
 
 
 @dataclass(frozen=True)
@@ -176,7 +176,7 @@ class _Basis:
     @classmethod
     def of(cls, question: Question, results: RunResults, blocking: Collection[str]) -> Self:
         decisive = dict.fromkeys((*question.refuted_by, *question.essential))
-        rows = [results.row(each) for each in decisive | dict.fromkeys(question.related)]
+        rows = [results.row(identifier) for identifier in decisive | dict.fromkeys(question.related)]
         essential = [row for row in map(results.row, question.essential) if row.verdict is not Outcome.NOT_APPLICABLE]
         own = {*question.essential, *question.related}
         rows = [row for row in rows if row.requirement.id in own or _is_relevant(row, question)]
@@ -244,7 +244,7 @@ def _unverified_places(row: RequirementResult, results: RunResults) -> list[Plac
 def _refutes(row: RequirementResult, question: Question) -> bool:
     if row.requirement.id not in question.refuted_by:
         return False
-    findings = [each.finding for each in row.violations]
+    findings = [located.finding for located in row.violations]
     if not findings:
         return True
     return any(finding.status is Status.FAILS and _can_refute(finding, question) for finding in findings)
@@ -256,7 +256,7 @@ def _can_refute(finding: Finding, question: Question) -> bool:
 
 def _is_relevant(row: RequirementResult, question: Question) -> bool:
     """Return whether one of its findings would refute the sentence, if it failed the gate."""
-    findings = [each.finding for each in row.violations]
+    findings = [located.finding for located in row.violations]
     findings = findings or [finding for check in row.checks for finding in check.findings]
     return not findings or any(_can_refute(finding, question) for finding in findings)
 
@@ -337,17 +337,17 @@ def _absence_sentence(basis: _Basis, plan: Plan) -> str:
 def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:
     """Say what is wrong, and where."""
     identifier, question = row.requirement.id, basis.question
-    findings = [each for each in row.violations if each.finding.status is Status.FAILS] or list(row.violations)
+    findings = [located for located in row.violations if located.finding.status is Status.FAILS] or list(row.violations)
     sentence = f"{identifier} is {row.verdict.value if row in basis.failed else 'violated'}"
     if row in basis.refuting or (row in basis.waived and _is_relevant(row, question)):
         # A test pod stands for a pod that starts now. Policy may still admit those that have been running.
         database_pods = "Database pods" if run.measured.enters_pods else "New database pods"
         sentence = question.refuted_by.get(identifier, sentence).format(database_pods=database_pods)
-        findings = [each for each in findings if _can_refute(each.finding, question)]
+        findings = [located for located in findings if _can_refute(located.finding, question)]
     regions = [region.name for region in run.plan.regions]
     if identifier == BETWEEN_CLUSTERS and (partition := describe_partition(regions, run.measured.pairs)):
         return partition
-    where = describe_locations(each.location for each in findings)
+    where = describe_locations(located.location for located in findings)
     return f"{sentence}, {where}" if where else sentence
 
 
@@ -465,7 +465,7 @@ def _survival_scope(plan: Plan, outages: Sequence[OutageEntry]) -> Iterator[str]
 
 
 def _stand_in_note(question: Question, stand_ins: Collection[str]) -> str:
-    names = [_STAND_IN_NAMES.get(each, each) for each in question.stand_ins if each in stand_ins]
+    names = [_STAND_IN_NAMES.get(name, name) for name in question.stand_ins if name in stand_ins]
     if not names:
         return ""
     noun = "stand-ins" if len(names) > 1 else "stand-in"
@@ -531,8 +531,8 @@ def _next_step(basis: _Basis, run: _Run) -> str:
 def _lowest_cause(row: RequirementResult, results: RunResults) -> str:
     """Name its root cause, or else the lowest cause. An advisory is neither."""
     roots = filter(None, (results.root_cause, *results.other_causes))
-    explaining = [each.requirement for each in roots if row.requirement.id in each.explains]
-    causes = (each for each in (*explaining, *row.follows_from) if not results.row(each).advisory)
+    explaining = [root.requirement for root in roots if row.requirement.id in root.explains]
+    causes = (identifier for identifier in (*explaining, *row.follows_from) if not results.row(identifier).advisory)
     return next(causes, row.requirement.id)
 
 

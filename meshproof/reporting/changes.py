@@ -23,7 +23,9 @@ def with_repetitions(results: Iterable[CheckResult], run: Run) -> list[CheckResu
         return list(results)
 
     def annotate(result: CheckResult) -> CheckResult:
-        earlier = {each.observed: each.changes for each in history.discarded if each.check == result.nodeid}
+        earlier = {
+            discarded.observed: discarded.changes for discarded in history.discarded if discarded.check == result.nodeid
+        }
         remarks = tuple(
             f"observed again, because the clusters changed ({format_list(changes)}); before: {observed}"
             for observed, changes in earlier.items()

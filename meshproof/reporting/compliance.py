@@ -184,7 +184,7 @@ def build_compliance(report: Report) -> Compliance:
 def _data(report: Report) -> dict[str, Any]:
     run, gate, fleet = report.run, report.gate, report.fleet
     plan = (describe_file(run, run.fleet),) if fleet else ()
-    outages = [OutageEntry.model_validate(each) for each in outages_data(fleet.plan, run)] if fleet else []
+    outages = [OutageEntry.model_validate(outage) for outage in outages_data(fleet.plan, run)] if fleet else []
     violated = {row.requirement.id for row in gate.results.rows if row.verdict is Outcome.VIOLATED}
     traced = report.family(TRACES, Traces()) if violated else Traces()
     traces = write_traces(run, traced, violated)
@@ -271,7 +271,7 @@ def _environment(name: str, fleet: Fleet | None, facts: Path) -> EnvironmentInfo
     plan = fleet.plan
     database = read_optional(facts_file(facts, "database"), Database)
     components = (read_optional(facts_file(facts, "components"), Components) or Components(())).components
-    versions = sorted({(each.region, each.version) for each in components if each.version})
+    versions = sorted({(component.region, component.version) for component in components if component.version})
     return EnvironmentInfo(
         name=plan.name,
         provider=fleet.provider,
@@ -280,7 +280,9 @@ def _environment(name: str, fleet: Fleet | None, facts: Path) -> EnvironmentInfo
         database_version=database.version or None if database else None,
         kubernetes=fleet.kubernetes or dict(fleet.stand_ins).get("kubernetes"),
         cni=plan.cni.value,
-        cni_versions={region: tuple(each for where, each in versions if where == region) for region, _ in versions},
+        cni_versions={
+            region: tuple(version for where, version in versions if where == region) for region, _ in versions
+        },
         clusters=fleet.identities or tuple(ClusterIdentity(region.name) for region in plan.regions),
         stand_ins=dict(fleet.stand_ins),
     )
@@ -297,7 +299,7 @@ def _areas(rows: Sequence[RequirementResult]) -> list[AreaTotals]:
 
 
 def _trace_files(row: RequirementResult, traces: Sequence[TraceEntry]) -> list[EvidenceRecord]:
-    return [file for each in traces if row.requirement.id in each.requirements for file in each.files]
+    return [file for trace in traces if row.requirement.id in trace.requirements for file in trace.files]
 
 
 def _row(row: RequirementResult, report: Report, shared: Sequence[EvidenceRecord]) -> RequirementEntry:
@@ -415,9 +417,9 @@ def _distinct_causes(report: Report) -> list[dict[str, Any]]:
 def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
     """Return `root_cause`, or one of `other_causes`, for compliance.json."""
     row = report.gate.results.row(cause.requirement)
-    check, findings = row.deciding_check, list(dict.fromkeys(each.finding for each in cause.findings))
+    check, findings = row.deciding_check, list(dict.fromkeys(located.finding for located in cause.findings))
     observed, text = row.reason, check.cause if check else ""
-    is_step = any(each.correction for each in findings)
+    is_step = any(finding.correction for finding in findings)
     if check and (is_step or len(findings) < len(check.violations)):
         part = conclude(expected=check.expected, examined=check.examined, violations=findings, gaps=())
         observed, text = part.observed, part.cause or ""
@@ -428,7 +430,7 @@ def _cause_data(cause: RootCause, report: Report) -> dict[str, Any]:
         "setting": _setting(cause.findings),
         "title": row.requirement.title,
         "observed": observed,
-        "where": list(dict.fromkeys(each.subject for each in findings if each.subject)),
+        "where": list(dict.fromkeys(finding.subject for finding in findings if finding.subject)),
         "confirm": report.confirm(row, cause.findings),
         "explains": list(cause.explains),
         **_step_data([finding.correction for finding in findings if finding.correction], report),
@@ -477,7 +479,7 @@ def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> di
         return {}
     regions = {region for command in commands for region in regions_of(command)}
     identities = (identity for identity in fleet.identities if identity.region in regions)
-    clusters = [f"{item.region} ({item.server})" if item.server else item.region for item in identities]
+    clusters = [f"{cluster.region} ({cluster.server})" if cluster.server else cluster.region for cluster in identities]
     return {"apply": fix_script(commands, fleet, inventory), "clusters": clusters}
 
 

@@ -30,11 +30,11 @@ def confirm_command(templates: Sequence[str], location: Location, fleet: Fleet, 
     counts, because it holds the routes and the sessions. A cluster that does not respond gets none.
     """
     regions = [region.name for region in fleet.plan.regions]
-    places = [each for each in location.places if each.region in regions]
-    targets = [each for each in location.targets if each.region in regions]
+    places = [place for place in location.places if place.region in regions]
+    targets = [place for place in location.targets if place.region in regions]
     peer = _node(targets[0], fleet.plan, inventory) if targets else None
     lines = []
-    by_region = grouped((each.region, each) for each in places or map(Place, regions))
+    by_region = grouped((place.region, place) for place in places or map(Place, regions))
     unreachable = {cluster.region for cluster in inventory.unreachable}
     for place, *_ in by_region.values():
         if place.region in unreachable:
@@ -50,7 +50,9 @@ def show_setting_command(setting: Setting, fleet: Fleet, inventory: Inventory) -
     kubectl = _kubectl(fleet, inventory, setting.region)
     if setting.namespace:
         kubectl += ["-n", setting.namespace]
-    return " || ".join(shlex.join([*kubectl, "get", each, setting.name, "-o", "yaml"]) for each in setting.resources)
+    return " || ".join(
+        shlex.join([*kubectl, "get", resource, setting.name, "-o", "yaml"]) for resource in setting.resources
+    )
 
 
 def format_command(command: Kubectl, fleet: Fleet, inventory: Inventory) -> str:
@@ -209,7 +211,7 @@ def _client(program: str, fleet: Fleet, inventory: Inventory, region: str) -> li
         return [*_shell(inventory, server), program]
     cluster, words = fleet.cluster(region), [program]
     # Name the kubeconfig if the regions have their own: their contexts can have the same name.
-    kubeconfigs = {each.kubeconfig for each in fleet.clusters}
+    kubeconfigs = {cluster.kubeconfig for cluster in fleet.clusters}
     if cluster.kubeconfig and len(kubeconfigs) > 1:
         words = ["env", f"KUBECONFIG={cluster.kubeconfig}", *words]  # unlike --kubeconfig, it can be a list
     return [*words, _CONTEXT_FLAGS[program], cluster.context] if cluster.context else words

@@ -176,7 +176,9 @@ def _describe_partition(state: DatabaseState) -> str:
     regions = {member.node: member.region or member.name for member in state.members if member.is_live}
     broken = (link for link in database.links if link.healthy is False)
     pairs = {
-        frozenset((regions[x.source], regions[x.target])) for x in broken if regions.keys() >= {x.source, x.target}
+        frozenset((regions[link.source], regions[link.target]))
+        for link in broken
+        if regions.keys() >= {link.source, link.target}
     }
     places = sorted(f"{'between' if len(pair) > 1 else 'within'} {format_list(sorted(pair))}" for pair in pairs)
     if places:

@@ -22,7 +22,11 @@ def compare_runs(before: FinishedRun, after: FinishedRun) -> Drift:
     old, new = _snapshot(before), _snapshot(after)
     # Not checking a requirement is no change.
     rows = after.compliance.requirements
-    omitted = {x.id: x.verdict for x in rows if x.unfinished or (x.verdict is Outcome.NOT_COVERED and not x.in_scope)}
+    omitted = {
+        row.id: row.verdict
+        for row in rows
+        if row.unfinished or (row.verdict is Outcome.NOT_COVERED and not row.in_scope)
+    }
     drift = compare(replace(old, verdicts={**old.verdicts, **omitted}), new)
     changes, notes = drift.changes, list(drift.not_compared)
     for family in sorted(FAMILIES.keys() - old.facts.keys() - new.facts.keys()):

@@ -54,7 +54,7 @@ def _has_evaluated_facts(check: CheckResult) -> bool:
         return True
     if check.gap_reason is not None:
         return False
-    return any(each.status is not Status.UNDECIDED for each in check.decisions)
+    return any(decision.status is not Status.UNDECIDED for decision in check.decisions)
 
 
 def _lacks_only_all_outages(row: RequirementResult) -> bool:
@@ -64,7 +64,7 @@ def _lacks_only_all_outages(row: RequirementResult) -> bool:
 
 def _worst(effects: Iterable[GateEffect]) -> GateEffect:
     order = (EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED)
-    return max(effects, key=lambda each: (order.index(each.exit_code), bool(each.reason)), default=GateEffect())
+    return max(effects, key=lambda effect: (order.index(effect.exit_code), bool(effect.reason)), default=GateEffect())
 
 
 def _mark_of(decision: Decision, effect: GateEffect) -> Mark:
@@ -75,14 +75,14 @@ def _mark_of(decision: Decision, effect: GateEffect) -> Mark:
 
 def _mark_entries(mark: Mark, location: Location) -> list[MarkEntry]:
     """Reduce a location to regions, so that the entries do not grow with the nodes."""
-    sources, targets = ({each.region for each in end} for end in (location.places, location.targets))
+    sources, targets = ({place.region for place in end} for end in (location.places, location.targets))
     groups = [{region} for region in sources | targets]
     if sources and targets:
         groups = list(map(set, product(sources, targets)))
     elif location.is_link and len(sources) > 1:
         groups = list(map(set, combinations(sources, 2)))
     outage = location.outage.name if location.outage else ""
-    return [MarkEntry(mark=mark, regions=tuple(each), outage=outage) for each in sorted(map(sorted, groups)) or [[]]]
+    return [MarkEntry(mark=mark, regions=tuple(group), outage=outage) for group in sorted(map(sorted, groups)) or [[]]]
 
 
 @dataclass(frozen=True)
@@ -138,7 +138,7 @@ class Gate:
 
     def _names_of(self, requirement: Requirement) -> tuple[str, ...]:
         """Return the entries of the scope that can stand for a requirement, the most specific first."""
-        questions = (each.name for each in self.results.questions if requirement.id in each.essential)
+        questions = (question.name for question in self.results.questions if requirement.id in question.essential)
         return (requirement.id, *questions, requirement.area, ALL)
 
     def _effect(self, decision: Decision, *, in_scope: bool) -> GateEffect:
@@ -159,12 +159,15 @@ class Gate:
         """Return the effect of a check's worst finding. It depends on no other result."""
         if check.is_omitted:
             return GateEffect()
-        effects = {each: self._effect_in_check(each, requirement, check) for each in check.decisions_in(requirement)}
+        effects = {
+            decision: self._effect_in_check(decision, requirement, check)
+            for decision in check.decisions_in(requirement)
+        }
         effect = _worst(effects.values())
         if effect.exit_code != EXIT_UNDECIDED or not check.violations:
             return effect
         # The verdict states only an advisory, so the reason has to name the gap that fails the gate.
-        gaps = [each for each in check.findings if each.decision and effects[each.decision].exit_code]
+        gaps = [finding for finding in check.findings if finding.decision and effects[finding.decision].exit_code]
         if not gaps:
             return effect
         return replace(effect, reason=f"{effect.reason}: {gaps[0].observed}")
@@ -187,20 +190,20 @@ class Gate:
 
     def _effects_of_outcome(self, row: RequirementResult, outcome: Outcome) -> list[GateEffect]:
         in_scope = self._in_scope(row.requirement, outcome, opt_in=row.opt_in)
-        return [self._effect(each, in_scope=in_scope) for each in decide_outcome(outcome, row.requirement)]
+        return [self._effect(decision, in_scope=in_scope) for decision in decide_outcome(outcome, row.requirement)]
 
     def marks_of(self, row: RequirementResult) -> tuple[MarkEntry, ...]:
         """Return where a requirement fails the gate, has an advisory or is waived. Reports take their colours here."""
         checks = (check for check in row.checks if not check.is_omitted)
-        marks = [each for check in checks for each in self._marks_of_check(row.requirement, check)]
-        if self.blocks(row) and all(each.mark in ("advisory", "neutral") for each in marks):  # it lacks a check
+        marks = [entry for check in checks for entry in self._marks_of_check(row.requirement, check)]
+        if self.blocks(row) and all(entry.mark in ("advisory", "neutral") for entry in marks):  # it lacks a check
             marks.append(MarkEntry(mark="undecided"))
         return tuple(dict.fromkeys(marks))
 
     def _marks_of_check(self, requirement: Requirement, check: CheckResult) -> Iterator[MarkEntry]:
-        of_violations = grouped((each.finding.decision, each.location) for each in check.violations)
-        violated = {each.location for each in check.violations}
-        of_gaps = [each for each in check.locations if each not in violated]
+        of_violations = grouped((violation.finding.decision, violation.location) for violation in check.violations)
+        violated = {violation.location for violation in check.violations}
+        of_gaps = [location for location in check.locations if location not in violated]
         for decision in check.decisions_in(requirement):
             mark = _mark_of(decision, self._effect_in_check(decision, requirement, check))
             if mark == "neutral" and decision.status is not Status.WAIVED:
@@ -220,7 +223,7 @@ class Gate:
         """The root causes, starting with those that fail the gate or explain a violation that does."""
         failures = {row.requirement.id for row in self.results.rows if self._is_failure(row)}
         causes = filter(None, (self.results.root_cause, *self.results.other_causes))
-        return tuple(sorted(causes, key=lambda each: failures.isdisjoint((each.requirement, *each.explains))))
+        return tuple(sorted(causes, key=lambda cause: failures.isdisjoint((cause.requirement, *cause.explains))))
 
     @property
     def blocking(self) -> tuple[RequirementResult, ...]:
@@ -235,7 +238,7 @@ class Gate:
         return tuple(filter(self._excludes_only_met, self.scope.exclude))
 
     def _excludes_only_met(self, name: str) -> bool:
-        others = tuple(each for each in self.scope.exclude if each != name)
+        others = tuple(other for other in self.scope.exclude if other != name)
         wider = replace(self, scope=replace(self.scope, exclude=others))
         outside = [row for row in self.results.rows if not self.in_scope(row)]
         verdicts = {row.verdict for row in outside if wider.in_scope(row)}

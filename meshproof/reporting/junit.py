@@ -44,7 +44,7 @@ def _case(compliance: Compliance, row: RequirementEntry) -> Element:
     lines = [f"{label}: {text}" for label, text in requirement_details(row)]
     for check in row.tests:
         lines += [f"{check.nodeid}: {check.verdict.value}", *check.traceback.splitlines()]
-        lines += [f"  {describe_finding(each)}" for each in check.findings]
+        lines += [f"  {describe_finding(finding)}" for finding in check.findings]
     tag = _ELEMENTS.get(requirement_status(compliance, row))
     body = SubElement(case, tag, message=status_message(compliance, row)) if tag else SubElement(case, "system-out")
     body.text = "\n".join(lines)

@@ -30,7 +30,7 @@ def _summary(requirement: Requirement) -> str:
             "Area": requirement.area_name,
             "Level": requirement.level.name,
             "Ground": requirement.ground.value if requirement.ground else "",
-            "Only an advisory if these are met": ", ".join(f"`{each}`" for each in requirement.controls),
+            "Only an advisory if these are met": ", ".join(f"`{control}`" for control in requirement.controls),
             "Risk of an advisory": requirement.risk,
             "An advisory refuses database outages": "yes" if requirement.refuses_outage else "",
             "Severity": requirement.severity.value,

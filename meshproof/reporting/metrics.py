@@ -67,7 +67,7 @@ def _results(compliance: Compliance) -> Iterator[Sample]:
         yield "requirement_verdict", {"requirement": row.id, "level": row.level.value, "verdict": row.verdict.value}, 1
     if drift := compliance.drift:
         for category in Category:
-            yield "drift_changes", {"category": category}, sum(each.category is category for each in drift.changes)
+            yield "drift_changes", {"category": category}, sum(change.category is category for change in drift.changes)
     for outage in compliance.outages:
         for impact in outage.service:
             if impact.budget_s is not None:
@@ -86,5 +86,5 @@ def _measurements(run: FinishedRun) -> Iterator[Sample]:
     for (source, target), measured in sizes.items():
         yield "path_mtu_bytes", {"source": source, "target": target}, min(measured)
     tls = run.facts("tls", Tls)
-    if tls and (in_use := [*tls.trusted_cas, *(each for presented in tls.presented for each in presented.chain)]):
-        yield "certificate_expiry_timestamp_seconds", {}, min(each.not_after for each in in_use).timestamp()
+    if tls and (in_use := [*tls.trusted_cas, *(cert for presented in tls.presented for cert in presented.chain)]):
+        yield "certificate_expiry_timestamp_seconds", {}, min(cert.not_after for cert in in_use).timestamp()

@@ -194,7 +194,7 @@ class RequirementEntry(_Model):
     @property
     def mark(self) -> Mark:
         """That of its worst finding."""
-        return "ok" if self.verdict is Outcome.MET else worst_mark(each.mark for each in self.marks)
+        return "ok" if self.verdict is Outcome.MET else worst_mark(entry.mark for entry in self.marks)
 
     @property
     def label(self) -> str:
@@ -291,7 +291,7 @@ class RootCauseEntry(_Model):
         """The step, and those that are done; "" if the cause is no step."""
         if not self.step:
             return ""
-        names = [each.value for each in self.confirmed_steps]
+        names = [step.value for step in self.confirmed_steps]
         done = ", ".join(names) if len(names) <= 3 else f"{len(names)} steps, from {names[0]} to {names[-1]}"
         return f"{self.step.value} (already done: {done})" if done else self.step.value
 
@@ -403,12 +403,12 @@ class Compliance(_Model):
 
     def mark_of(self, ids: Iterable[str]) -> Mark:
         """Return the worst mark of some requirements; neutral if there are none."""
-        return worst_mark(self.requirement(each).mark for each in ids)
+        return worst_mark(self.requirement(identifier).mark for identifier in ids)
 
     def count_labels(self, area: str = "") -> dict[str, int]:
         """Count the requirements of an area, or all, by their `label`. Zeros are included."""
         counted = Counter(row.label for row in self.requirements if area in ("", row.area))
-        return {label: counted[label] for label in (*(each.value for each in Outcome), ADVISORY)}
+        return {label: counted[label] for label in (*(outcome.value for outcome in Outcome), ADVISORY)}
 
     @property
     def has_results(self) -> bool:
@@ -467,8 +467,8 @@ class Compliance(_Model):
         if cause.step and cause.step.shares_identities:  # without the updates, packets are lost at any hop
             return ""
         explained = {cause.requirement, *cause.explains}
-        traces = [each for each in self.traces if explained.intersection(each.requirements)]
-        traces.sort(key=lambda each: each.loss is None)
+        traces = [trace for trace in self.traces if explained.intersection(trace.requirements)]
+        traces.sort(key=lambda trace: trace.loss is None)
         return traces[0].summary if traces else ""
 
     def consequences(self, cause: RootCauseEntry) -> list[RequirementEntry]:
@@ -497,7 +497,7 @@ class Compliance(_Model):
     @property
     def untested_by_prerequisite(self) -> list[tuple[str, list[RequirementEntry]]]:
         """The same requirements, by the first thing to grant or else by their reason. Those that fail come first."""
-        rows = (self.requirement(each) for _, ids in self.untested for each in ids)
+        rows = (self.requirement(identifier) for _, ids in self.untested for identifier in ids)
         groups = grouped((f"needs {row.prerequisites[0]}" if row.prerequisites else row.reason, row) for row in rows)
         return sorted(groups.items(), key=lambda group: (group[1][0].id not in self.gate.blocking, -len(group[1])))
 
@@ -529,7 +529,7 @@ def label_verdict(verdict: Outcome, marks: Iterable[MarkEntry]) -> str:
     if verdict is not Outcome.VIOLATED:
         return label
     labels: dict[Mark, str] = {"undecided": Outcome.INCONCLUSIVE.value, "advisory": ADVISORY}
-    return labels.get(worst_mark(each.mark for each in marks), label)
+    return labels.get(worst_mark(entry.mark for entry in marks), label)
 
 
 def label_result(result: str) -> str:
@@ -546,7 +546,9 @@ def count_verdicts(verdicts: Iterable[Outcome]) -> dict[str, int]:
 def format_counts(verdicts: Iterable[Outcome]) -> str:
     """Format verdicts, worst first: "2 violated, 1 not tested"."""
     counted = Counter(verdicts)
-    return ", ".join(f"{counted[each]} {each.value.replace('-', ' ')}" for each in reversed(Outcome) if counted[each])
+    return ", ".join(
+        f"{counted[outcome]} {outcome.value.replace('-', ' ')}" for outcome in reversed(Outcome) if counted[outcome]
+    )
 
 
 def format_labels(labels: Iterable[str]) -> str:

@@ -75,7 +75,17 @@ def network_as_csv(outage: Outage) -> str:
     """Return the TCP, route and DNS samples as CSV. Times are seconds since fault injection."""
     origin = outage.at(Milestone.INJECTING) or outage.origin
     samples = sorted(network_samples(outage), key=lambda sample: sample.at)
-    rows = ((f"{x.at - origin:.3f}", x.fact.value, x.region, x.remote, x.state.value, x.detail) for x in samples)
+    rows = (
+        (
+            f"{sample.at - origin:.3f}",
+            sample.fact.value,
+            sample.region,
+            sample.remote,
+            sample.state.value,
+            sample.detail,
+        )
+        for sample in samples
+    )
     return _as_csv(NETWORK_HEADER, *rows)
 
 
@@ -94,14 +104,14 @@ def survival_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
     """Return the `survival` list of compliance.json: a cell for each database and region."""
     database = read_optional(facts_file(run.facts, "database"), Database)
     table = survival_table(plan, database) if database else ()
-    return [{"database": x.database, "region": x.region, "survives": x.survives, "why": x.why} for x in table]
+    return [{"database": row.database, "region": row.region, "survives": row.survives, "why": row.why} for row in table]
 
 
 def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
     rows = downtime_rows(plan, outage) if outage.engine else ()
     survivors = surviving_regions(plan, outage)
     parts = measure_data(outage, outage.operations + outage.canaries, survivors)
-    worst = {x.data: _rounded(x.downtime) for x in sorted(parts, key=lambda x: x.downtime)}
+    worst = {part.data: _rounded(part.downtime) for part in sorted(parts, key=lambda part: part.downtime)}
     totals = unavailable_ranges(outage.ranges, survivors, outage.origin, outage.origin + outage.seconds)
     return {
         "name": outage.name,

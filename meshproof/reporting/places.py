@@ -13,13 +13,13 @@ MAX_PLACES = 2
 
 def describe_locations(locations: Iterable[Location]) -> str:
     """Return a phrase like "from us-east-1 to us-west-1" or "on us-east-1/node-2"; "" if none has a place."""
-    located = [each for each in locations if each.places or each.targets]
-    paths = [each for each in located if each.has_both_ends]
+    located = [location for location in locations if location.places or location.targets]
+    paths = [location for location in located if location.has_both_ends]
     phrases = list(dict.fromkeys(map(_describe_path, paths)))
     if len(phrases) > 1:
         phrases = [_summarize_paths(paths)]
     on_paths = {place for path in paths for place in _ends(path)}
-    if points := [place for each in located for place in _ends(each) if place not in on_paths]:
+    if points := [place for location in located for place in _ends(location) if place not in on_paths]:
         phrases.append(_describe_points(points))
     return ", and ".join(phrases)
 
@@ -79,10 +79,10 @@ def involves(location: Location, places: Collection[Place]) -> bool:
 
 def common_place(locations: Sequence[Location]) -> Place | None:
     """Return the only node or pod, or else the only region, that all locations involve."""
-    ends = {place for each in locations[:1] for place in _ends(each)}
+    ends = {place for location in locations[:1] for place in _ends(location)}
     regions = {Place(place.region) for place in ends}
     for candidates in (ends - regions, regions):
-        common = [place for place in candidates if all(involves(each, [place]) for each in locations)]
+        common = [place for place in candidates if all(involves(location, [place]) for location in locations)]
         if len(common) == 1:
             return common[0]
     return None

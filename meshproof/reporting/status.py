@@ -38,7 +38,7 @@ def finding_status(compliance: Compliance, row: RequirementEntry, finding: Findi
     """Return the status of one finding, which need not be the reason why its check fails."""
     if finding.status.is_advisory and compliance.gate.level != "all":
         return "skipped"
-    marks = {each.mark for each in row.marks}
+    marks = {entry.mark for entry in row.marks}
     if finding.status.is_gap:
         return "broken" if "undecided" in marks else "skipped"
     return "failed" if "failed" in marks else "skipped"
@@ -53,7 +53,9 @@ def status_message(compliance: Compliance, row: RequirementEntry) -> str:
 
 def gate_error(compliance: Compliance) -> str | None:
     """Return the reasons for a nonzero exit code that no requirement shows, if any."""
-    expired = [f"waiver {WAIVER_LINE.format(**dict(each))}" for each in compliance.waivers if each.status == "expired"]
+    expired = [
+        f"waiver {WAIVER_LINE.format(**dict(waiver))}" for waiver in compliance.waivers if waiver.status == "expired"
+    ]
     if reasons := "; ".join(filter(None, (compliance.run.problem, *compliance.run.bugs, *expired))):
         return reasons
     return compliance.summary if compliance.run.exit and not compliance.gate.blocking else None
@@ -69,8 +71,8 @@ def run_properties(compliance: Compliance) -> dict[str, str]:
         properties[label] = f"{cause.observed} ({cause.requirement})"
     for number, trace in enumerate(compliance.traces, start=1):
         properties[f"Trace {number}"] = f"{trace.title}: {trace.summary}"
-    for number, each in enumerate(compliance.contradictions, start=1):
-        properties[f"Contradiction {number}"] = f"{each.subject}: {each.control}, but {each.data}"
+    for number, conflict in enumerate(compliance.contradictions, start=1):
+        properties[f"Contradiction {number}"] = f"{conflict.subject}: {conflict.control}, but {conflict.data}"
     for number, waiver in enumerate(compliance.waivers, start=1):
         properties[f"Waiver {number}"] = WAIVER_LINE.format(**dict(waiver))
     return properties | header_fields(compliance)

@@ -42,4 +42,4 @@ def confirmed_steps(plan: Plan, missing: SetupStep, met: Collection[str]) -> lis
     if plan.cni is Cni.CALICO_BGP and plan.services_routed:
         steps[SetupStep.SERVICE_CIDRS] = ("NET-POD-008",)
     earlier = list(SetupStep)[: missing.position]
-    return [step for step in earlier if any(each in met for each in steps.get(step, ()))]
+    return [step for step in earlier if any(identifier in met for identifier in steps.get(step, ()))]

@@ -119,10 +119,10 @@ def _plain(text: str, **_styles: bool) -> str:
 
 def _make_room(screen: _Screen, fields: Sequence[_Field], shorten: Callable[[AnswerEntry], AnswerEntry]) -> _Screen:
     """Shorten one answer after another until the fields fit. An answer stays whole unless that saves a row."""
-    for answer in sorted(screen.answers, key=lambda each: (each.answer is Answer.YES, each.question == SURVIVAL)):
+    for answer in sorted(screen.answers, key=lambda answer: (answer.answer is Answer.YES, answer.question == SURVIVAL)):
         if screen.has_room(fields):
             break
-        answers = [shorten(each) if each is answer else each for each in screen.answers]
+        answers = [shorten(other) if other is answer else other for other in screen.answers]
         shortened = screen._replace(answers=answers)
         if shortened.rows(fields) < screen.rows(fields):
             screen = shortened
@@ -182,22 +182,22 @@ def format_answers(
         labels: the words for each answer.
         with_steps: whether each answer ends with its next step.
     """
-    titles = max((len(each.title) for each in answers), default=0) + 2
-    words = max((len(labels[each.answer]) for each in answers), default=0) + 2
-    for each in answers:
-        parts = dict.fromkeys((each.text, each.step) if with_steps else (each.text,))
+    titles = max((len(answer.title) for answer in answers), default=0) + 2
+    words = max((len(labels[answer.answer]) for answer in answers), default=0) + 2
+    for answer in answers:
+        parts = dict.fromkeys((answer.text, answer.step) if with_steps else (answer.text,))
         text = escape_controls("; ".join(filter(None, parts)))
         first, *rest = textwrap.wrap(text, width - titles - words, break_on_hyphens=False) or [""]
-        word = markup(labels[each.answer].ljust(words if first else 0), **{_ANSWER_COLOURS[each.answer]: True})
-        yield f"{markup(each.title.ljust(titles), bold=True)}{word}{first}"
+        word = markup(labels[answer.answer].ljust(words if first else 0), **{_ANSWER_COLOURS[answer.answer]: True})
+        yield f"{markup(answer.title.ljust(titles), bold=True)}{word}{first}"
         yield from (" " * (titles + words) + line for line in rest)
 
 
 def _render(field: _Field, width: int, markup: Markup) -> Iterator[str]:
     label = field.label
     wrapper = textwrap.TextWrapper(width - _INDENT, max_lines=field.rows, placeholder=" ...", break_on_hyphens=False)
-    for item in map(escape_controls, field.items):  # findings quote logs and responses from the clusters
-        lines = [item] if field.rows == 0 else wrapper.wrap(item)
+    for text in map(escape_controls, field.items):  # findings quote logs and responses from the clusters
+        lines = [text] if field.rows == 0 else wrapper.wrap(text)
         for line in lines:
             yield markup(label.ljust(_INDENT), **{field.colour: True}) + line
             label = ""
@@ -215,7 +215,7 @@ def _first(items: Iterable[str], limit: int = SHOWN_ITEMS) -> list[str]:
 def _passed_fields(compliance: Compliance) -> Iterator[_Field]:
     yield from _untested(compliance, _Priority.ALWAYS)
     yield from _inconclusive(compliance, _Priority.NORMAL)
-    steps = grouped((each.step, each.title) for each in compliance.answers if each.unmet)
+    steps = grouped((answer.step, answer.title) for answer in compliance.answers if answer.unmet)
     items = [f"{format_list(titles, limit=1)}: {step}" for step, titles in steps.items()]
     yield _Field("Next step", items[:1], None)
     yield _Field("", items[1:2], None, _Priority.LOW)
@@ -353,7 +353,7 @@ def _root_cause(compliance: Compliance, heading: str, cause: RootCauseEntry) -> 
     elif row.repeat:
         yield _Field("  run again", [row.repeat], 0, _Priority.NORMAL)
     if effects := compliance.consequences(cause):
-        text = f"{format_labels(each.label for each in effects)}, in {_areas(compliance, effects)}"
+        text = f"{format_labels(effect.label for effect in effects)}, in {_areas(compliance, effects)}"
         yield _Field("  explains", [text], 1, _Priority.LOW)
 
 
@@ -441,7 +441,7 @@ def _untested(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
 def _untested_group(compliance: Compliance, ids: Sequence[str], reason: str) -> str:
     if len(ids) <= 2:
         return _group(ids, reason)
-    rows = [compliance.requirement(each) for each in ids]
+    rows = [compliance.requirement(identifier) for identifier in ids]
     return f"{len(ids)} requirements in {_areas(compliance, rows)}: {reason}"
 
 

@@ -78,8 +78,8 @@ class _Timeline:
         """Add a stacked histogram per client region, with its read and write downtime."""
         width = MIN_BIN_S * ceil((self.last - self.first) / MAX_BINS / MIN_BIN_S)
         counts = Counter(
-            (each.region, int((each.completed - self.origin) // width), _result(each))
-            for each in self.outage.operations
+            (operation.region, int((operation.completed - self.origin) // width), _result(operation))
+            for operation in self.outage.operations
         )
         peak = max(Counter(key[:2] for key in counts.elements()).values(), default=1)
         bins = range(int(self.first // width), int(self.last // width) + 1)
@@ -122,7 +122,9 @@ class _Timeline:
             self.y += 1
             self._label(name)
             top, bottom = self.y - 0.8, self.y - 0.1
-            changes = [(next(equal)[0] - self.origin, state) for state, equal in groupby(lane, lambda each: each[1])]
+            changes = [
+                (next(equal)[0] - self.origin, state) for state, equal in groupby(lane, lambda sample: sample[1])
+            ]
             for (since, state), (until, _) in zip(changes, [*changes[1:], (self.last, "")], strict=True):
                 boxes.append([(since, top), (until, top), (until, bottom), (since, bottom)])
                 colours.append(COLOURS[state])

@@ -16,12 +16,12 @@ def with_unreachable(
     selected: Sequence[SelectedCheck], results: Sequence[CheckResult], clusters: Sequence[UnreachableCluster]
 ) -> tuple[Sequence[SelectedCheck], Sequence[CheckResult]]:
     """Add a check and its result, unless the requirement's own check has reported all the clusters."""
-    if late := [each for each in clusters if each.during_run]:
-        results = [_outdated(each, late) if each.verdict is Outcome.MET else each for each in results]
+    if late := [cluster for cluster in clusters if cluster.during_run]:
+        results = [_outdated(result, late) if result.verdict is Outcome.MET else result for result in results]
     verdict = unreachable_verdict(clusters)
     own = (result for result in results if result.requirement == REQUIREMENT)
-    reported = {(each, each.status) for result in own for each in result.findings}
-    if all((each, each.status) in reported for each in verdict.findings):
+    reported = {(finding, finding.status) for result in own for finding in result.findings}
+    if all((finding, finding.status) in reported for finding in verdict.findings):
         return selected, results
     check = SelectedCheck(_NODE_ID, REQUIREMENT, needs_environment=True)
     return [check, *selected], [CheckResult.of(_NODE_ID, REQUIREMENT, verdict), *results]
@@ -30,7 +30,7 @@ def with_unreachable(
 def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
     """What was met may have been observed before a cluster went away, so it holds only for the other regions."""
     error = "its cluster became unreachable during the run"
-    gaps = [Gap(each.region, "the present state", error, reason=GapReason.UNOBSERVED) for each in clusters]
+    gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]
     verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, warnings=[*met.warnings, met.reason])
     result = CheckResult.of(met.nodeid, met.requirement, verdict)
     return replace(result, seconds=met.seconds, evidence=met.evidence, repeat=met.repeat)

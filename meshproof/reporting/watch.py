@@ -45,6 +45,6 @@ def watch_gate(
         checks.append(replace(result, evidence=evidence, waivers=applied))
     selected = [SelectedCheck(check.nodeid, check.requirement, needs_environment=True) for check in checks]
     reported, phases = with_unreachable(selected, checks, fleet.unreachable)
-    verified = replace(catalogue, requirements=catalogue.select([each.requirement for each in phases]), questions=())
+    verified = replace(catalogue, requirements=catalogue.select([phase.requirement for phase in phases]), questions=())
     results = aggregate_results(verified, reported, phases, lost={}, fleet=fleet, narrowed=False)
     return Gate(results, "must", GateScope(), waivers, today)

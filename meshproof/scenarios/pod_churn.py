@@ -310,7 +310,7 @@ class PodChurn:
             return Sample(observer.identity, subject, started, time.monotonic(), present, detail)
 
         results = []
-        for (subject, observer, _), sample in self._clusters.each(checks, lambda item: item[1].region, take_sample):
+        for (subject, observer, _), sample in self._clusters.each(checks, lambda check: check[1].region, take_sample):
             if not isinstance(sample, Sample):
                 now = time.monotonic()
                 sample = Sample(observer.identity, subject, now, now, None, str(sample))

@@ -42,8 +42,12 @@ class QuorumLossError(MeshproofError):
 
 def survival_requirements(catalogue: Catalogue) -> frozenset[str]:
     """Return the ids of the requirements whose violation can make a failover fail, by the catalogue's causal links."""
-    causes = (each for each in catalogue.select([]) if FAILOVER in each.higher_layer_effects | each.direct_effects)
-    return frozenset(each.id for each in causes) - PLACEMENT
+    causes = (
+        requirement
+        for requirement in catalogue.select([])
+        if FAILOVER in requirement.higher_layer_effects | requirement.direct_effects
+    )
+    return frozenset(requirement.id for requirement in causes) - PLACEMENT
 
 
 def health_problem(plan: Plan, database: DatabaseAdapter | None, list_pods: Callable[[], Sequence[DatabasePod]]) -> str:

@@ -89,13 +89,13 @@ def unmet_findings(requirement: Requirement, verdict: Verdict) -> list[Unmet]:
     """Return the first finding of each status in a decided verdict, other than those that are waived."""
     if not verdict.decisions:
         decisions = decide_outcome(verdict.outcome, requirement)
-        return [Unmet(requirement.id, each.status, "", verdict.observed) for each in decisions]
+        return [Unmet(requirement.id, decision.status, "", verdict.observed) for decision in decisions]
     first: dict[Status, Unmet] = {}
     for finding in verdict.findings:
         subject = "" if finding.reason else str(finding.subject)
         unmet = Unmet(requirement.id, finding.status, subject, f"{finding.subject}: {finding.observed}")
         first.setdefault(finding.status, unmet)
-    return [each for each in first.values() if each.status is not Status.WAIVED]
+    return [unmet for unmet in first.values() if unmet.status is not Status.WAIVED]
 
 
 def _describe(finding: Unmet, requirement: Requirement) -> str:

@@ -58,12 +58,12 @@ class _OwnRestarts:
         return _OwnRestarts((*self.containers, *map(_container, successors)), lagging=self.lagging)
 
     def _is_successor(self, pod: DatabasePod, pods: Sequence[DatabasePod]) -> bool:
-        stopped = {each.name: each for each in self.stopped if each.region == pod.region}
+        stopped = {other.name: other for other in self.stopped if other.region == pod.region}
         if pod.name in stopped:
             return _container(pod) != _container(stopped[pod.name])
         # An operator can give a successor another name. It is then among the newest pods.
-        regional = sorted((each for each in pods if each.region == pod.region), key=_start, reverse=True)
-        renamed = stopped.keys() - {each.name for each in regional}
+        regional = sorted((other for other in pods if other.region == pod.region), key=_start, reverse=True)
+        renamed = stopped.keys() - {other.name for other in regional}
         return pod in regional[: len(renamed)]
 
 

@@ -58,7 +58,7 @@ class ChangeLog:
 
     def final_violation(self, check: str) -> Verdict | None:
         """Return the violations that were recorded for a check."""
-        verdicts = [each.located_verdict() for each in self.read().violations if each.check == check]
+        verdicts = [violation.located_verdict() for violation in self.read().violations if violation.check == check]
         return reduce(merge_violations, verdicts) if verdicts else None
 
     def add_unsettled(self, *checks: str) -> None:

@@ -108,7 +108,7 @@ def find_contradictions(
 
     A loss between two regions is no contradiction once a trace has shown its hop.
     """
-    traced = [{each.flow.source.region, each.flow.target.region} for each in losses]
+    traced = [{loss.flow.source.region, loss.flow.target.region} for loss in losses]
     data = _results_by_direction(observed.reachability)
     remote_routes = _RemoteRoutes(plan, observed)
     contradictions = []
@@ -190,9 +190,9 @@ def _control_state(
         elif observed.forwarding.routes:  # a RIB does not show that the kernel has them
             state.healthy.append(f"every node of {local.name} has a route to every block of {remote_region.name}")
     health = [
-        item.reachable
-        for item, _ in distinct_rows(observed.federation.health)
-        if item.region == local.name and item.cluster == mesh_name(remote_region)
+        health.reachable
+        for health, _ in distinct_rows(observed.federation.health)
+        if health.region == local.name and health.cluster == mesh_name(remote_region)
     ]
     if health and all(health):
         age = describe_health_age(observed.federation)

@@ -63,10 +63,10 @@ def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterabl
     if finding.correction and not finding.correction.is_inferred:
         return located
     ends = {frozenset((a.region, b.region)) for a in location.places for b in location.targets}
-    for each in steps:
-        if requirement in each.requirements and ends and ends <= each.pairs:
-            correction = Correction(each.step, is_inferred=True)
-            inferred = replace(finding, cause=each.cause, advice=NextCheck(each.next_check), correction=correction)
+    for step in steps:
+        if requirement in step.requirements and ends and ends <= step.pairs:
+            correction = Correction(step.step, is_inferred=True)
+            inferred = replace(finding, cause=step.cause, advice=NextCheck(step.next_check), correction=correction)
             return replace(located, finding=inferred)
     return located
 
@@ -92,7 +92,7 @@ class RegionTraffic:
             steps += (self._pod_routes(), self._pod_firewall())
         elif tunnel_traffic(self.plan):
             steps.append(self._tunnel_firewall())
-        return [each for each in steps if each.pairs]
+        return [step for step in steps if step.pairs]
 
     def _peerings(self) -> InferredStep:
         pairs = (self._without_bgp | self._without_ports) - self._connected
@@ -116,12 +116,12 @@ class RegionTraffic:
         return InferredStep(SetupStep.BGP_FIREWALL, pairs, (_SESSIONS,), cause, check)
 
     def _mesh_firewall(self) -> InferredStep:
-        probes = grouped((_direction(each), each) for each in self._mesh_probes)
-        closed = [each for each, sent in probes.items() if all(one.outcome not in UNFILTERED for one in sent)]
-        closed = [each for each in closed if frozenset(each) in self._connected]
-        by_port = grouped((probes[each][0].port, each) for each in closed)
+        probes = grouped((_direction(probe), probe) for probe in self._mesh_probes)
+        closed = [ends for ends, sent in probes.items() if all(probe.outcome not in UNFILTERED for probe in sent)]
+        closed = [ends for ends in closed if frozenset(ends) in self._connected]
+        by_port = grouped((probes[ends][0].port, ends) for ends in closed)
         cause = "a firewall drops the port of clustermesh-apiserver: other traffic passes between these regions"
-        check = " ".join(check_rules(self.plan, f"TCP {port}", sorted(each)) for port, each in by_port.items())
+        check = " ".join(check_rules(self.plan, f"TCP {port}", sorted(ends)) for port, ends in by_port.items())
         silent = {target for _, target in closed} - {target for _, target in probes.keys() - closed}
         servers = (pod for pod in self.inventory.pods if pod.region in silent and ("k8s-app", KVSTORE) in pod.labels)
         if pods := format_list(f"{pod.region}/{pod.name}" for pod in servers if pod.ready):
@@ -136,7 +136,7 @@ class RegionTraffic:
         traffic = tunnel_traffic(self.plan)
         cause = f"a firewall drops the tunnel ({traffic}): the nodes of these regions reach each other, but no pods do"
         check = check_rules(self.plan, traffic, [*((region, region) for region in within), *self._directions(pairs)])
-        pairs |= {frozenset([each]) for each in within}
+        pairs |= {frozenset([region]) for region in within}
         return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 
     def _pod_routes(self) -> InferredStep:
@@ -148,7 +148,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.POD_ROUTES, pairs, (_PODS,), cause, check)
 
     def _pod_firewall(self) -> InferredStep:
-        blocked = [each for each in self._blocked if each[::-1] in self._open]
+        blocked = [direction for direction in self._blocked if direction[::-1] in self._open]
         cause = "a stateful firewall admits no new connection: the reverse direction works, so the routes exist"
         check = check_rules(self.plan, ALL_TRAFFIC, sorted(blocked), cidrs="pod_cidrs")
         return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, check)
@@ -158,7 +158,9 @@ class RegionTraffic:
         links = [(a, b) for a, b in combinations(self.plan.regions, 2) if {a.name, b.name} in pairs]
         regions = dict.fromkeys(region for link in links for region in link)
         peerings = format_list(f"{a.name} with {b.name}" for a, b in links)
-        routes = format_list((f"{format_list(getattr(each, cidrs))} to {each.name}" for each in regions), len(regions))
+        routes = format_list(
+            (f"{format_list(getattr(region, cidrs))} to {region.name}" for region in regions), len(regions)
+        )
         return f"Check the peering of {peerings}, and that its far end routes {routes}."
 
     def _directions(self, pairs: Collection[Pair]) -> list[Direction]:
@@ -166,16 +168,18 @@ class RegionTraffic:
 
     def _may_be_lost_in_the_network(self, pair: Pair) -> bool:
         """A CNI that no longer sets up new pods also cuts them off within their cluster. Only a trace rules it out."""
-        losses = [each.loss for each in self.losses if {each.flow.source.region, each.flow.target.region} <= pair]
-        if any(Hop.NETWORK in each.hops for each in losses):
+        losses = [
+            traced.loss for traced in self.losses if {traced.flow.source.region, traced.flow.target.region} <= pair
+        ]
+        if any(Hop.NETWORK in loss.hops for loss in losses):
             return True
-        is_on_a_node = any(each.layer for each in losses)
+        is_on_a_node = any(loss.layer for loss in losses)
         return not is_on_a_node and pair.isdisjoint(self._without_local_traffic)
 
     @cached_property
     def _without_local_traffic(self) -> set[str]:
         local = self.reachability.select(ProbeScope.INSIDE_CLUSTER, ProbeProtocol.TCP)
-        regions = [each.region for each in self.reachability.endpoints]
+        regions = [endpoint.region for endpoint in self.reachability.endpoints]
         return {regions[source] for source, _ in local.pairs} - {regions[source] for source, _ in local.open_pairs}
 
     @cached_property
@@ -192,37 +196,39 @@ class RegionTraffic:
 
     @cached_property
     def _cut(self) -> frozenset[Pair]:
-        return _pairs(each for each in self._blocked if each[::-1] in self._blocked)
+        return _pairs(direction for direction in self._blocked if direction[::-1] in self._blocked)
 
     @cached_property
     def _sessions(self) -> dict[Direction, list[BgpSession]]:
         owners = {node.internal_ip: node.region for node in self.inventory.registered_nodes}
-        known = (each for each in self.routing.sessions if each.peer_address and each.peer_address in owners)
-        return dict(grouped(((each.region, owners[each.peer_address]), each) for each in known))
+        known = (
+            session for session in self.routing.sessions if session.peer_address and session.peer_address in owners
+        )
+        return dict(grouped(((session.region, owners[session.peer_address]), session) for session in known))
 
     @cached_property
     def _without_bgp(self) -> frozenset[Pair]:
         """The pairs in which both ends try to open their sessions, and none gets an answer."""
-        silent = {each for each, sessions in self._sessions.items() if all(map(is_unanswered, sessions))}
-        return _pairs(each for each in silent if each[::-1] in silent)
+        silent = {direction for direction, sessions in self._sessions.items() if all(map(is_unanswered, sessions))}
+        return _pairs(direction for direction in silent if direction[::-1] in silent)
 
     @cached_property
     def _without_ports(self) -> frozenset[Pair]:
         """The pairs without pod traffic in which connections to nodes fail in both directions."""
-        failed = {_direction(each) for each in self._port_probes if each.outcome not in UNFILTERED}
-        return _pairs(each for each in failed if each[::-1] in failed) & self._cut
+        failed = {_direction(probe) for probe in self._port_probes if probe.outcome not in UNFILTERED}
+        return _pairs(direction for direction in failed if direction[::-1] in failed) & self._cut
 
     @cached_property
     def _port_probes(self) -> list[UnderlayPortProbe]:
         probes = (*self.underlay.port_probes, *self.underlay.pod_port_probes)
-        return [each for each in probes if each.outcome is not ProbeOutcome.INCONCLUSIVE]
+        return [probe for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
 
     @cached_property
     def _mesh_probes(self) -> list[UnderlayPortProbe]:
-        return [each for each in self._port_probes if each.role is PortRole.MESH_CONTROL_PLANE]
+        return [probe for probe in self._port_probes if probe.role is PortRole.MESH_CONTROL_PLANE]
 
     def _mesh_ports(self, pairs: Collection[Pair]) -> list[int]:
-        return sorted({each.port for each in self._mesh_probes if frozenset(_direction(each)) in pairs})
+        return sorted({probe.port for probe in self._mesh_probes if frozenset(_direction(probe)) in pairs})
 
     @cached_property
     def _connected(self) -> frozenset[Pair]:
@@ -230,12 +236,14 @@ class RegionTraffic:
 
         A BGP session stays Established until its hold timer expires, so failed connections outweigh it.
         """
-        established = (each for each, sessions in self._sessions.items() if any(one.established for one in sessions))
+        established = (
+            ends for ends, sessions in self._sessions.items() if any(session.established for session in sessions)
+        )
         return _pairs(self._answered()) | (_pairs(established) - self._without_ports)
 
     def _answered(self) -> Iterator[Direction]:
         yield from self._open
-        yield from (_direction(each) for each in self._port_probes if each.outcome in UNFILTERED)
+        yield from (_direction(probe) for probe in self._port_probes if probe.outcome in UNFILTERED)
         for source, target, _, passed in cross_region_probes(self.reachability, on_host=True):
             if passed:
                 yield source.region, target.region
@@ -246,4 +254,4 @@ def _direction(probe: UnderlayPortProbe) -> Direction:
 
 
 def _pairs(directions: Iterable[Direction]) -> frozenset[Pair]:
-    return frozenset(frozenset(each) for each in directions if each[0] != each[1])
+    return frozenset(frozenset(direction) for direction in directions if direction[0] != direction[1])

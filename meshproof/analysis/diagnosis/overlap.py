@@ -75,7 +75,7 @@ class Extent:
     def shares_traffic(self, other: "Extent") -> bool:
         """Return whether both can concern one protocol and port."""
         pairs = list(product(self.traffic, other.traffic))
-        return not pairs or any(one.overlaps(two) for one, two in pairs)
+        return not pairs or any(own.overlaps(theirs) for own, theirs in pairs)
 
     def shares_path(self, other: "Extent") -> bool:
         """Return whether both can concern one node, or one pair of nodes.
@@ -111,8 +111,8 @@ def merge_extents(extents: Iterable[Extent]) -> frozenset[Extent]:
     def join(*ends: End) -> End:
         return End(ends[0].region, frozenset().union(*(end.nodes for end in ends)))
 
-    groups = grouped((shape(each), each) for each in extents).values()
-    return frozenset(replace(same[0], ends=tuple(map(join, *(each.ends for each in same)))) for same in groups)
+    groups = grouped((shape(extent), extent) for extent in extents).values()
+    return frozenset(replace(same[0], ends=tuple(map(join, *(extent.ends for extent in same)))) for same in groups)
 
 
 @dataclass(frozen=True)
@@ -162,7 +162,7 @@ class Topology:
             },
             database_nodes=frozenset(_database_nodes(plan, inventory)),
             own_addresses=frozenset(pod.ip for pod in inventory.pods if pod.ip),
-            other_addresses=frozenset(address for each in inventory.other_pods for address in each.addresses),
+            other_addresses=frozenset(address for pod in inventory.other_pods for address in pod.addresses),
             unready_pods=frozenset((pod.region, pod.name) for pod in inventory.pods if not pod.ready),
             mesh_api_nodes=frozenset(Place(pod.region, pod.node) for pod in mesh_api_pods if pod.node),
         )
@@ -190,7 +190,7 @@ class Topology:
         if not data_path:
             near = [end if self._are_leaves(end) else End(end.region) for end in near]
             far = [End(end.region) for end in far]
-        prefixes = [each.prefix for each in location.destinations]
+        prefixes = [destination.prefix for destination in location.destinations]
         for ends in _combine_ends(near, far):
             unaffected = frozenset(self._unaffected(ends, prefixes))
             yield Extent(ends, location.traffic, is_link=location.is_link, unaffected=unaffected)
@@ -212,7 +212,7 @@ class Topology:
         return any(Place(end.region, node) in self.database_nodes for node in end.nodes)
 
     def _ends(self, places: Iterable[Place]) -> list[End]:
-        nodes = grouped((each.region, each.node or self.hosts.get((each.region, each.pod), "")) for each in places)
+        nodes = grouped((place.region, place.node or self.hosts.get((place.region, place.pod), "")) for place in places)
         return [End(region, frozenset(names if all(names) else ())) for region, names in nodes.items()]
 
     def _are_leaves(self, end: End) -> bool:

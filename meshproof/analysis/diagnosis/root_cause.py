@@ -97,7 +97,7 @@ class Violation:
     @property
     def regions(self) -> set[str]:
         """The regions that its findings name."""
-        return {region for each in self.extents for region in each.regions}
+        return {region for extent in self.extents for region in extent.regions}
 
     @property
     def is_down(self) -> bool:
@@ -107,7 +107,7 @@ class Violation:
     @property
     def is_advisory(self) -> bool:
         """Whether none of its findings fails the default gate."""
-        return bool(self.findings) and all(each.finding.status.is_advisory for each in self.findings)
+        return bool(self.findings) and all(located.finding.status.is_advisory for located in self.findings)
 
     @property
     def layer_index(self) -> int:
@@ -121,14 +121,14 @@ class Violation:
             return self.layer
         if not self.requirement.end_to_end:
             return self.requirement.layer
-        traced = {each.loss.layer for each in self.losses}
+        traced = {traced.loss.layer for traced in self.losses}
         return traced.pop() if len(traced) == 1 else None
 
     @property
     def objects(self) -> set[tuple[str, str]]:
         """The kind and name of each object that a setting of its findings names."""
-        settings = (each.finding.setting for each in self.findings)
-        return {(each.kind, each.name) for each in settings if each}
+        settings = (located.finding.setting for located in self.findings)
+        return {(setting.kind, setting.name) for setting in settings if setting}
 
 
 @dataclass(frozen=True)
@@ -160,13 +160,13 @@ class Link:
 
 def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
     """Return one root cause per independent fault, the one to fix first in front. Input order breaks remaining ties."""
-    causes = {item: set(_causes(item, violated)) for item in violated}
-    unexplained = [item for item in violated if not causes[item]]
+    causes = {fault: set(_causes(fault, violated)) for fault in violated}
+    unexplained = [fault for fault in violated if not causes[fault]]
     # Direct links ignore the layers, so they can form a cycle, to which no other violation leads.
-    reached = set(unexplained).union(*(_transitive_effects(item, causes) for item in unexplained))
-    unexplained += [item for item in violated if item not in reached]
-    effects = {item: _transitive_effects(item, causes) for item in unexplained}
-    explained_by_settings = {effect for item in unexplained if item.setting for effect in effects[item]}
+    reached = set(unexplained).union(*(_transitive_effects(fault, causes) for fault in unexplained))
+    unexplained += [fault for fault in violated if fault not in reached]
+    effects = {fault: _transitive_effects(fault, causes) for fault in unexplained}
+    explained_by_settings = {effect for fault in unexplained if fault.setting for effect in effects[fault]}
 
     def rank(item: Violation) -> tuple[int, ...]:
         is_harmless = not item.requirement.affects_service
@@ -179,18 +179,18 @@ def find_root_causes(violated: Sequence[Violation]) -> tuple[RootCause, ...]:
 
     roots: list[RootCause] = []
     covered: set[Violation] = set()
-    for item in sorted(unexplained, key=rank):
-        if item in covered:
+    for fault in sorted(unexplained, key=rank):
+        if fault in covered:
             continue
-        is_minor = _is_recommendation(item.requirement) and not effects[item]
+        is_minor = _is_recommendation(fault.requirement) and not effects[fault]
         if is_minor and roots:  # it is reported as a root cause only if it ranks first
             continue
-        same_fault = _violations_of_same_fault(item, unexplained)
-        covered |= effects[item] | same_fault
-        same_step = {other for other in same_fault - {item} if item.step and other.step is item.step}
-        same_node = {other for other in same_fault - {item} if item.nodes & other.nodes}
-        explained = _ids([other for other in violated if other in effects[item] | same_step | same_node])
-        roots.append(RootCause(item.shown_layer, item.requirement.id, explained, item.findings, item.losses))
+        same_fault = _violations_of_same_fault(fault, unexplained)
+        covered |= effects[fault] | same_fault
+        same_step = {other for other in same_fault - {fault} if fault.step and other.step is fault.step}
+        same_node = {other for other in same_fault - {fault} if fault.nodes & other.nodes}
+        explained = _ids([other for other in violated if other in effects[fault] | same_step | same_node])
+        roots.append(RootCause(fault.shown_layer, fault.requirement.id, explained, fault.findings, fault.losses))
     return tuple(roots)
 
 
@@ -223,7 +223,7 @@ def divide_findings(
     """Return a violation for each group of a requirement's findings that can have a cause of its own."""
     groups: list[list[Violation]] = []
     for requirement, findings in violated.items():
-        parts = (part for each in findings for part in _parts(requirement, each, topology, losses))
+        parts = (part for located in findings for part in _parts(requirement, located, topology, losses))
         groups += grouped((_grouping_key(part), part) for part in parts).values()
     candidates = list(map(_join, groups))
 
@@ -232,7 +232,7 @@ def divide_findings(
         for same_cause in _split_by_cause(group, candidates):
             violations += map(_join, _split_by_hop(same_cause))
     violations = [_with_isolated_node(violation, violations, topology) for violation in violations]
-    return [replace(each, layer=None) if _follows_from_network(each, violations) else each for each in violations]
+    return [replace(other, layer=None) if _follows_from_network(other, violations) else other for other in violations]
 
 
 def _with_isolated_node(paths: Violation, violated: Sequence[Violation], topology: Topology) -> Violation:
@@ -251,7 +251,7 @@ def _follows_from_network(pod: Violation, violated: Sequence[Violation]) -> bool
     if not (pod.state and pod.state.may_follow_from_network):
         return False
     as_symptom = replace(pod, layer=None)
-    others = (each for each in violated if each.requirement is not pod.requirement and not each.is_advisory)
+    others = (other for other in violated if other.requirement is not pod.requirement and not other.is_advisory)
     return any(_link(other, as_symptom).holds and _is_independent(other, pod) for other in others)
 
 
@@ -266,7 +266,7 @@ def _is_independent(fault: Violation, pod: Violation) -> bool:
     if pod.requirement.id in fault.requirement.depends_on:
         return False
     is_below = fault.layer_index < _LAYER_INDEX[pod.requirement.layer]
-    return is_below or all(len(each.ends) == 2 for each in fault.extents)
+    return is_below or all(len(extent.ends) == 2 for extent in fault.extents)
 
 
 def _grouping_key(part: Violation) -> Hashable:
@@ -275,7 +275,7 @@ def _grouping_key(part: Violation) -> Hashable:
     A probe check reports a whole node only if no failed path explains that node's failures. A finding about a node and
     a finding about a path can therefore be different faults.
     """
-    is_path = part.requirement.per_path and all(len(each.ends) == 2 for each in part.extents)
+    is_path = part.requirement.per_path and all(len(extent.ends) == 2 for extent in part.extents)
     named = part.setting, frozenset(part.objects), part.step, part.is_read
     return named, part.effects, part.symptom_of, part.is_down, part.state, is_path
 
@@ -320,7 +320,7 @@ def _parts(
 
 def _join(parts: Sequence[Violation]) -> Violation:
     """Merge parts that have the same `_grouping_key` into one violation."""
-    findings = tuple(dict.fromkeys(each for part in parts for each in part.findings))
+    findings = tuple(dict.fromkeys(finding for part in parts for finding in part.findings))
     losses = [part.losses for part in parts]
     layered = [located.finding for located in findings]
     if parts[0].requirement.end_to_end:  # one finding that names a layer is enough evidence
@@ -328,7 +328,7 @@ def _join(parts: Sequence[Violation]) -> Violation:
     return replace(
         parts[0],
         layer=lowest_layer(layered),
-        extents=merge_extents(each for part in parts for each in part.extents),
+        extents=merge_extents(extent for part in parts for extent in part.extents),
         losses=frozenset().union(*losses) if all(losses) else frozenset(),
         nodes=frozenset.intersection(*(part.nodes for part in parts)),
         ends_at_unready_pods=all(part.ends_at_unready_pods for part in parts),
@@ -388,7 +388,7 @@ def _may_share_hop(one: Violation, other: Violation) -> bool:
 
 
 def _ids(violations: Sequence[Violation]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(each.requirement.id for each in violations))
+    return tuple(dict.fromkeys(violation.requirement.id for violation in violations))
 
 
 def _violations_of_same_fault(first: Violation, unexplained: Sequence[Violation]) -> set[Violation]:
@@ -430,10 +430,10 @@ def _have_different_settings(one: Violation, other: Violation) -> bool:
 
 def _is_beyond_objects(named: Violation, other: Violation) -> bool:
     """Return whether `other` has a path with no end in the clusters of the objects that `named` names."""
-    regions = {each.finding.setting.region for each in named.findings if each.finding.setting}
+    regions = {located.finding.setting.region for located in named.findings if located.finding.setting}
     if not regions or named.setting:
         return False
-    return any(each.regions and regions.isdisjoint(each.regions) for each in other.extents)
+    return any(extent.regions and regions.isdisjoint(extent.regions) for extent in other.extents)
 
 
 def _are_related(a: Requirement, b: Requirement) -> bool:
@@ -660,7 +660,7 @@ def _overlaps(cause: Violation, effect: Violation) -> bool:
     if not _may_share_hop(cause, effect):
         return False
     pods = _measured_pods(effect.requirement)
-    faults = [each for each in cause.extents if pods not in each.unaffected]
+    faults = [extent for extent in cause.extents if pods not in extent.unaffected]
     return any(
         _is_on_path(cause, fault, effect, found) and _affects_traffic(cause, fault, found.traffic or effect.sends)
         for fault, found in product(faults, effect.extents)

@@ -39,7 +39,7 @@ class TracedLoss:
         if requirement.id in self.requirements:
             return True
         names_both_nodes = len([end for end in extent.ends if end.nodes]) == 2
-        names_port = any(each.port for each in extent.traffic)
+        names_port = any(traffic.port for traffic in extent.traffic)
         return requirement.end_to_end and names_both_nodes and names_port
 
     def is_on(self, extent: Extent) -> bool:
@@ -88,7 +88,7 @@ def traced_losses(traces: Iterable[Trace]) -> list[TracedLoss]:
     for trace in traces:
         result = analyse_trace(trace)
         if loss := result.loss:
-            rewrites = (each.hops for each in result.changes if (each.field, each.reply) in _SERVER_PORT)
+            rewrites = (change.hops for change in result.changes if (change.field, change.reply) in _SERVER_PORT)
             loss = replace(loss, hops=next(rewrites, loss.hops))
             losses.append(TracedLoss(trace.flow, loss, trace.requirements, _loses_all_traffic(trace)))
     return losses
@@ -101,5 +101,5 @@ def _loses_all_traffic(trace: Trace) -> bool:
     """
     if trace.ttl is None or trace.ttl.arrived is None:
         return False
-    to_target = [each for each in usable_probes(trace.ttl.requests) if each.role is not ProbeRole.PEER]
-    return not any(each.outcome is ProbeOutcome.OPEN for each in to_target)
+    to_target = [probe for probe in usable_probes(trace.ttl.requests) if probe.role is not ProbeRole.PEER]
+    return not any(probe.outcome is ProbeOutcome.OPEN for probe in to_target)

@@ -195,7 +195,9 @@ def load_corefile(
     corefile = parse_corefile(files, mounts, default_port)
     # After a syntax error, lines may have landed in the wrong block.
     blocks = () if corefile.errors else corefile.blocks
-    rejected = (each for version in versions or [LATEST] for block in blocks for each in setup_problems(block, version))
+    rejected = (
+        problem for version in versions or [LATEST] for block in blocks for problem in setup_problems(block, version)
+    )
     unmodeled = (line.position for block in blocks for line in block.all("rewrite") if not parse_rewrite(line))
     return replace(
         corefile,
@@ -229,7 +231,7 @@ def trace_query(corefile: Corefile, name: str) -> QueryHandling:
     ]
     if not served:
         return QueryHandling(None)
-    zone, block = max(served, key=lambda item: 0 if item[0] == "." else item[0].count(".") + 1)
+    zone, block = max(served, key=lambda pair: 0 if pair[0] == "." else pair[0].count(".") + 1)
     query, (name, ttl) = name, rewrite_query(block, name)  # the new name stays in the same server block
     authority = None
     for authority in (
@@ -243,7 +245,7 @@ def trace_query(corefile: Corefile, name: str) -> QueryHandling:
         zone=zone,
         block=block,
         authority=authority,
-        forward=next((item for item in forwards_of(block) if item.matches(name)), None),
+        forward=next((earlier for earlier in forwards_of(block) if earlier.matches(name)), None),
         query=query,
         name=name,
         ttl=ttl,
@@ -348,7 +350,7 @@ def validate_forwards(corefile: Corefile) -> Iterator[CorefileProblem]:
         for directive in block.all("forward"):
             yield from _validate_upstreams(directive)
         for forward in forwards_of(block):
-            earlier = next((item for item in seen if in_zone(forward.base, item.base) and not item.excepted), None)
+            earlier = next((other for other in seen if in_zone(forward.base, other.base) and not other.excepted), None)
             if earlier:
                 text = f"forward {forward.base} is shadowed by forward {earlier.base} at {earlier.position}"
                 yield CorefileProblem(forward.position, text, fatal=False)

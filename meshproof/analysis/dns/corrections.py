@@ -42,9 +42,9 @@ def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
         exists = any((frontend.region, frontend.address) == (owner, cluster_ip) for frontend in dns.frontends)
         return [str(cluster_ip)] if exists else []
     exposed = _exposed_frontends(dns, owner)
-    preferred = [each for each in exposed if each.balancer] or exposed
+    preferred = [frontend for frontend in exposed if frontend.balancer] or exposed
     planned = [(address, NODE_PORT) for region, address in dns.nodes if region == owner]
-    targets = [(each.address, each.port) for each in preferred] or planned
+    targets = [(frontend.address, frontend.port) for frontend in preferred] or planned
     return [f"{address}:{port}" for address, port in targets[:MAX_UPSTREAMS]]
 
 
@@ -67,7 +67,7 @@ def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]
     sentences = [f"Expose the DNS pods of {owner} on the node port {NODE_PORT}." for owner in unexposed]
     forwards = "; and ".join(f"{zones[owner]} to {upstreams[owner]}" for owner in owners)
     text = " ".join((*sentences, f"In {client}, forward {forwards}, and restart the DNS pods."))
-    config = next(each for each in dns.configurations if each.region == client)
+    config = next(config for config in dns.configurations if config.region == client)
     files = dict(config.files)
     is_complete = all(_correct_zone(plan, dns, config, owner, files) for owner in owners)
     changed = {name: content for name, content in files.items() if (name, content) not in config.files}
@@ -80,8 +80,8 @@ def forwarding_advice(plan: Plan, dns: Dns, client: str, owners: Collection[str]
 
 
 def _exposed_frontends(dns: Dns, region: str) -> list[DnsFrontend]:
-    frontends = (each for each in dns.frontends if each.region == region and not each.internal)
-    return [each for each in frontends if each.protocol is ProbeProtocol.UDP]
+    frontends = (frontend for frontend in dns.frontends if frontend.region == region and not frontend.internal)
+    return [frontend for frontend in frontends if frontend.protocol is ProbeProtocol.UDP]
 
 
 def _needs_service(plan: Plan, dns: Dns, owner: str) -> bool:
@@ -90,7 +90,7 @@ def _needs_service(plan: Plan, dns: Dns, owner: str) -> bool:
 
 
 def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
-    ports = (each.port for each in dns.configurations if each.region == owner)
+    ports = (config.port for config in dns.configurations if config.region == owner)
     return create_object(owner, node_port_service(plan.dns.namespace, next(ports, 53)))
 
 
@@ -142,7 +142,7 @@ def _mistyped_zone(plan: Plan, dns: Dns, client: str, owner: str, zone: str) -> 
 
 
 def _set_upstreams(files: Files, forward: Forward, upstreams: list[str]) -> bool:
-    present = r"\s+".join(re.escape(each.text) for each in forward.upstreams)
+    present = r"\s+".join(re.escape(upstream.text) for upstream in forward.upstreams)
     return _edit_line(files, forward.position, rf"(?<=\s){present}(?!\S)", " ".join(upstreams))
 
 

@@ -79,7 +79,8 @@ def server_corefiles(dns: Dns) -> dict[str, Corefile]:
 def cache_corefiles(dns: Dns) -> dict[str, Corefile]:
     """Map regions to the configuration of their NodeLocal DNSCache, without the warnings about its placeholders."""
     caches = {
-        each.region: with_stub_domains(load_configuration(each), each.files, NODE_CACHE_TTL_S) for each in dns.caches
+        cache.region: with_stub_domains(load_configuration(cache), cache.files, NODE_CACHE_TTL_S)
+        for cache in dns.caches
     }
     return {region: replace(corefile, problems=corefile.errors) for region, corefile in caches.items()}
 
@@ -92,7 +93,7 @@ def all_corefiles(dns: Dns) -> list[tuple[str, Corefile]]:
 def stays_in_cluster(dns: Dns, region: str, forward: Forward) -> bool:
     """Return whether all upstreams are the region's own DNS servers."""
     local = {frontend.address for frontend in dns.frontends if frontend.region == region}
-    return all(each.text == CLUSTER_DNS_PLACEHOLDER or each.address in local for each in forward.upstreams)
+    return all(upstream.text == CLUSTER_DNS_PLACEHOLDER or upstream.address in local for upstream in forward.upstreams)
 
 
 def trace_from_pod(dns: Dns, region: str, name: str) -> tuple[QueryHandling, ...]:
@@ -112,7 +113,7 @@ def remote_zone(plan: Plan, dns: Dns, region: str, owner: str) -> str:
     Without a database, it is a namespace that this region forwards to the owner, or else one that another region does.
     """
     if not plan.database and not plan.uses_clusterset:
-        for client, corefile in sorted(all_corefiles(dns), key=lambda each: each[0] != region):
+        for client, corefile in sorted(all_corefiles(dns), key=lambda pair: pair[0] != region):
             for rule in zone_forwards(corefile):
                 if client != owner and _is_namespace_of(plan, dns, client, owner, rule):
                     return rule.zone
@@ -122,7 +123,7 @@ def remote_zone(plan: Plan, dns: Dns, region: str, owner: str) -> str:
 def _is_namespace_of(plan: Plan, dns: Dns, client: str, owner: str, rule: ZoneForward) -> bool:
     if not (zone_namespace(plan, rule.zone) and ".svc." in rule.zone):
         return False
-    named = {zone_of(plan, each.name): each.name for each in plan.regions}
+    named = {zone_of(plan, region.name): region.name for region in plan.regions}
     if known := domain_owner(plan, rule.zone) or named.get(rule.zone):
         return known == owner
     return forwards_to(dns, client, owner, rule.forward)
@@ -130,7 +131,7 @@ def _is_namespace_of(plan: Plan, dns: Dns, client: str, owner: str, rule: ZoneFo
 
 def forwards_to(dns: Dns, client: str, owner: str, forward: Forward) -> bool:
     """Return whether an upstream is a DNS address of `owner`. Where service CIDRs overlap, the client's own wins."""
-    regions = {each.region for each in dns.frontends if (each.address, each.port) in forward.targets}
+    regions = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) in forward.targets}
     return owner in regions and client not in regions
 
 
@@ -145,7 +146,7 @@ def untested_without_zones(plan: Plan, dns: Dns) -> Verdict | None:
     if not (absent := [region.name for region in plan.regions if region.name not in owners]):
         return None
     corefiles = all_corefiles(dns)
-    is_read = len(server_corefiles(dns)) == len(plan.regions) and not any(each.unread for _, each in corefiles)
+    is_read = len(server_corefiles(dns)) == len(plan.regions) and not any(corefile.unread for _, corefile in corefiles)
     if not is_read:
         return not_tested("", f"needs {ENABLED_BY[Capability.SHARED_DNS]}", opt_in=True)
     target = format_list(absent) if owners else "another"
@@ -181,7 +182,7 @@ def kube_dns_corefile(domain: str) -> Corefile:
 
 def with_stub_domains(corefile: Corefile, files: Sequence[tuple[str, str]], max_ttl: int | None = None) -> Corefile:
     """Add a server block per stub domain in the ("CONFIGMAP/KEY", text) files, or a problem if they are invalid."""
-    file, text = next((each for each in files if each[0].endswith("/stubDomains")), ("", ""))
+    file, text = next((file for file in files if file[0].endswith("/stubDomains")), ("", ""))
     try:
         domains = json.loads(text.strip() or "{}")
     except json.JSONDecodeError as error:

@@ -27,7 +27,7 @@ def imports_custom_blocks(corefile: str) -> bool:
 def node_port_service(namespace: str, target_port: int = 53) -> dict[str, Any]:
     """Return the Service through which other clusters reach the DNS pods, if ClusterIPs are not routed."""
     port = {"port": 53, "nodePort": NODE_PORT} | ({} if target_port == 53 else {"targetPort": target_port})
-    ports = [{"name": each.lower(), "protocol": each, **port} for each in ("UDP", "TCP")]
+    ports = [{"name": protocol.lower(), "protocol": protocol, **port} for protocol in ("UDP", "TCP")]
     return {
         "apiVersion": "v1",
         "kind": "Service",

@@ -66,5 +66,5 @@ def describe_dns_response(response: DnsResponse) -> str:
 
 def zone_ref(plan: Plan, region: str, zone: str) -> Subject:
     """Refer to what one cluster does with a zone, and to the regions that own the zone."""
-    owners = (RegionRef(each.name) for each in plan.regions if zone_of(plan, each.name) == zone)
+    owners = (RegionRef(region.name) for region in plan.regions if zone_of(plan, region.name) == zone)
     return ClusterRef(region) + Subject(f": zone {zone}", *owners)

@@ -74,7 +74,7 @@ class Context:
 
 def inventory_settings(facts: Inventory, _context: Context) -> Settings:
     """Yield each node's address and readiness."""
-    for node in (*facts.nodes, *(each.node for each in facts.excluded_nodes if each.problem)):
+    for node in (*facts.nodes, *(excluded.node for excluded in facts.excluded_nodes if excluded.problem)):
         state = f"Ready at {node.internal_ip}" if node.ready else DOWN
         yield Key(Category.NODES, "nodes", node.region, "", f"node {node.name}"), state
 
@@ -148,10 +148,10 @@ def federation_settings(facts: Federation, _context: Context) -> Settings:
     for remote in facts.remotes:
         key = Key(Category.SESSIONS, "remotes", remote.region, remote.node or "", f"connection to {remote.remote}")
         yield key, "ready" if remote.connected and remote.ready else DOWN
-    for each in facts.certificates:
-        if each.not_after:
-            key = Key(Category.CERTIFICATES, "certificates", each.region, "", "datastore certificate", optional=True)
-            yield key, f"issuer {each.issuer}, expires {each.not_after}, SANs {' '.join(sorted(each.names))}"
+    for cert in facts.certificates:
+        if cert.not_after:
+            key = Key(Category.CERTIFICATES, "certificates", cert.region, "", "datastore certificate", optional=True)
+            yield key, f"issuer {cert.issuer}, expires {cert.not_after}, SANs {' '.join(sorted(cert.names))}"
 
 
 def component_settings(facts: Components, _context: Context) -> Settings:
@@ -192,11 +192,11 @@ def _describe(certificate: Certificate) -> str:
 def policy_settings(facts: Policies, context: Context) -> Settings:
     """Yield "PATH=VALUE" for the labels and spec of each object, and the CNI's policy settings."""
     is_synced = _synced_addresses(facts, context.plan)
-    for item in facts.objects:
-        name = f"{item.namespace}/{item.name}".removeprefix("/")
-        subject = f"{item.kind} {name} ({item.api_version.partition('/')[0]})"
-        key = Key(Category.POLICIES, "objects", item.region, "", subject)
-        document = json.loads(item.document)
+    for policy in facts.objects:
+        name = f"{policy.namespace}/{policy.name}".removeprefix("/")
+        subject = f"{policy.kind} {name} ({policy.api_version.partition('/')[0]})"
+        key = Key(Category.POLICIES, "objects", policy.region, "", subject)
+        document = json.loads(policy.document)
         content = {field: document[field] for field in ("spec", "specs") if field in document}
         content["labels"] = document.get("metadata", {}).get("labels") or {}
         yield from ((key, field) for field in _flatten("", content, is_synced))
@@ -216,14 +216,14 @@ def _synced_addresses(facts: Policies, plan: Plan) -> Callable[[IPv4Address], bo
 
 def _flatten(path: str, value: object, is_synced: Callable[[IPv4Address], bool]) -> Iterator[str]:
     if isinstance(value, dict) and value:
-        for name, item in value.items():
-            yield from _flatten(f"{path}.{name}".removeprefix("."), item, is_synced)
+        for name, member in value.items():
+            yield from _flatten(f"{path}.{name}".removeprefix("."), member, is_synced)
     elif isinstance(value, list) and value:
-        kept = [item for item in value if not ((address := _host_address(item)) and is_synced(address))]
+        kept = [member for member in value if not ((address := _host_address(member)) and is_synced(address))]
         if not kept:  # not the same as an empty list of peers, which matches everything
             yield f"{path}=(pod addresses)"
-        for index, item in enumerate(kept):  # rules are ordered; ports and CIDRs are not
-            yield from _flatten(f"{path}[{index if isinstance(item, dict) else ''}]", item, is_synced)
+        for index, member in enumerate(kept):  # rules are ordered; ports and CIDRs are not
+            yield from _flatten(f"{path}[{index if isinstance(member, dict) else ''}]", member, is_synced)
     else:
         yield f"{path}={json.dumps(value)}"
 

@@ -175,7 +175,9 @@ def pod_templates(workloads: Workloads) -> dict[str, StatefulSet | DatabasePod]:
     """Return the StatefulSets, and the pods of regions that have none, by their subject in findings."""
     regions = {stateful_set.region for stateful_set in workloads.stateful_sets}
     return {
-        **{ObjectRef(each.region, f"StatefulSet {each.name}"): each for each in workloads.stateful_sets},
+        **{
+            ObjectRef(workload.region, f"StatefulSet {workload.name}"): workload for workload in workloads.stateful_sets
+        },
         **{PodRef(pod.region, pod.name): pod for pod in workloads.pods if pod.region not in regions},
     }
 

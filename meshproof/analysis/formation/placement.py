@@ -84,7 +84,11 @@ def loses_quorum(
 
     Voters of unknown region count as lost. With `spared`, each region loses only one node, which is none of those.
     """
-    hit = [x.region for x in unit.replicas if x.voter and x.region in regions and x.node not in (spared or ())]
+    hit = [
+        replica.region
+        for replica in unit.replicas
+        if replica.voter and replica.region in regions and replica.node not in (spared or ())
+    ]
     if spared is None and has_primary(database) and 2 * len(regions) >= len(plan.regions):
         return True  # Patroni's DCS has one member per region, and needs a majority
     voters = [replica.region for replica in unit.replicas if replica.voter]
@@ -148,7 +152,10 @@ def survival_table(plan: Plan, database: Database) -> list[Survival]:
     """Predict from the current voters whether each database survives the loss of each region."""
     database = by_actual_region(plan, database)
     gaps, units = placement_gaps(plan, database), [unit for unit in database.placement if not unit.dropped]
-    lost = {x.name: [unit for unit in units if loses_quorum(plan, database, unit, [x.name])] for x in plan.regions}
+    lost = {
+        region.name: [unit for unit in units if loses_quorum(plan, database, unit, [region.name])]
+        for region in plan.regions
+    }
     return [_survival(plan, database, goal, region, lost[region], gaps) for goal in database.goals for region in lost]
 
 

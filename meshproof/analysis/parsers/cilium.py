@@ -196,7 +196,7 @@ def parse_conntrack_sizes(output: str) -> dict[str, int]:
     """Parse `cilium-dbg status -o json` into the capacity of each connection map, by its name in metrics."""
 
     def read(status: Any) -> dict[str, int]:
-        sizes = {each["name"]: each.get("size") for each in status["bpf-maps"]["maps"]}
+        sizes = {bpf_map["name"]: bpf_map.get("size") for bpf_map in status["bpf-maps"]["maps"]}
         tcp, other = int(sizes["TCP connection tracking"]), int(sizes["Non-TCP connection tracking"])
         return {"ct4_global": tcp, "ct6_global": tcp, "ct_any4_global": other, "ct_any6_global": other}
 
@@ -207,8 +207,8 @@ def parse_map_pressure(output: str) -> dict[str, float]:
     """Parse `cilium-dbg metrics list -o json` into the share of each BPF map that is in use, from 0 to 1."""
 
     def read(metrics: Any) -> dict[str, float]:
-        gauges = (each for each in metrics or () if each["name"] == "cilium_bpf_map_pressure")
-        return {each["labels"]["map_name"]: float(each.get("value", 0)) for each in gauges}
+        gauges = (metric for metric in metrics or () if metric["name"] == "cilium_bpf_map_pressure")
+        return {gauge["labels"]["map_name"]: float(gauge.get("value", 0)) for gauge in gauges}
 
     return _parse("metrics list", output, read)
 

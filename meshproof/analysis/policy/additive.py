@@ -30,7 +30,7 @@ class IpBlock:
 
     def contains(self, address: IpAddress) -> bool:
         """Return whether the address is in the CIDR and in no exception."""
-        return address in self.cidr and not any(address in each for each in self.exceptions)
+        return address in self.cidr and not any(address in exception for exception in self.exceptions)
 
 
 @dataclass(frozen=True)
@@ -50,8 +50,8 @@ class RulePeers:
     @property
     def addresses(self) -> IntervalSet:
         """The addresses in the blocks, without their exceptions."""
-        blocks = (dual_stack_set([each.cidr]) - dual_stack_set(each.exceptions) for each in self.blocks)
-        return IntervalSet.of(interval for each in blocks for interval in each.intervals)
+        blocks = (dual_stack_set([block.cidr]) - dual_stack_set(block.exceptions) for block in self.blocks)
+        return IntervalSet.of(interval for block in blocks for interval in block.intervals)
 
 
 @dataclass(frozen=True)
@@ -161,7 +161,10 @@ class SpecIndex:
         cached = self._cache.get(id(pod))
         if cached is None or cached[0] is not pod:
             specs = self.specs_for(pod)
-            cached = self._cache[id(pod)] = (pod, {each: _combine_rules(specs, each) for each in Direction})
+            cached = self._cache[id(pod)] = (
+                pod,
+                {direction: _combine_rules(specs, direction) for direction in Direction},
+            )
         return cached[1][direction]
 
 

@@ -235,7 +235,7 @@ class _SpecParser:
             return (equals(NAMESPACE),)  # Cilium rejects such a policy, so it selects nothing.
         selector = parse_cilium_selector(spec["endpointSelector"])
         if self._namespace:
-            return (equals(NAMESPACE, self._namespace), *(each for each in selector if each.key != NAMESPACE))
+            return (equals(NAMESPACE, self._namespace), *(term for term in selector if term.key != NAMESPACE))
         return (exists(NAMESPACE), *selector)
 
     def _rule(self, rule: Mapping[str, Any], direction: Direction, deny: bool, path: str) -> AdditiveRule:
@@ -252,10 +252,10 @@ class _SpecParser:
         fields = self._peer_fields(rule, prefix)
         if not fields:
             return None, ""
-        selectors = [self._peer(each) for each in fields.get("Endpoints", ())]
+        selectors = [self._peer(selector) for selector in fields.get("Endpoints", ())]
         for entity in fields.get("Entities", ()):
             selectors += self._entity(entity)
-        services = [each for item in fields.get("Services", ()) for each in self._services(item)]
+        services = [peer for service in fields.get("Services", ()) for peer in self._services(service)]
         blocks = list(self._cidr_blocks(fields))
         for service in services:
             if service.selector is None:
@@ -266,7 +266,7 @@ class _SpecParser:
             selectors=tuple(selectors),
             blocks=tuple(blocks),
             unresolved=", ".join(prefix + name for name in self._unresolved_fields(fields)),
-            domains=tuple(name for each in fields.get("FQDNs", ()) for name in each.values()),
+            domains=tuple(name for fqdn in fields.get("FQDNs", ()) for name in fqdn.values()),
         )
         if not any(fields.values()):
             return peers, "empty-peer-list"
@@ -287,13 +287,13 @@ class _SpecParser:
     def _cidr_blocks(self, fields: Mapping[str, Any]) -> Iterator[IpBlock]:
         for cidr in fields.get("CIDR", ()):
             yield IpBlock(parse_cidr(cidr))
-        for item in fields.get("CIDRSet", ()):
-            for cidr in self._resolve_cidrs(item) or ():
-                yield IpBlock(parse_cidr(cidr), tuple(map(parse_cidr, item.get("except") or ())))
+        for entry in fields.get("CIDRSet", ()):
+            for cidr in self._resolve_cidrs(entry) or ():
+                yield IpBlock(parse_cidr(cidr), tuple(map(parse_cidr, entry.get("except") or ())))
 
     def _unresolved_fields(self, fields: Mapping[str, Any]) -> list[str]:
         names = [name for name in _UNRESOLVED if fields.get(name)]
-        if any(self._resolve_cidrs(item) is None for item in fields.get("CIDRSet", ())):
+        if any(self._resolve_cidrs(entry) is None for entry in fields.get("CIDRSet", ())):
             names.append("CIDRSet")
         if fields.get("Services") and not self._snapshot.services:
             names.append("Services")
@@ -321,8 +321,8 @@ class _SpecParser:
         if name == "all":
             return ((),)
         if name in ("cluster", "cluster-mesh"):
-            reserved = (HOST, REMOTE_NODE, API_SERVER, *(RESERVED + each for each in SPECIAL_ENTITIES))
-            return ((self._local if name == "cluster" else exists(CLUSTER),), *((exists(each),) for each in reserved))
+            reserved = (HOST, REMOTE_NODE, API_SERVER, *(RESERVED + entity for entity in SPECIAL_ENTITIES))
+            return ((self._local if name == "cluster" else exists(CLUSTER),), *((exists(key),) for key in reserved))
         return ((exists(WORLD if name == "world" else RESERVED + name),),)
 
     def _resolve_cidrs(self, item: Mapping[str, Any]) -> tuple[str, ...] | None:
@@ -336,7 +336,7 @@ class _SpecParser:
             if group.cluster == self._policy.cluster
             and (group.name == item["cidrGroupRef"] if item.get("cidrGroupRef") else matches(selector, group.labels))
         ]
-        return tuple(each for cidrs in groups for each in cidrs) if groups else None
+        return tuple(cidr for cidrs in groups for cidr in cidrs) if groups else None
 
     def _services(self, item: Mapping[str, Any]) -> Iterator[Service]:
         by_name, by_selector = item.get("k8sService") or {}, item.get("k8sServiceSelector")
@@ -360,8 +360,8 @@ class _SpecParser:
 def parse_cilium_selector(document: Mapping[str, Any]) -> Selector:
     """Parse a selector, and strip the `k8s:` and `any:` source prefixes from its label keys."""
     return tuple(
-        LabelRequirement(each.key.removeprefix("k8s:").removeprefix("any:"), each.operator, each.values)
-        for each in parse_label_selector(document)
+        LabelRequirement(term.key.removeprefix("k8s:").removeprefix("any:"), term.operator, term.values)
+        for term in parse_label_selector(document)
     )
 
 
@@ -376,7 +376,7 @@ def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
         parser = _SpecParser(policy, policy.cluster, snapshot)
         return (parser.parse(spec, policy.path) for spec in policy.specs if _selects_health(spec))
 
-    specs, invalid = parse_specs((each for each in snapshot.policies if not why_ignored(snapshot, each)), parse)
+    specs, invalid = parse_specs((policy for policy in snapshot.policies if not why_ignored(snapshot, policy)), parse)
     if invalid or why_unenforced(snapshot, Endpoint("health", EndpointKind.POD, IPv4Address(0))):
         return []
     port = int(snapshot.options.settings.get("cluster-health-port") or _DEFAULT_HEALTH_PORT)
@@ -416,13 +416,13 @@ def _has_port(rule: AdditiveRule, protocol: Protocol, number: int) -> bool:
 
 def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple[PortMatch, ...] | None:
     ports: list[PortMatch] = []
-    for item in rule.get("toPorts") or ():
-        for port in item.get("ports") or ({"port": "0"},):
+    for port_rule in rule.get("toPorts") or ():
+        for port in port_rule.get("ports") or ({"port": "0"},):
             name = (port.get("protocol") or "ANY").upper()
             protocols = any_protocol if name == "ANY" else (Protocol(name),)
-            ports += (parse_port(each, port.get("port"), port.get("endPort")) for each in protocols)
-    for item in rule.get("icmps") or ():
-        for entry in item.get("fields") or ():
+            ports += (parse_port(protocol, port.get("port"), port.get("endPort")) for protocol in protocols)
+    for icmp_rule in rule.get("icmps") or ():
+        for entry in icmp_rule.get("fields") or ():
             protocol = Protocol.ICMP if entry.get("family", "IPv4") == "IPv4" else Protocol.ICMPV6
             names = _ICMP_TYPES if protocol is Protocol.ICMP else _ICMPV6_TYPES
             number = int(names.get(str(entry["type"]), entry["type"]))
@@ -433,5 +433,5 @@ def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple
 def _is_layer_7(rule: Mapping[str, Any]) -> bool:
     authentication = rule.get("authentication") or {}
     return authentication.get("mode", "disabled") != "disabled" or any(
-        item.get("rules") or any(item.get(key) for key in _LAYER_7) for item in rule.get("toPorts") or ()
+        port_rule.get("rules") or any(port_rule.get(key) for key in _LAYER_7) for port_rule in rule.get("toPorts") or ()
     )

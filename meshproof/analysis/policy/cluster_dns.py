@@ -17,7 +17,11 @@ def dns_labels(snapshot: PolicySnapshot, cluster: str, namespace: str) -> Mappin
     """
     key, value = DNS_LABEL
     if not any(pod.cluster == cluster and pod.labels.get(key) == value for pod in snapshot.endpoints):
-        for service in (each for each in snapshot.services if (each.cluster, each.namespace) == (cluster, namespace)):
+        for service in (
+            candidate
+            for candidate in snapshot.services
+            if (candidate.cluster, candidate.namespace) == (cluster, namespace)
+        ):
             marked = service.name == value or "kubernetes.io/cluster-service" in service.labels
             if marked and service.selector and any(port == DNS_PORT for *_, port in service.backends):
                 return {key: service.selector[key]} if key in service.selector else service.selector

@@ -56,9 +56,9 @@ class _DeadRuleFinder:
             yield DeadRule(policy.path, "invalid", explanation=f"invalid policy: {reason}", cluster=policy.cluster)
         for spec in (*self._tiered, *self._specs):
             dead = self._dead_spec(spec)
-            for each in (dead,) if dead else map(partial(self._dead_rule, spec), spec.rules):
-                if each is not None:
-                    yield replace(each, cluster=spec.policy.cluster)
+            for dead_rule in (dead,) if dead else map(partial(self._dead_rule, spec), spec.rules):
+                if dead_rule is not None:
+                    yield replace(dead_rule, cluster=spec.policy.cluster)
 
     def _dead_spec(self, spec: ParsedSpec) -> DeadRule | None:
         if reason := find_conflict(spec.subject):
@@ -131,7 +131,7 @@ class _DeadRuleFinder:
             precedes = other is spec or (other.priority < spec.priority if same_tier else other.tier == ADMIN)
             if not precedes or find_conflict((*spec.subject, *other.subject)):
                 continue
-            for earlier in (each for each in other.rules if each.direction is rule.direction):
+            for earlier in (candidate for candidate in other.rules if candidate.direction is rule.direction):
                 if earlier is rule or (earlier.passes and not same_tier):
                     return ""
                 if _covers(earlier, rule) and implies(spec.subject, other.subject):
@@ -139,8 +139,8 @@ class _DeadRuleFinder:
         return ""
 
     def _covering_deny_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
-        denying = (each for each in self._deny_rules_for(spec) if each.direction is rule.direction)
-        return next((each.path for each in denying if _covers(each, rule)), "")
+        denying = (candidate for candidate in self._deny_rules_for(spec) if candidate.direction is rule.direction)
+        return next((candidate.path for candidate in denying if _covers(candidate, rule)), "")
 
     def _deny_rules_for(self, spec: ParsedSpec) -> list[AdditiveRule]:
         """Return the deny rules of the same cluster that apply to every pod that the spec selects."""
@@ -162,7 +162,7 @@ class _DeadRuleFinder:
     def _has_match(self, selector: Selector) -> bool:
         """Return whether any peer matches. Reserved identities (host, world) are assumed to exist."""
         if selector not in self._match_cache:
-            reserved = any(each.key.startswith(RESERVED) for each in selector)
+            reserved = any(requirement.key.startswith(RESERVED) for requirement in selector)
             self._match_cache[selector] = not selector or reserved or any(True for _ in self._pods.selected(selector))
         return self._match_cache[selector]
 
@@ -189,23 +189,23 @@ def _within_ports(inner: tuple[PortMatch, ...] | None, outer: tuple[PortMatch, .
         return True
     if inner is None:
         return False
-    by_number = [each for each in outer if not each.name]
+    by_number = [port for port in outer if not port.name]
     numbers = {
-        protocol: IntervalSet.of((each.first, each.last) for each in by_number if each.protocol is protocol)
+        protocol: IntervalSet.of((port.first, port.last) for port in by_number if port.protocol is protocol)
         for protocol in Protocol
     }
     return all(
-        each in outer if each.name else IntervalSet.of([(each.first, each.last)]) <= numbers[each.protocol]
-        for each in inner
+        port in outer if port.name else IntervalSet.of([(port.first, port.last)]) <= numbers[port.protocol]
+        for port in inner
     )
 
 
 def _format_selectors(selectors: tuple[Selector, ...]) -> str:
     requirements = [
-        [_format_requirement(each) for each in selector if each.operator is not LabelOperator.EXISTS]
+        [_format_requirement(term) for term in selector if term.operator is not LabelOperator.EXISTS]
         for selector in selectors
     ]
-    conjunctions = [" and ".join(filter(None, each)) for each in requirements]
+    conjunctions = [" and ".join(filter(None, terms)) for terms in requirements]
     return "; or ".join(filter(None, conjunctions)) or "the selector"
 
 

@@ -55,7 +55,7 @@ class Evaluator:
 def dead_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
     """Return the rules that never match, each with the reason. Those for probe pods match only during a run."""
     find = find_dead_calico_rules if snapshot.engine is Engine.CALICO else find_dead_additive_rules
-    return tuple(each for each in (*find(snapshot), *snapshot.ignored) if not is_probe_policy(each.rule))
+    return tuple(dead for dead in (*find(snapshot), *snapshot.ignored) if not is_probe_policy(dead.rule))
 
 
 def _create_engine(snapshot: PolicySnapshot) -> CalicoEngine | CiliumEngine | KubernetesEngine:
@@ -82,7 +82,7 @@ def unmodelled_fields(policy: Policy) -> Iterator[FieldPath]:
     version, kind = _API_TYPES[policy.kind]
     for spec in policy.specs:
         issues = validate_fields({"apiVersion": version, "kind": kind, "spec": spec})
-        yield from (each.path[1:] for each in issues if each.check == "unknown-field")
+        yield from (issue.path[1:] for issue in issues if issue.check == "unknown-field")
         yield from _ignored(spec, ())
 
 

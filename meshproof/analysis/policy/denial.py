@@ -40,7 +40,7 @@ def relevant_gaps(policies: Policies, parts: Sequence[str] = (*_LABEL_PARTS, *_R
 
 @cached_on_facts
 def _uses_account_labels(policies: Policies) -> bool:
-    return any(key in each.document for each in policies.objects for key in _ACCOUNT_LABEL_KEYS)
+    return any(key in policy.document for policy in policies.objects for key in _ACCOUNT_LABEL_KEYS)
 
 
 @dataclass(frozen=True)
@@ -87,7 +87,7 @@ class DenialFinder:
             return None
         allowed = flows.all_of(peers, _same_port(example), flows.any_of(*flows.allowed_by_rule(chains).values()))
         classes = PeerClasses(self._plan, self._snapshot).classes(selector_keys(allowed), pod.cluster)
-        if any(_may_hold(each, allowed) for each in classes):
+        if any(_may_hold(peer_class, allowed) for peer_class in classes):
             return None
         return Denial(example, direction, decision)
 
@@ -139,9 +139,9 @@ class DenialFinder:
         source = flow.source
         if self._snapshot.options.meshed or source.kind is not EndpointKind.POD:
             return False
-        hosts = (each for each in self._snapshot.endpoints if each.kind is EndpointKind.HOST_POD)
+        hosts = (endpoint for endpoint in self._snapshot.endpoints if endpoint.kind is EndpointKind.HOST_POD)
         any_node = self._plan.region(source.cluster).node_cidrs[0][-1]
-        address = next((each.address for each in hosts if same_node(each, source)), any_node)
+        address = next((host.address for host in hosts if same_node(host, source)), any_node)
         node = Endpoint(source.node, EndpointKind.NODE, address, source.cluster, node=source.node)
         translated = Flow(node, flow.target, flow.protocol, flow.port)
         return self._evaluator.decide_direction(translated, Direction.INGRESS).allowed

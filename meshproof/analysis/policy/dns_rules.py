@@ -28,7 +28,7 @@ def _narrow_spec(spec: Mapping[str, Any], names: Collection[str]) -> Mapping[str
 def _narrow_rule(rule: Mapping[str, Any], names: Collection[str]) -> Mapping[str, Any]:
     if not (rule and rule.get("toPorts")):
         return rule
-    ports = [each for each in rule["toPorts"] if _allows_any(each, names)]
+    ports = [port_rule for port_rule in rule["toPorts"] if _allows_any(port_rule, names)]
     # Without ports, it would allow all. An empty rule allows nothing, and still isolates the pod.
     return {**rule, "toPorts": ports} if ports else {}
 

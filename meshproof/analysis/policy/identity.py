@@ -126,7 +126,7 @@ class PodIndex:
         """Yield the matching pods in input order."""
         required = [requirement for requirement in selector if requirement.operator is LabelOperator.IN]
         by_label: list[list[int]] = [
-            [index for value in each.values for index in self._by_label.get((each.key, value), ())] for each in required
+            [index for value in term.values for index in self._by_label.get((term.key, value), ())] for term in required
         ]
         candidates = min(by_label, key=len) if by_label else range(len(self._pods))
         for index in sorted(candidates):
@@ -148,8 +148,12 @@ def is_identity_label(key: str, setting: str) -> bool:
     """
     words = [word.split(":", 1) if ":" in word else ["", word] for word in setting.split()]
     patterns = [pattern for source, pattern in words if source in ("", "k8s")]
-    including = [*map(re.escape, _INCLUDED), *(each for each in patterns if not each.startswith("!"))]
-    excluding = [*map(re.escape, _EXCLUDED), _BETA_LABELS, *(each[1:] for each in patterns if each.startswith("!"))]
+    including = [*map(re.escape, _INCLUDED), *(pattern for pattern in patterns if not pattern.startswith("!"))]
+    excluding = [
+        *map(re.escape, _EXCLUDED),
+        _BETA_LABELS,
+        *(pattern[1:] for pattern in patterns if pattern.startswith("!")),
+    ]
     included, excluded = (
         [match.end() for pattern in group if (match := re.match(pattern, key))] for group in (including, excluding)
     )

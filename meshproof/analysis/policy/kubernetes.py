@@ -64,7 +64,7 @@ def to_cluster_spec(policy: Policy) -> Mapping[str, Any]:
     spec = policy.specs[0]
     if policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY:
         return spec
-    rules = {each.value: list(map(_convert_rule, spec.get(each.value) or ())) for each in Direction}
+    rules = {direction.value: list(map(_convert_rule, spec.get(direction.value) or ())) for direction in Direction}
     if policy.kind is PolicyKind.ADMIN_NETWORK_POLICY:
         return {**spec, **rules, "tier": ADMIN}
     return {**spec, **rules, "tier": BASELINE, "priority": MAX_PRIORITY}
@@ -97,7 +97,9 @@ def is_in_tier(snapshot: PolicySnapshot, policy: Policy) -> bool:
     """Return whether a policy is evaluated in the Admin or Baseline tier."""
     if snapshot.engine is not Engine.CILIUM:
         return policy.kind in TIERED_KINDS
-    unmodelled = {(each.cluster, each.name) for each in snapshot.unmodelled if each.kind == "ClusterNetworkPolicy"}
+    unmodelled = {
+        (policy.cluster, policy.name) for policy in snapshot.unmodelled if policy.kind == "ClusterNetworkPolicy"
+    }
     return policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY and (policy.cluster, policy.name) not in unmodelled
 
 
@@ -113,7 +115,7 @@ class ClusterPolicies:
             return (parse_cluster_policy(policy, identities.cluster_name(policy.cluster), cilium=options),)
 
         specs, self.invalid_policies = parse_specs(
-            (each for each in snapshot.policies if is_in_tier(snapshot, each)), parse
+            (policy for policy in snapshot.policies if is_in_tier(snapshot, policy)), parse
         )
         self.specs = sorted(specs, key=lambda spec: (spec.tier != ADMIN, spec.priority))
         self.ties = list(_find_ties(self.specs))
@@ -171,7 +173,7 @@ def parse_cluster_policy(policy: Policy, cluster: str, *, cilium: EngineOptions 
         if cilium is None:
             return local
         pods = peer.get("pods")
-        if pods is None or any(each.key == CLUSTER for each in parse_label_selector(pods.get("podSelector"))):
+        if pods is None or any(term.key == CLUSTER for term in parse_label_selector(pods.get("podSelector"))):
             return ()
         return local if cilium.default_local_cluster else ()
 
@@ -188,10 +190,10 @@ def _tiered_rule(fields: Mapping[str, Any], path: str, direction: Direction, sco
     action, items = fields["action"], fields.get(_PEER_FIELDS[direction]) or ()
     if action not in ("Accept", "Deny", "Pass"):
         raise ValueError(f"unknown action {action!r}")
-    if any(_KNOWN_PEERS.isdisjoint(item) for item in items):
+    if any(_KNOWN_PEERS.isdisjoint(entry) for entry in items):
         # The API fails closed on an unknown peer type: Accept matches nothing, Deny and Pass deny all traffic.
         return AdditiveRule(path, direction, action != "Accept", RulePeers() if action == "Accept" else None, None)
-    ports = tuple(each for item in fields.get("protocols") or () for each in _parse_protocol(item))
+    ports = tuple(port for entry in fields.get("protocols") or () for port in _parse_protocol(entry))
     return AdditiveRule(
         path, direction, action == "Deny", _tiered_peers(items, scope), ports or None, passes=action == "Pass"
     )
@@ -200,11 +202,11 @@ def _tiered_rule(fields: Mapping[str, Any], path: str, direction: Direction, sco
 def _tiered_peers(items: Sequence[Mapping[str, Any]], scope: _PeerScope) -> RulePeers:
     return RulePeers(
         selectors=tuple(
-            parse_pod_selection(item, scope(item)) for item in items if "namespaces" in item or "pods" in item
+            parse_pod_selection(peer, scope(peer)) for peer in items if "namespaces" in peer or "pods" in peer
         ),
-        blocks=tuple(IpBlock(parse_cidr(each)) for item in items for each in item.get("networks") or ()),
-        unresolved=", ".join(field for field in _RUN_TIME_PEERS if any(field in item for item in items)),
-        domains=tuple(name for item in items for name in item.get("domainNames") or ()),
+        blocks=tuple(IpBlock(parse_cidr(cidr)) for peer in items for cidr in peer.get("networks") or ()),
+        unresolved=", ".join(field for field in _RUN_TIME_PEERS if any(field in peer for peer in items)),
+        domains=tuple(name for peer in items for name in peer.get("domainNames") or ()),
     )
 
 
@@ -232,7 +234,7 @@ class KubernetesEngine:
     def __init__(self, snapshot: PolicySnapshot) -> None:
         identities = Identities(snapshot)
         specs, self.invalid_policies = parse_specs(
-            (each for each in snapshot.policies if each.kind is PolicyKind.KUBERNETES_NETWORK_POLICY),
+            (policy for policy in snapshot.policies if policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY),
             lambda policy: (parse_network_policy(policy, identities.cluster_name(policy.cluster)),),
         )
         self.index = SpecIndex(specs, identities)
@@ -302,7 +304,7 @@ def _parse_ports(items: Sequence[Mapping[str, Any]] | None) -> tuple[PortMatch, 
     if not items:
         return None
     return tuple(
-        parse_port(Protocol(each.get("protocol") or "TCP"), each.get("port"), each.get("endPort")) for each in items
+        parse_port(Protocol(port.get("protocol") or "TCP"), port.get("port"), port.get("endPort")) for port in items
     )
 
 
@@ -312,13 +314,13 @@ def _peers(
     if not items:
         return None
     selectors, blocks = [], []
-    for item in items:
-        has_cluster = any(each.key == CLUSTER for each in parse_label_selector(item.get("podSelector")))
+    for peer in items:
+        has_cluster = any(term.key == CLUSTER for term in parse_label_selector(peer.get("podSelector")))
         scope = () if meshed and has_cluster else local
-        if (block := item.get("ipBlock")) is not None:
+        if (block := peer.get("ipBlock")) is not None:
             blocks.append(IpBlock(parse_cidr(block["cidr"]), tuple(map(parse_cidr, block.get("except") or ()))))
-        elif item.get("namespaceSelector") is not None:
-            selectors.append((*scope, *build_pod_selector(item["namespaceSelector"], item.get("podSelector"))))
-        elif item.get("podSelector") is not None:
-            selectors.append((*scope, equals(NAMESPACE, namespace), *parse_label_selector(item["podSelector"])))
+        elif peer.get("namespaceSelector") is not None:
+            selectors.append((*scope, *build_pod_selector(peer["namespaceSelector"], peer.get("podSelector"))))
+        elif peer.get("podSelector") is not None:
+            selectors.append((*scope, equals(NAMESPACE, namespace), *parse_label_selector(peer["podSelector"])))
     return RulePeers(tuple(selectors), tuple(blocks))

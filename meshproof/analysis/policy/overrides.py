@@ -18,18 +18,20 @@ def overridden_rules(view: ClusterView, pod: Endpoint, path: str) -> Iterator[tu
     for direction in Direction:
         tiers = view.applicable_policies(position, direction, EnforcementStage.NORMAL)
         ordered = [policy for _, policies in tiers for policy in policies]
-        own = next((each for each in ordered if each.policy.path == path), None)
+        own = next((policy for policy in ordered if policy.policy.path == path), None)
         if own is None:
             continue
         for other in _not_before(own, ordered):
             for rule in other.rules.get(direction, ()):
-                if rule.action is CalicoAction.DENY and any(_may_overlap(rule, each) for each in own.rules[direction]):
+                if rule.action is CalicoAction.DENY and any(
+                    _may_overlap(rule, other) for other in own.rules[direction]
+                ):
                     yield other.policy.path, rule.name
 
 
 def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPolicy]:
     """Include the policies of the same order, because Calico's releases break ties differently."""
-    ranks = [(each.tier, each.order) for each in ordered]
+    ranks = [(policy.tier, policy.order) for policy in ordered]
     return ordered[ranks.index((own.tier, own.order)) :]
 
 

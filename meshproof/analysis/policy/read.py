@@ -139,21 +139,27 @@ def _as_mapping(value: Any) -> Mapping[str, Any]:
 def snapshot_of(policies: Policies, plan: Plan) -> PolicySnapshot:
     """Build a `PolicySnapshot` from observed facts. Clusters are named after regions."""
     engine = ENGINES.get(plan.cni) or _running_engine(policies, plan)
-    objects = [ApiObject(each.region, json.loads(each.document), rejection=each.rejection) for each in policies.objects]
+    objects = [
+        ApiObject(policy.region, json.loads(policy.document), rejection=policy.rejection) for policy in policies.objects
+    ]
     options = _options(policies, plan)
     snapshot = snapshot_from(
         engine,
         objects,
         endpoints=tuple(
-            _endpoint(each, each.address, policies) for each in policies.endpoints if each.address is not None
+            _endpoint(endpoint, endpoint.address, policies)
+            for endpoint in policies.endpoints
+            if endpoint.address is not None
         ),
-        namespaces={(each.region, each.name): dict(each.labels) for each in policies.namespaces},
-        service_accounts={(each.region, each.namespace, each.name): dict(each.labels) for each in policies.accounts},
+        namespaces={(namespace.region, namespace.name): dict(namespace.labels) for namespace in policies.namespaces},
+        service_accounts={
+            (account.region, account.namespace, account.name): dict(account.labels) for account in policies.accounts
+        },
         services=tuple(_services(policies)),
         options=options,
         options_by_cluster=_options_by_cluster(policies, options),
     )
-    others = (each for each in objects if each.policy_kind and each.policy_kind not in ENFORCED[engine])
+    others = (resource for resource in objects if resource.policy_kind and resource.policy_kind not in ENFORCED[engine])
     return _without_ignored(replace(snapshot, unmodelled=(*snapshot.unmodelled, *_of_other_engines(others))))
 
 
@@ -166,26 +172,28 @@ def _running_engine(policies: Policies, plan: Plan) -> Engine:
         if pod.host_network and key == "k8s-app" and value in AGENTS
     }
     return next(
-        (each for each in Engine if agents == {(region.name, each) for region in plan.regions}), Engine.KUBERNETES
+        (engine for engine in Engine if agents == {(region.name, engine) for region in plan.regions}), Engine.KUBERNETES
     )
 
 
 def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy]:
     reason = "belongs to a policy engine that does not run alone in every cluster"
-    for each in objects:
-        if each.policy_kind is not PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
-            yield UnmodelledPolicy(each.cluster, each.kind, each.name, each.spec, _policy(each).namespace, reason)
+    for resource in objects:
+        if resource.policy_kind is not PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
+            yield UnmodelledPolicy(
+                resource.cluster, resource.kind, resource.name, resource.spec, _policy(resource).namespace, reason
+            )
 
 
 def rejection_of(policy: Mapping[str, Any]) -> str:
     """Return the error in a policy's conditions or, with Cilium before 1.15, in the status of a node."""
     status = policy.get("status") or {}
     failed = (
-        each.get("message") or f"{each['type']} is False"
-        for each in status.get("conditions") or ()
-        if each.get("status") == "False" and each.get("type", "").startswith(("Valid", "Accepted", "Ready"))
+        condition.get("message") or f"{condition['type']} is False"
+        for condition in status.get("conditions") or ()
+        if condition.get("status") == "False" and condition.get("type", "").startswith(("Valid", "Accepted", "Ready"))
     )
-    errors = (each["error"] for each in (status.get("nodes") or {}).values() if each.get("error"))
+    errors = (node["error"] for node in (status.get("nodes") or {}).values() if node.get("error"))
     return str(next(chain(failed, errors), ""))
 
 
@@ -197,9 +205,9 @@ def _without_ignored(snapshot: PolicySnapshot) -> PolicySnapshot:
         snapshot,
         policies=tuple(policy for policy, reason in reasons if not reason),
         unmodelled=tuple(
-            each
-            for each in snapshot.unmodelled
-            if (each.cluster, POLICY_KINDS.get((CLUSTER_POLICY_GROUP, each.kind))) not in kinds
+            policy
+            for policy in snapshot.unmodelled
+            if (policy.cluster, POLICY_KINDS.get((CLUSTER_POLICY_GROUP, policy.kind))) not in kinds
         ),
         ignored=tuple(
             DeadRule(policy.path, "unsupported", explanation=reason, cluster=policy.cluster)
@@ -223,25 +231,27 @@ def snapshot_from(
 ) -> PolicySnapshot:
     """Build a `PolicySnapshot` from API objects, ignoring the kinds of other engines."""
     objects = tuple(objects)
-    calico = [each for each in objects if engine is Engine.CALICO and each.group in CALICO_GROUPS]
+    calico = [resource for resource in objects if engine is Engine.CALICO and resource.group in CALICO_GROUPS]
     return PolicySnapshot(
         engine=engine,
         endpoints=endpoints,
-        policies=tuple(_policy(each) for each in objects if each.policy_kind in ENFORCED[engine]),
+        policies=tuple(_policy(resource) for resource in objects if resource.policy_kind in ENFORCED[engine]),
         namespaces=namespaces or {},
         service_accounts=service_accounts or {},
-        network_sets=tuple(_network_set(each) for each in calico if each.kind in ("GlobalNetworkSet", "NetworkSet")),
-        tiers=tuple(_tier(each) for each in calico if each.kind == "Tier"),
-        host_endpoints=tuple(_host_endpoint(each) for each in calico if each.kind == "HostEndpoint"),
+        network_sets=tuple(
+            _network_set(resource) for resource in calico if resource.kind in ("GlobalNetworkSet", "NetworkSet")
+        ),
+        tiers=tuple(_tier(resource) for resource in calico if resource.kind == "Tier"),
+        host_endpoints=tuple(_host_endpoint(resource) for resource in calico if resource.kind == "HostEndpoint"),
         services=services,
         cidr_groups=tuple(
-            CidrGroup(each.cluster, each.name, tuple(each.spec.get("externalCIDRs") or ()), each.labels)
-            for each in objects
-            if engine is Engine.CILIUM and (each.group, each.kind) == (CILIUM_GROUP, "CiliumCIDRGroup")
+            CidrGroup(resource.cluster, resource.name, tuple(resource.spec.get("externalCIDRs") or ()), resource.labels)
+            for resource in objects
+            if engine is Engine.CILIUM and (resource.group, resource.kind) == (CILIUM_GROUP, "CiliumCIDRGroup")
         ),
         options=options or EngineOptions(),
         options_by_cluster=options_by_cluster or {},
-        unmodelled=tuple(policy for each in objects for policy in _unmodelled(each, engine)),
+        unmodelled=tuple(policy for resource in objects for policy in _unmodelled(resource, engine)),
     )
 
 
@@ -288,18 +298,18 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 def _services(policies: Policies) -> Iterator[Service]:
     """Yield the Services, with backends, of the clusters in which a rule refers to one, and those for `dns_labels`."""
-    regions = {each.region for each in policies.objects if any(key in each.document for key in SERVICE_KEYS)}
+    regions = {policy.region for policy in policies.objects if any(key in policy.document for key in SERVICE_KEYS)}
     pods = grouped(((pod.region, pod.namespace), pod) for pod in policies.endpoints)
-    for each in policies.services:
-        serves_dns = any(port == DNS_PORT for _, port, _ in each.ports)
-        if each.region in regions or (serves_dns and each.selector and DNS_LABEL not in each.selector):
+    for service in policies.services:
+        serves_dns = any(port == DNS_PORT for _, port, _ in service.ports)
+        if service.region in regions or (serves_dns and service.selector and DNS_LABEL not in service.selector):
             yield Service(
-                each.region,
-                each.namespace,
-                each.name,
-                tuple(service_backends(each, pods[each.region, each.namespace])),
-                dict(each.labels),
-                None if each.selector is None else dict(each.selector),
+                service.region,
+                service.namespace,
+                service.name,
+                tuple(service_backends(service, pods[service.region, service.namespace])),
+                dict(service.labels),
+                None if service.selector is None else dict(service.selector),
             )
 
 
@@ -340,7 +350,7 @@ def _host_endpoint(resource: ApiObject) -> HostEndpoint:
         addresses=tuple(map(ip_address, spec.get("expectedIPs") or ())),
         labels=resource.labels,
         profiles=tuple(spec.get("profiles") or ()),
-        ports=_ports((each["name"], each["protocol"], each["port"]) for each in spec.get("ports") or ()),
+        ports=_ports((port["name"], port["protocol"], port["port"]) for port in spec.get("ports") or ()),
     )
 
 
@@ -362,7 +372,7 @@ def _endpoint(pod: PolicyEndpoint, address: IPv4Address, policies: Policies) -> 
 
 
 def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, int], ...]:
-    known = {each.value: each for each in Protocol}
+    known = {protocol.value: protocol for protocol in Protocol}
     return tuple(
         (name, known[protocol], int(port))
         for name, protocol, port in ((name, str(protocol).upper(), port) for name, protocol, port in ports)
@@ -373,7 +383,7 @@ def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, 
 def _options(policies: Policies, plan: Plan) -> EngineOptions:
     """Return the mesh-wide settings."""
     return EngineOptions(
-        federation=any(each.source == "federation" for each in policies.remotes),
+        federation=any(remote.source == "federation" for remote in policies.remotes),
         meshed=plan.cni is not Cni.NATIVE,
         pod_cidrs=tuple(map(str, plan.pod_cidrs)),
         cluster_names={region.name: region.cluster_name for region in plan.regions if region.cluster_name},

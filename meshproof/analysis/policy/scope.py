@@ -68,9 +68,9 @@ def restrict_policies(policies: Policies, fleet: Fleet) -> Policies:
     planned = list(_planned_subjects(fleet))
     namespaces = {(pod.region, pod.namespace) for pod in subjects} | {(pod.cluster, pod.namespace) for pod in planned}
     candidates = tuple(
-        each
-        for each in policies.objects
-        if not each.namespace or (each.region, each.namespace) in namespaces or each.kind in _NETWORK_SETS
+        policy
+        for policy in policies.objects
+        if not policy.namespace or (policy.region, policy.namespace) in namespaces or policy.kind in _NETWORK_SETS
     )
     objects = _applicable_objects(replace(policies, objects=candidates, endpoints=subjects), fleet, planned)
     kept = _with_peers(replace(policies, objects=objects), plan, subjects)
@@ -83,9 +83,11 @@ def _subjects(policies: Policies, plan: Plan) -> tuple[PolicyEndpoint, ...]:
     roles = declared_roles(plan)
     addresses = {FlowEnd.parse(flow.target).address for flow in plan.flows} - {""}
     targets = (
-        each
-        for each in policies.services
-        if is_flow_target(plan, each.namespace, each.name) or str(each.address) in addresses or _serves_dns(each, plan)
+        service
+        for service in policies.services
+        if is_flow_target(plan, service.namespace, service.name)
+        or str(service.address) in addresses
+        or _serves_dns(service, plan)
     )
     named = {*database_pods(plan, policies), *_backends(targets, policies.endpoints)}
     system = {(region.name, name) for region in plan.regions for name in mesh_namespaces(plan, region.name)}
@@ -111,7 +113,9 @@ def _serves_dns(service: PolicyService, plan: Plan) -> bool:
 
 
 def _backends(services: Iterable[PolicyService], pods: Iterable[PolicyEndpoint]) -> Iterator[PolicyEndpoint]:
-    selectors = grouped(((each.region, each.namespace), set(each.selector)) for each in services if each.selector)
+    selectors = grouped(
+        ((service.region, service.namespace), set(service.selector)) for service in services if service.selector
+    )
     for pod in pods:
         if any(selector.issubset(pod.labels) for selector in selectors.get((pod.region, pod.namespace), ())):
             yield pod
@@ -157,7 +161,7 @@ def _applicable_objects(facts: Policies, fleet: Fleet, planned: Sequence[Endpoin
         key = policy.cluster, policy.kind, policy.namespace, policy.name
         selects = any(map(spec.subject, subjects[policy.cluster]))
         applies[key] = applies.get(key, False) or selects or _is_meant_for_subjects(policy, fleet)
-    return tuple(each for each in facts.objects if applies.get(_policy_key(each), True))
+    return tuple(policy for policy in facts.objects if applies.get(_policy_key(policy), True))
 
 
 def _policy_key(item: PolicyObject) -> Hashable:
@@ -182,11 +186,11 @@ def _with_peers(facts: Policies, plan: Plan, subjects: Sequence[PolicyEndpoint])
     """Keep the subjects, and the pods, network sets and Services to which the policies refer."""
     workloads = _one_per(facts.endpoints, _workload)
     snapshot = snapshot_of(replace(facts, endpoints=workloads), plan)
-    selectors = [each for spec in _selectors(snapshot) for each in (spec.subject, *spec.peers)]
+    selectors = [selector for spec in _selectors(snapshot) for selector in (spec.subject, *spec.peers)]
     objects = _without_unselected_sets(facts.objects, snapshot, selectors, plan)
     words = _words(objects)
     referenced = _referenced_services(facts.services, objects)
-    declared = (each for each in facts.services if is_declared_service(plan, each.namespace, each.name))
+    declared = (service for service in facts.services if is_declared_service(plan, service.namespace, service.name))
     services = {*referenced, *declared}
     nodes = _one_per((pod for pod in (*subjects, *facts.endpoints) if pod.host_network), _host)
     pods = {*subjects, *nodes, *_backends(referenced, facts.endpoints)}
@@ -194,7 +198,7 @@ def _with_peers(facts: Policies, plan: Plan, subjects: Sequence[PolicyEndpoint])
     return replace(
         facts,
         objects=objects,
-        services=tuple(each for each in facts.services if each in services),
+        services=tuple(service for service in facts.services if service in services),
         endpoints=tuple(
             pod
             for pod in facts.endpoints
@@ -233,53 +237,56 @@ def _without_unselected_sets(
 ) -> tuple[PolicyObject, ...]:
     """Omit the network sets that match no selector and have no role's label."""
     selected = {
-        (each.cluster, each.namespace, each.name)
-        for each in snapshot.network_sets
-        if any(selector(network_set_labels(each, snapshot)) for selector in selectors)
-        or any(each.labels.get(role.key) == role.value for role in intent_of(plan).roles)
+        (network_set.cluster, network_set.namespace, network_set.name)
+        for network_set in snapshot.network_sets
+        if any(selector(network_set_labels(network_set, snapshot)) for selector in selectors)
+        or any(network_set.labels.get(role.key) == role.value for role in intent_of(plan).roles)
     }
     return tuple(
-        each
-        for each in objects
-        if each.kind not in _NETWORK_SETS or (each.region, each.namespace, each.name) in selected
+        policy
+        for policy in objects
+        if policy.kind not in _NETWORK_SETS or (policy.region, policy.namespace, policy.name) in selected
     )
 
 
 def _referenced_services(services: Sequence[PolicyService], objects: Iterable[PolicyObject]) -> list[PolicyService]:
-    referring = [each for each in objects if any(key in each.document for key in SERVICE_KEYS)]
+    referring = [policy for policy in objects if any(key in policy.document for key in SERVICE_KEYS)]
     names = _words(referring)
-    by_label = {each.region for each in referring if '"k8sServiceSelector"' in each.document}
-    return [each for each in services if each.name in names or each.region in by_label]
+    by_label = {policy.region for policy in referring if '"k8sServiceSelector"' in policy.document}
+    return [service for service in services if service.name in names or service.region in by_label]
 
 
 def _without_unused(facts: Policies, namespaces: set[tuple[str, str]]) -> Policies:
     """Omit the namespaces, ServiceAccounts and dry runs that belong to no remaining object."""
     words = _words(facts.objects)
-    objects = {(each.region, each.kind, each.namespace, each.name) for each in facts.objects}
+    objects = {(policy.region, policy.kind, policy.namespace, policy.name) for policy in facts.objects}
     accounts = {(pod.region, pod.namespace, pod.service_account) for pod in facts.endpoints}
-    used = namespaces | {key[:2] for key in accounts} | {(each.region, each.namespace) for each in facts.objects}
+    used = namespaces | {key[:2] for key in accounts} | {(policy.region, policy.namespace) for policy in facts.objects}
     # A rule may admit a namespace that has no pods yet.
     named: dict[Hashable, tuple[str, str]] = {}
-    for each in facts.namespaces:
-        if labels := tuple(label for label in (("", each.name), *each.labels) if label[1] in words):
-            named.setdefault((each.region, labels), (each.region, each.name))
+    for namespace in facts.namespaces:
+        if labels := tuple(label for label in (("", namespace.name), *namespace.labels) if label[1] in words):
+            named.setdefault((namespace.region, labels), (namespace.region, namespace.name))
     used.update(named.values())
     return replace(
         facts,
-        namespaces=tuple(each for each in facts.namespaces if (each.region, each.name) in used),
+        namespaces=tuple(namespace for namespace in facts.namespaces if (namespace.region, namespace.name) in used),
         accounts=tuple(
-            each
-            for each in facts.accounts
-            if (each.region, each.namespace) in namespaces or (each.region, each.namespace, each.name) in accounts
+            account
+            for account in facts.accounts
+            if (account.region, account.namespace) in namespaces
+            or (account.region, account.namespace, account.name) in accounts
         ),
         admissions=tuple(
-            each for each in facts.admissions if (each.region, each.kind, each.namespace, each.name) in objects
+            result
+            for result in facts.admissions
+            if (result.region, result.kind, result.namespace, result.name) in objects
         ),
     )
 
 
 def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) -> Iterator[PolicyScope]:
-    objects = Counter(each.region for each in read.objects) - Counter(each.region for each in kept.objects)
+    objects = Counter(policy.region for policy in read.objects) - Counter(policy.region for policy in kept.objects)
     objects.update({scope.region: scope.omitted_objects for scope in read.scopes})
     for region, names in grouped(sorted(namespaces)).items():
         yield PolicyScope(region, tuple(names), omitted_objects=objects[region])
@@ -300,7 +307,7 @@ def _selectors(snapshot: PolicySnapshot) -> Iterator[_Selectors]:
     engine = CiliumEngine(snapshot) if snapshot.engine is Engine.CILIUM else KubernetesEngine(snapshot)
     for spec in (*engine.index.specs, *engine.cluster_policies.specs):
         peers = {selector for rule in spec.rules if rule.peers for selector in rule.peers.selectors}
-        yield _Selectors(spec.policy, partial(matches, spec.subject), tuple(partial(matches, each) for each in peers))
+        yield _Selectors(spec.policy, partial(matches, spec.subject), tuple(partial(matches, peer) for peer in peers))
 
 
 def _calico_selectors(snapshot: PolicySnapshot) -> Iterator[_Selectors]:
@@ -308,8 +315,8 @@ def _calico_selectors(snapshot: PolicySnapshot) -> Iterator[_Selectors]:
     for policy in (policy for tier in tiers for policy in tier.policies):
         rules = (rule for rules in policy.rules.values() for rule in rules)
         ends = (end.selector for rule in rules for end in (rule.source, rule.destination))
-        peers = {each for end in ends for each in (end.included, end.excluded) if each is not None}
-        yield _Selectors(policy.policy, policy.selector.matches, tuple(each.matches for each in peers))
+        peers = {selector for end in ends for selector in (end.included, end.excluded) if selector is not None}
+        yield _Selectors(policy.policy, policy.selector.matches, tuple(selector.matches for selector in peers))
 
 
 def _labels(snapshot: PolicySnapshot, pod: Endpoint) -> Labels:
@@ -318,8 +325,8 @@ def _labels(snapshot: PolicySnapshot, pod: Endpoint) -> Labels:
 
 def _words(objects: Iterable[PolicyObject]) -> set[str]:
     """Return the names, label values and IPv4 addresses that occur in the objects' specs."""
-    documents = (json.loads(each.document) for each in objects)
-    return set(_WORD.findall(json.dumps([(each.get("spec"), each.get("specs")) for each in documents])))
+    documents = (json.loads(policy.document) for policy in objects)
+    return set(_WORD.findall(json.dumps([(document.get("spec"), document.get("specs")) for document in documents])))
 
 
 def _one_per(items: Iterable[T], key: Callable[[T], Hashable]) -> tuple[T, ...]:

@@ -28,7 +28,7 @@ def selected_directions(snapshot: PolicySnapshot, policy: Policy, pod: Endpoint)
     if policy.kind in TIERED_KINDS:  # these kinds have no default deny
         spec = policy.specs[0]
         selected = is_in_tier(snapshot, policy) and subject_may_select(spec, snapshot, pod)
-        rules = ((each, rule) for each in Direction for rule in spec.get(each.value) or ())
+        rules = ((direction, rule) for direction in Direction for rule in spec.get(direction.value) or ())
         return frozenset(direction for direction, rule in rules if selected and rule.get("action") == "Deny")
     options = replace(snapshot.options_of(pod.cluster), enforcement_mode="default", settings={})
     snapshot = replace(snapshot, policies=(policy,), endpoints=(pod, _EXTERNAL_PEER), host_endpoints=())

@@ -25,7 +25,7 @@ class IntervalSet:
     def of(cls, intervals: Iterable[tuple[int, int]]) -> IntervalSet:
         """Return the union of intervals in any order. An interval with first > last is empty."""
         merged: list[tuple[int, int]] = []
-        for first, last in sorted(each for each in intervals if each[0] <= each[1]):
+        for first, last in sorted(interval for interval in intervals if interval[0] <= interval[1]):
             if merged and first <= merged[-1][1] + 1:
                 merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
             else:
@@ -80,7 +80,7 @@ def ipv4_set(cidrs: Iterable[str | IPv4Network]) -> IntervalSet:
     """
     parsed = (cidr if isinstance(cidr, IPv4Network) else parse_cidr(cidr) for cidr in cidrs)
     return IntervalSet.of(
-        (int(each.network_address), int(each.broadcast_address)) for each in parsed if isinstance(each, IPv4Network)
+        (int(net.network_address), int(net.broadcast_address)) for net in parsed if isinstance(net, IPv4Network)
     )
 
 
@@ -91,9 +91,9 @@ def dual_stack_set(cidrs: Iterable[str | IpAddress | IPv4Network | IPv6Network])
         ValueError: a CIDR is invalid.
     """
     intervals = []
-    for each in (ip_network(cidr, strict=False) for cidr in cidrs):
-        first = address_number(each.network_address)
-        intervals.append((first, first + each.num_addresses - 1))
+    for network in (ip_network(cidr, strict=False) for cidr in cidrs):
+        first = address_number(network.network_address)
+        intervals.append((first, first + network.num_addresses - 1))
     return IntervalSet.of(intervals)
 
 

@@ -151,7 +151,7 @@ def describe_unknown_settings(snapshot: PolicySnapshot, pod: Endpoint) -> Iterat
         if scope and name in CILIUM_SETTINGS and value != settings.get(name, _DEFAULTS.get(name)):
             yield f"{scope} overrides cilium-config with {name}={value}"
     if _version(settings) < (1, 19):
-        for policy in (each for each in snapshot.policies if each.cluster == pod.cluster):
+        for policy in (policy for policy in snapshot.policies if policy.cluster == pod.cluster):
             if policy.namespace in ("", pod.namespace) and TOPOLOGY_LABELS in str(policy.specs):
                 yield f"{policy.path} uses {TOPOLOGY_LABELS} labels, which only some releases before 1.19 can match"
 
@@ -194,7 +194,7 @@ def why_ignored(snapshot: PolicySnapshot, policy: Policy) -> str:
 
 
 def _calico_kinds(snapshot: PolicySnapshot, cluster: str) -> set[PolicyKind]:
-    tiers = {each.name for each in snapshot.tiers if each.cluster == cluster}
+    tiers = {tier.name for tier in snapshot.tiers if tier.cluster == cluster}
     kinds = {kind for (kind, _), tier in CALICO_TIERS.items() if tier in tiers}
     # An upgrade to 3.32 leaves the tiers of the former kinds behind.
     return kinds & {PolicyKind.CLUSTER_NETWORK_POLICY} or kinds
@@ -205,6 +205,6 @@ def unsupported_by_calico(spec: Mapping[str, Any]) -> Iterator[FieldPath]:
     for direction in ("ingress", "egress"):
         for number, rule in enumerate(spec.get(direction) or ()):
             for key, field in (("to", "nodes"), ("to", "domainNames"), ("ports", "namedPort")):
-                for index, item in enumerate(rule.get(key) or ()):
-                    if field in item:
+                for index, peer in enumerate(rule.get(key) or ()):
+                    if field in peer:
                         yield direction, number, key, index, field

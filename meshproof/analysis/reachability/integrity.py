@@ -59,14 +59,14 @@ def rewrite_remarks(samples: Sequence[ThroughputSample]) -> Iterator[str]:
     """Name the places that rewrite the handshakes of transfers which were fast enough."""
     found = {sample.pair: rewrites(sample) for sample in samples}
     for rewrite in Rewrite:
-        for place in localize({pair: (rewrite in each, 1) for pair, each in found.items()}):
+        for place in localize({pair: (rewrite in rewrites, 1) for pair, rewrites in found.items()}):
             yield f"{place.name}: the path {rewrite.value}; throughput is within its limits"
 
 
 def corrupting_places(comparisons: Sequence[PayloadComparison]) -> Iterator[Finding]:
     """Name the places that change the payload between pods."""
-    cells = {each.pair: (min(1, each.changed), 1) for each in comparisons}
-    by_pair = {each.pair: each for each in comparisons}
+    cells = {comparison.pair: (min(1, comparison.changed), 1) for comparison in comparisons}
+    by_pair = {comparison.pair: comparison for comparison in comparisons}
     for place in localize({pair: cell for pair, cell in cells.items() if not pair.on_host}):
         yield corruption_finding(
             place.name,

@@ -138,21 +138,28 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
     violations: list[Finding] = []
     warnings: list[str] = []
     broken_servers: set[str] = set()
-    for (region, kind, _), group in sorted(groups.items(), key=lambda item: item[0][1] is not SampleKind.SERVER):
-        if all(each.failures - each.delayed == each.trials for each in group):
+    for (region, kind, _), group in sorted(groups.items(), key=lambda pair: pair[0][1] is not SampleKind.SERVER):
+        if all(sample.failures - sample.delayed == sample.trials for sample in group):
             warnings.append(f"{region}: no positive control, so the nodes were not compared: {_describe(group[0])}")
             continue
         failing = [
-            each
-            for each in group
-            if len(each.rounds) > 1
-            and all(failures for failures, _ in each.rounds)
-            and binomial_tail(each.failures, each.trials, limit) < SIGNIFICANCE
+            sample
+            for sample in group
+            if len(sample.rounds) > 1
+            and all(failures for failures, _ in sample.rounds)
+            and binomial_tail(sample.failures, sample.trials, limit) < SIGNIFICANCE
         ]
-        warnings += (f"{qualify_name(x.source)}: {_describe(x)}" for x in group if x.failures and x not in failing)
-        for target in dict.fromkeys(each.target for each in failing):
-            clients, expected = [each for each in failing if each.target == target], f"at most {limit:.2%} failures"
-            if len(clients) == sum(each.target == target for each in group) > 1:
+        warnings += (
+            f"{qualify_name(sample.source)}: {_describe(sample)}"
+            for sample in group
+            if sample.failures and sample not in failing
+        )
+        for target in dict.fromkeys(sample.target for sample in failing):
+            clients, expected = (
+                [sample for sample in failing if sample.target == target],
+                f"at most {limit:.2%} failures",
+            )
+            if len(clients) == sum(sample.target == target for sample in group) > 1:
                 cause = "it, or one of its backends, is faulty or cannot reach its upstream"
                 advice = NextCheck("Read the logs of the pods behind this address, and check their nodes' filters.")
                 subject = ObjectRef(region, target)
@@ -161,9 +168,9 @@ def check_samples(plan: Plan, samples: Iterable[ServiceSample]) -> tuple[list[Fi
             elif kind is not SampleKind.RESOLVER or region not in broken_servers:  # the Service leads to that server
                 cause = "a filter, packet loss or stale Service rules on this node"
                 advice = NextCheck("Check the node's filters and Service rules (`nft list ruleset`, `iptables-save`).")
-                for each in clients:
+                for sample in clients:
                     violations.append(
-                        Finding(qualify_name(each.source), expected, _describe(each), cause=cause, advice=advice)
+                        Finding(qualify_name(sample.source), expected, _describe(sample), cause=cause, advice=advice)
                     )
     return violations, warnings
 
@@ -183,8 +190,8 @@ def _is_about_target(finding: Finding) -> bool:
 
 def describe_samples(samples: Iterable[ServiceSample]) -> str:
     """Return a suffix for `measured`, with the failure rate that the smallest sample rules out, or ""."""
-    counts = [(each.failures, each.trials) for each in samples if each.failures < each.trials]
-    bound = max((upper_bound(*each, _CONFIDENCE) for each in set(counts)), default=0)
+    counts = [(sample.failures, sample.trials) for sample in samples if sample.failures < sample.trials]
+    bound = max((upper_bound(*count, _CONFIDENCE) for count in set(counts)), default=0)
     return f"; below {bound:.0%} failures on each of {len(counts)} paths" if counts else ""
 
 

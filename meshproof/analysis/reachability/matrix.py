@@ -163,10 +163,12 @@ class MatrixView:
         failures = grouped(((probe.source, probe.target), probe) for tally in tallies for probe in tally.failed)
         for pair in _only_ping_fails(tallies):
             del failures[pair]
-        by_protocols = grouped((tuple(dict.fromkeys(x.protocol for x in failures[pair])), pair) for pair in failures)
+        by_protocols = grouped(
+            (tuple(dict.fromkeys(failure.protocol for failure in failures[pair])), pair) for pair in failures
+        )
         groups = [
             (protocols, *group)
-            for protocols, failed in sorted(by_protocols.items(), key=lambda item: -len(item[0]))
+            for protocols, failed in sorted(by_protocols.items(), key=lambda pair: -len(pair[0]))
             for tally in tallies
             if tally.protocol is protocols[0]
             for group in group_pairs(self._matrix.node_sample, failed, tally.probes.pairs, self.regions.__getitem__)
@@ -407,8 +409,8 @@ def _summarize_failures(probes: Sequence[Probe]) -> str:
 def truncate(findings: list[Finding], what: str) -> list[Finding]:
     """Keep `MAX_FINDINGS` findings, and add one that counts the rest."""
     rest = _overflow(len(findings), what)
-    if all(each.advisory for each in findings[MAX_FINDINGS:]):
-        rest = [replace(each, advisory=True) for each in rest]
+    if all(finding.advisory for finding in findings[MAX_FINDINGS:]):
+        rest = [replace(finding, advisory=True) for finding in rest]
     return findings[:MAX_FINDINGS] + rest
 
 

@@ -37,7 +37,7 @@ def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePai
     """
     regions = grouped((node[0], node) for node in sorted(nodes))
     links = [link for first, second in combinations(regions.values(), 2) for link in _links(first, second, peers)]
-    sizes = [len(each) for each in regions.values()]
+    sizes = [len(nodes) for nodes in regions.values()]
     if peers > 1 or max(sizes, default=0) > MAX_FAN_IN * min(sizes, default=0):
         links += [(ring[index - 1], node) for ring in regions.values() for index, node in enumerate(ring)]
     return list(dict.fromkeys(NodePair(*ends) for a, b in links if a != b for ends in ((a, b), (b, a))))
@@ -115,16 +115,16 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
 
 def exchange_rtt_limits(budgets: Budgets, exchanges: Iterable[PayloadExchange]) -> dict[PayloadExchange, float]:
     """Return the limit in microseconds, relative to its peers, of each exchange that has an RTT across a link."""
-    remote = (each for each in exchanges if each.pair.source != each.pair.target)
-    timed = [each for each in remote if each.attempts[0].sent]
-    limits = rtt_limits(budgets, (RttSample(each.pair, (each.rtt_us,)) for each in timed))
-    return {each: limits[each.pair.regions] for each in timed}
+    remote = (exchange for exchange in exchanges if exchange.pair.source != exchange.pair.target)
+    timed = [exchange for exchange in remote if exchange.attempts[0].sent]
+    limits = rtt_limits(budgets, (RttSample(exchange.pair, (exchange.rtt_us,)) for exchange in timed))
+    return {exchange: limits[exchange.pair.regions] for exchange in timed}
 
 
 def delayed_exchanges(budgets: Budgets, limits: Mapping[PayloadExchange, float]) -> set[PayloadExchange]:
     """Return the exchanges whose RTT exceeds the budget, or their limit from `exchange_rtt_limits`."""
     budget = to_microseconds(budgets.rtt)
-    return {each for each, limit in limits.items() if each.rtt_us > min(budget, limit)}
+    return {exchange for exchange, limit in limits.items() if exchange.rtt_us > min(budget, limit)}
 
 
 def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:

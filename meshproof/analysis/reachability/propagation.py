@@ -28,8 +28,8 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
     """Return a finding for each node or DNS pod that passed only its control, or one for their common cause."""
     expected = f"to learn a new Service within {plan.budgets.convergence.total_seconds():g} s"
     findings = []
-    for region, regional in grouped((each.region, each) for each in results).items():
-        stale = [each for each in regional if each.failure and not each.control_failure]
+    for region, regional in grouped((result.region, result) for result in results).items():
+        stale = [result for result in regional if result.failure and not result.control_failure]
         if stale and stale[0].lacks_endpoint_slice:
             observed = f"has written no EndpointSlice for a new Service in {stale[0].seconds:.0f} s"
             subject = ObjectRef(region, "kube-controller-manager")
@@ -41,9 +41,9 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
                 Finding(subject, expected, _describe(stale[0]), cause=_STALE_CLUSTER, advice=_CHECK_CLUSTER)
             )
             continue
-        for each in stale:
-            finding = Finding(_subject(each), expected, _describe(each), cause=_STALE_NODE, advice=_CHECK_NODE)
-            if each.pod:
+        for result in stale:
+            finding = Finding(_subject(result), expected, _describe(result), cause=_STALE_NODE, advice=_CHECK_NODE)
+            if result.pod:
                 finding = replace(finding, cause=_STALE_SERVER, effects=_STALE_RECORDS, advice=_CHECK_SERVER)
             findings.append(finding)
     return findings
@@ -52,15 +52,15 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
 def undecided_followers(results: Sequence[ServicePropagation]) -> list[Finding]:
     """Return a gap for each node or DNS pod whose control failed too."""
     return [
-        Finding(_subject(each), "a positive control for a new Service", each.control_failure)
-        for each in results
-        if each.failure and each.control_failure
+        Finding(_subject(result), "a positive control for a new Service", result.control_failure)
+        for result in results
+        if result.failure and result.control_failure
     ]
 
 
 def describe_propagation(results: Sequence[ServicePropagation], what: str) -> str:
     """Return a suffix for `measured`. `what` is a plural noun."""
-    seconds = [each.seconds for each in results if not each.failure]
+    seconds = [result.seconds for result in results if not result.failure]
     if not seconds:
         return f"; not tested whether {what} learn a new Service"
     return f"; {len(seconds)} {what} knew a new Service after {max(seconds):.1f} s"

@@ -46,7 +46,7 @@ def down_cause(session: BgpSession) -> str | None:
 
 def is_unanswered(session: BgpSession) -> bool:
     """Return whether a session waits for its TCP connection, and BIRD reports no answer from the peer."""
-    return session.state in ("Active", "Connect") and not any(each in session.error for each in _ANSWERS)
+    return session.state in ("Active", "Connect") and not any(answer in session.error for answer in _ANSWERS)
 
 
 def peer_covers(peering: BgpPeering, node: Node, peer: Node) -> bool:

@@ -66,9 +66,9 @@ def speaker_selector(region: RegionPlan, speakers: Sequence[Node]) -> str:
 
 def reflector_cluster_id(plan: Plan, region: RegionPlan) -> str:
     """Return a region's planned route reflector cluster id, or else one that no other region gets."""
-    planned = {each.cluster_id for each in plan.regions}
+    planned = {region.cluster_id for region in plan.regions}
     candidates = (str(_FIRST_CLUSTER_ID + n) for n in count(plan.regions.index(region), len(plan.regions)))
-    return region.cluster_id or next(each for each in candidates if each not in planned)
+    return region.cluster_id or next(candidate for candidate in candidates if candidate not in planned)
 
 
 def create_calico_object(
@@ -76,7 +76,7 @@ def create_calico_object(
 ) -> Kubectl:
     """Return the command that creates an object in the API of `cluster`. A name among `taken` gets a number."""
     names = (name if number == 1 else f"{name}-{number}" for number in count(1))
-    metadata = {"name": next(each for each in names if each not in taken)}
+    metadata = {"name": next(name for name in names if name not in taken)}
     return create_object(
         cluster.region, {"apiVersion": cluster.api_version, "kind": kind, "metadata": metadata, "spec": spec}
     )

@@ -105,11 +105,13 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
 
 def departed_owners(inventory: Inventory, addressing: Addressing) -> set[tuple[str, str | None]]:
     """Return (region, name) of the absent nodes, and of the deleted ones whose blocks IPAM has yet to release."""
-    departed: set[tuple[str, str | None]] = {(each.node.region, each.node.name) for each in inventory.absent_nodes}
+    departed: set[tuple[str, str | None]] = {
+        (absent.node.region, absent.node.name) for absent in inventory.absent_nodes
+    }
     known = {node.name for node in inventory.registered_nodes} | {pod.node for pod in inventory.pods}
     listed = {node.region for node in inventory.nodes if not inventory.gaps}
     return departed | {
-        (each.region, each.node) for each in addressing.blocks if each.region in listed and each.node not in known
+        (block.region, block.node) for block in addressing.blocks if block.region in listed and block.node not in known
     }
 
 
@@ -134,7 +136,7 @@ def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv
     cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes if node.region in cidrs}
     used = [(pod.region, pod.node or "", pod.ip) for pod in inventory.pods]
-    used += [(each.region, each.node, address) for each in inventory.other_pods for address in each.addresses]
+    used += [(pod.region, pod.node, address) for pod in inventory.other_pods for address in pod.addresses]
     used += [
         (node.region, node.name, parse_ipv4(value))
         for node in inventory.registered_nodes
@@ -165,7 +167,7 @@ def effective_mode(plan: Plan, pool: AddressPool) -> str:
     CrossSubnet omits the tunnel only if the next hop is in the sender's subnet. It therefore acts as Always if the
     addresses belong to regions that have no node subnet in common with the pool's.
     """
-    owners = [each for each in plan.regions if overlaps((*each.pod_cidrs, each.service_cidr), pool.cidr)]
+    owners = [region for region in plan.regions if overlaps((*region.pod_cidrs, region.service_cidr), pool.cidr)]
     local = plan.region(pool.region).node_cidrs
-    is_remote = bool(owners) and not any(overlaps(local, *each.node_cidrs) for each in owners)
+    is_remote = bool(owners) and not any(overlaps(local, *region.node_cidrs) for region in owners)
     return "always" if pool.encapsulation_mode == "cross-subnet" and is_remote else pool.encapsulation_mode

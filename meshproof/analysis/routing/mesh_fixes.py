@@ -106,7 +106,10 @@ class MeshFixes:
 
     def service(self, region: str) -> Service | None:
         """Return the Service of a region's kvstore, if it has one."""
-        return next((item for item in self.inventory.services if (item.region, item.name) == (region, KVSTORE)), None)
+        return next(
+            (service for service in self.inventory.services if (service.region, service.name) == (region, KVSTORE)),
+            None,
+        )
 
     def _ready_nodes(self, region: str) -> list[Node]:
         return [node for node in self.inventory.nodes if node.region == region and node.ready and node.internal_ip]

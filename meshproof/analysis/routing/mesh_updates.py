@@ -49,7 +49,9 @@ class MeshUpdates:
     def working(self) -> frozenset[Pair]:
         """The pairs in which some node uses the other cluster's backends of a new global Service."""
         trials = self.federation.balance
-        return frozenset((each.region, name) for each in trials for name, _ in each.served_by if name != each.region)
+        return frozenset(
+            (trial.region, name) for trial in trials for name, _ in trial.served_by if name != trial.region
+        )
 
     @cached_property
     def _ready_kvstores(self) -> list[Pod]:
@@ -81,7 +83,7 @@ class MeshUpdates:
 
     def _authorities_differ(self, local: str, remote: str) -> Explanation | None:
         """Different CAs work if each cluster trusts the other's. A connection in either direction shows that."""
-        issuers = {each.region: (each.issuer, each.issuer_key) for each in self.federation.certificates}
+        issuers = {cert.region: (cert.issuer, cert.issuer_key) for cert in self.federation.certificates}
         if len({issuers[region] for region in (local, remote) if region in issuers}) < 2:
             return None
         if not self.working.isdisjoint({(local, remote), (remote, local)}):
@@ -102,13 +104,13 @@ class MeshUpdates:
     def _failed_probes(self, local: str, remote: str) -> list[DatastoreProbe]:
         """Return the connections to a kvstore, unless one of them may have succeeded."""
         name = mesh_name(self.fleet.plan.region(remote))
-        probes = [each for each in self.federation.connects if (each.region, each.remote) == (local, name)]
-        return probes if all(each.outcome in OUTCOME_TEXT for each in probes) else []
+        probes = [probe for probe in self.federation.connects if (probe.region, probe.remote) == (local, name)]
+        return probes if all(probe.outcome in OUTCOME_TEXT for probe in probes) else []
 
     def _kvstore_is_unreachable(self, local: str, remote: str) -> Explanation | None:
         if not (probes := self._failed_probes(local, remote)):
             return None
-        endpoints = format_list(f"{each.address}:{each.port} ({OUTCOME_TEXT[each.outcome]})" for each in probes)
+        endpoints = format_list(f"{probe.address}:{probe.port} ({OUTCOME_TEXT[probe.outcome]})" for probe in probes)
         cause = f"a pod on {probes[0].node} cannot connect to the Service {KVSTORE} of {remote} at {endpoints}"
         plan = self.fleet.plan
         nodes = {node.internal_ip for node in self.inventory.registered_nodes if node.region == remote}
@@ -137,7 +139,9 @@ class MeshUpdates:
         aliases, name = dict(self.federation.aliases), mesh_name(self.fleet.plan.region(remote))
         if local not in aliases or name in aliases[local]:
             return None
-        kinds = {each.kind for each in self.inventory.services if (each.region, each.name) == (remote, KVSTORE)}
+        kinds = {
+            service.kind for service in self.inventory.services if (service.region, service.name) == (remote, KVSTORE)
+        }
         if "NodePort" not in kinds and not any(name in names for names in aliases.values()):
             return None
         cause = f"Cluster Mesh in {local} is not connected to {remote}: Cilium's pods have no hostAliases for {name}"

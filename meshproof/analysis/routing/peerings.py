@@ -50,7 +50,7 @@ class Peerings:
         nodes = [node for node in self.inventory.nodes if node.region == region.name]
         if region.route_reflector_nodes:
             return [node for node in nodes if node.name in region.route_reflector_nodes]
-        named = {each.peer_ip for each in self.configuration.peerings if each.peer_ip}
+        named = {peering.peer_ip for peering in self.configuration.peerings if peering.peer_ip}
         prepared = [node for node in nodes if node.internal_ip in named or self._has_cluster_id(node)]
         return (
             prepared or sorted(nodes, key=lambda node: (self._runs_database(node), node.name))[:RECOMMENDED_REFLECTORS]
@@ -97,7 +97,7 @@ class Peerings:
     def _have_clients(self, region: RegionPlan, reflectors: Sequence[Node]) -> bool:
         """Return whether BGPPeers connect every node of the region to each of the reflectors."""
         nodes = (node for node in self.inventory.nodes if node.region == region.name)
-        sessions = ((node, each) for node in nodes for each in reflectors if node.name != each.name)
+        sessions = ((node, reflector) for node in nodes for reflector in reflectors if node.name != reflector.name)
         peerings = self._of(region)
         return all(any(peer_covers(peering, *session) for peering in peerings) for session in sessions)
 
@@ -118,7 +118,7 @@ class Peerings:
             return NextCheck(
                 f"Find out first whether {remote.name} is to have AS {remote.as_number}, as the file says."
             )
-        addresses = {each.peer_ip for each in self._of(region)}
+        addresses = {peering.peer_ip for peering in self._of(region)}
         unpeered = [node for node in self.speakers(remote) if node.internal_ip not in addresses]
         stale = self._stale(region, remote)
         changes: list[str] = []
@@ -155,34 +155,34 @@ class Peerings:
         )
 
     def _create(self, region: RegionPlan, name: str, spec: Spec) -> tuple[Kubectl, ...]:
-        identity, taken = self.configuration.identity(region.name), {each.name for each in self._of(region)}
+        identity, taken = self.configuration.identity(region.name), {peering.name for peering in self._of(region)}
         return (create_calico_object(identity, "BGPPeer", name, spec, taken),) if identity else ()
 
     def _stale(self, region: RegionPlan, remote: RegionPlan) -> list[BgpPeering]:
         """Return the BGPPeers for an address in the subnets of `remote` that no node has. A router's is left alone."""
         addresses = {node.internal_ip for node in self.inventory.registered_nodes}
         return [
-            each
-            for each in self._of(region)
-            if each.keep_next_hop and each.as_number == remote.as_number and each.peer_ip not in addresses
-            if covers(remote.node_cidrs, each.peer_ip) and not covers(region.node_cidrs, each.peer_ip)
+            peering
+            for peering in self._of(region)
+            if peering.keep_next_hop and peering.as_number == remote.as_number and peering.peer_ip not in addresses
+            if covers(remote.node_cidrs, peering.peer_ip) and not covers(region.node_cidrs, peering.peer_ip)
         ]
 
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
         """If the other end has a TCP MD5 password, refer to the Secret that this cluster's other BGPPeers use."""
         addresses = {node.internal_ip for node in self.speakers(region)}
-        opposite = [each for each in self._of(remote) if each.peer_ip in addresses and each.authenticated]
+        opposite = [peering for peering in self._of(remote) if peering.peer_ip in addresses and peering.authenticated]
         if not opposite:
             return {}
-        for each in (*self._of(region), *opposite):
-            if each.secret_ref:
-                name, key = each.secret_ref
+        for peering in (*self._of(region), *opposite):
+            if peering.secret_ref:
+                name, key = peering.secret_ref
                 return {"password": {"secretKeyRef": {"name": name, "key": key}}}
         return {}
 
     def _of(self, region: RegionPlan) -> list[BgpPeering]:
-        return [each for each in self.configuration.peerings if each.region == region.name]
+        return [peering for peering in self.configuration.peerings if peering.region == region.name]
 
     def _has_cluster_id(self, node: Node) -> bool:
-        overrides = (each for each in self.configuration.node_overrides if each.reflector_cluster_id)
-        return any((each.region, each.node) == (node.region, node.name) for each in overrides)
+        overrides = (override for override in self.configuration.node_overrides if override.reflector_cluster_id)
+        return any((override.region, override.node) == (node.region, node.name) for override in overrides)

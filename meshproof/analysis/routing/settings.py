@@ -165,7 +165,9 @@ class RouteSettings:
                     lacking.append(sender)
 
     def _rejecting_rule(self, node: Node, peer: Node, prefix: IPv4Network, *, export: bool) -> Setting | None:
-        filters = {each.name: each for each in self.configuration.filters if each.region == node.region}
+        filters = {
+            bgp_filter.name: bgp_filter for bgp_filter in self.configuration.filters if bgp_filter.region == node.region
+        }
         for peering, name in self._filter_names(node, peer):
             if name not in filters:
                 continue
@@ -217,7 +219,7 @@ class RouteSettings:
 
     def left_to_felix(self, region: str, affected: Collection[str]) -> Setting | None:
         """Return `programClusterRoutes` of one of the `affected` regions, in which Felix programs the routes."""
-        values = {each.region: each.program_cluster_routes for each in self.configuration.identities}
+        values = {identity.region: identity.program_cluster_routes for identity in self.configuration.identities}
         if values.get(region) in (None, "Enabled"):
             return None
         value = values[region] or "unset, which from Calico 3.33 leaves IP-in-IP pools to Felix"

@@ -59,7 +59,7 @@ def _measure_client(
         seen = [interval for _, interval in affected]
         proven = [interval for op, interval in affected if not refusal_of(op)]
         if kind is Kind.AVAILABILITY:
-            proven += [(each.since, each.until) for each in join_interruptions(proven)]
+            proven += [(interruption.since, interruption.until) for interruption in join_interruptions(proven)]
         seconds = window.seconds(proven, [*expected, *window.unobserved.get(first.region, ())])
         doubtful = window.seconds([*seen, *proven], expected) - seconds
         streak = len(list(takewhile(shows, (op for op, _ in reversed(held)))))

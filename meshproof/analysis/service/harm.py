@@ -44,7 +44,7 @@ def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
     rto = plan.budgets.rto.total_seconds()
     if outage.mode is OutageMode.POD_EACH:  # it targets every region, and all of them must survive
         measurements = measure_regions(outage, outage.regions, until=Milestone.ENDED)
-        return _workload_keeps_quorum(outage) and any(each.exceeds(rto, outage) for each in measurements)
+        return _workload_keeps_quorum(outage) and any(measurement.exceeds(rto, outage) for measurement in measurements)
     survivors = surviving_regions(plan, outage)
     if 2 * len(survivors) <= len(plan.regions):
         return False
@@ -54,8 +54,9 @@ def _exceeds_rto(plan: Plan, outage: Outage) -> bool:
         return False
     healing, ended = outage.times(Milestone.HEALING, Milestone.ENDED)
     return any(
-        each.exceeds(rto, outage) or each.rejoin_downtime - excused_time(outage, each.region, healing, ended) > rto
-        for each in measure_regions(outage, survivors)
+        measurement.exceeds(rto, outage)
+        or measurement.rejoin_downtime - excused_time(outage, measurement.region, healing, ended) > rto
+        for measurement in measure_regions(outage, survivors)
     )
 
 

@@ -83,7 +83,7 @@ def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
         return
     nodes = grouped(((region_of_node(plan, node), node.live), node) for node in database.nodes)
     unlocated = len(nodes["", True])  # they may be in any region
-    for region in (each.name for each in plan.regions):
+    for region in (region.name for region in plan.regions):
         planned = database_of(plan).replicas_in(region)
         live = len(nodes[region, True])
         has_unknown_liveness = nodes[region, None] or nodes["", None]

@@ -83,14 +83,16 @@ class Indicator:
 def add_up(indicators: Iterable[Indicator]) -> list[Indicator]:
     """Combine the indicators of consecutive windows, given in order."""
     totals: dict[tuple[Kind, str], Indicator] = {}
-    for each in indicators:
-        earlier = totals.get((each.kind, each.subject), Indicator(each.kind, each.subject, each.symptom))
-        totals[each.kind, each.subject] = replace(
-            each,
-            symptom=max(each, earlier, key=lambda part: (part.seconds, part.crashes)).symptom,
-            seconds=earlier.seconds + each.seconds,
-            doubtful=earlier.doubtful + each.doubtful,
-            unknown=earlier.unknown or each.unknown,
-            crashes=earlier.crashes + each.crashes,
+    for indicator in indicators:
+        earlier = totals.get(
+            (indicator.kind, indicator.subject), Indicator(indicator.kind, indicator.subject, indicator.symptom)
+        )
+        totals[indicator.kind, indicator.subject] = replace(
+            indicator,
+            symptom=max(indicator, earlier, key=lambda part: (part.seconds, part.crashes)).symptom,
+            seconds=earlier.seconds + indicator.seconds,
+            doubtful=earlier.doubtful + indicator.doubtful,
+            unknown=earlier.unknown or indicator.unknown,
+            crashes=earlier.crashes + indicator.crashes,
         )
     return list(totals.values())

@@ -38,9 +38,9 @@ class Samples:
         operations = [op for op in self.operations if since <= op.completed <= until]
         ranges, pods = self.ranges, self.pods
         if ranges:
-            ranges = [each for each in ranges if since <= each.at <= until]
+            ranges = [sample for sample in ranges if since <= sample.at <= until]
         if pods:
-            pods = [each for each in pods if since <= each.at <= until]
+            pods = [sample for sample in pods if since <= sample.at <= until]
         return Samples(operations, ranges, pods)
 
     def __add__(self, other: "Samples") -> "Samples":
@@ -66,31 +66,39 @@ def check_service(
     """Report crashes, and symptoms that add up to more than the RTO. One that is unobserved or persists is a gap."""
     budget = plan.budgets.rto.total_seconds()
     found = Findings()
-    for each in sorted(indicators, key=lambda each: each.seconds, reverse=True):
-        subject = about(each.subject)
-        expected = "no crash" if each.kind is Kind.CRASHES else f"degraded for at most {budget:g} s in total"
+    for indicator in sorted(indicators, key=lambda indicator: indicator.seconds, reverse=True):
+        subject = about(indicator.subject)
+        expected = "no crash" if indicator.kind is Kind.CRASHES else f"degraded for at most {budget:g} s in total"
         found.examined += 1
-        if each.crashes or each.seconds > budget:
-            found.violations.append(Finding(subject, expected, each.describe()))
-        elif each.unknown:
-            found.gaps.append(Finding(subject, expected, each.unknown))
-        elif each.seconds + each.doubtful > budget:
-            found.gaps.append(Finding(subject, expected, f"{each.describe()}, but its probe pod may have been down"))
-        elif each.streak >= _CONFIRMATIONS.get(each.kind, 1):
-            found.gaps.append(Finding(subject, expected, f"{each.describe()}, and still at the end"))
-        elif each.seconds > NEGLIGIBLE_S and each.kind is not Kind.AVAILABILITY:  # the verdicts state the downtime
-            found.warnings.append(f"{subject}: {each.describe()}")
+        if indicator.crashes or indicator.seconds > budget:
+            found.violations.append(Finding(subject, expected, indicator.describe()))
+        elif indicator.unknown:
+            found.gaps.append(Finding(subject, expected, indicator.unknown))
+        elif indicator.seconds + indicator.doubtful > budget:
+            found.gaps.append(
+                Finding(subject, expected, f"{indicator.describe()}, but its probe pod may have been down")
+            )
+        elif indicator.streak >= _CONFIRMATIONS.get(indicator.kind, 1):
+            found.gaps.append(Finding(subject, expected, f"{indicator.describe()}, and still at the end"))
+        elif (
+            indicator.seconds > NEGLIGIBLE_S and indicator.kind is not Kind.AVAILABILITY
+        ):  # the verdicts state the downtime
+            found.warnings.append(f"{subject}: {indicator.describe()}")
     return found
 
 
 def check_end_state(indicators: Iterable[Indicator]) -> list[Finding]:
     """Report the nodes and pods that have not returned."""
-    return [Finding(x.subject, "as many as at the start", f"{x.worse} at the end") for x in indicators if x.worse]
+    return [
+        Finding(indicator.subject, "as many as at the start", f"{indicator.worse} at the end")
+        for indicator in indicators
+        if indicator.worse
+    ]
 
 
 def is_steady(indicators: Iterable[Indicator]) -> bool:
     """Return whether the latest observations show no symptom."""
-    return not any(each.streak for each in indicators)
+    return not any(indicator.streak for indicator in indicators)
 
 
 def coverage_remarks(plan: Plan) -> list[str]:

@@ -48,9 +48,9 @@ def _snapshots(plan: Plan, samples: Sequence[S], window: Window) -> Iterator[_Sn
     polls = grouped((sample.at, sample) for sample in dict.fromkeys(samples) if sample.at <= window.until)
     latest: dict[str, list[S]] = {}
     for at in sorted(polls):
-        latest = {region: each for region, each in latest.items() if at - each[0].at <= MAX_AGE_S}
+        latest = {region: samples for region, samples in latest.items() if at - samples[0].at <= MAX_AGE_S}
         latest |= grouped((sample.region, sample) for sample in polls[at])
-        yield _Snapshot(at, latest, [each.name for each in plan.regions if not _is_lost(window, each.name, at)])
+        yield _Snapshot(at, latest, [region.name for region in plan.regions if not _is_lost(window, region.name, at)])
 
 
 def _is_lost(window: Window, region: str, at: float) -> bool:
@@ -89,7 +89,7 @@ def _by_node(samples: Sequence[RangeSample]) -> list[RangeSample]:
 
 
 def _live_nodes(samples: Sequence[RangeSample]) -> int | None:
-    return max((each.live_nodes for each in _by_node(samples) if each.live_nodes is not None), default=None)
+    return max((sample.live_nodes for sample in _by_node(samples) if sample.live_nodes is not None), default=None)
 
 
 def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
@@ -140,11 +140,16 @@ def measure_pods(
     due: Counter[str] = Counter()
     short: list[PodSample] = []
     for snapshot in _snapshots(plan, [*baseline, *samples], window):
-        due |= Counter({x.region: min(x.ready, database_of(plan).replicas_in(x.region)) for x in snapshot.surviving})
-        short = [each for each in snapshot.surviving if each.ready < due[each.region]]
-        missing = sum(due[each.region] - each.ready for each in short)
+        due |= Counter(
+            {
+                sample.region: min(sample.ready, database_of(plan).replicas_in(sample.region))
+                for sample in snapshot.surviving
+            }
+        )
+        short = [sample for sample in snapshot.surviving if sample.ready < due[sample.region]]
+        missing = sum(due[sample.region] - sample.ready for sample in short)
         levels.append((snapshot.at, missing if missing or snapshot.is_complete else None))
-    worse = format_list(f"{each.ready} of {due[each.region]} are Ready in {each.region}" for each in short)
+    worse = format_list(f"{sample.ready} of {due[sample.region]} are Ready in {sample.region}" for sample in short)
     yield replace(_indicator(Kind.REDUNDANCY, "database pods", "pods that are not Ready", levels, window), worse=worse)
     crashed = _count_crashes(baseline, samples, window)
     yield Indicator(Kind.CRASHES, "database containers", format_list(crashed), crashes=crashed.total())
@@ -157,7 +162,9 @@ def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], 
         for sample in baseline:
             unready.update(pod.uid for pod in sample.pods if not pod.ready)
     crashed: Counter[str] = Counter()
-    for region, own in grouped((x.region, x) for x in sorted({*baseline, *samples}, key=lambda x: x.at)).items():
+    for region, own in grouped(
+        (sample.region, sample) for sample in sorted({*baseline, *samples}, key=lambda sample: sample.at)
+    ).items():
         for earlier, later in pairwise(own):
             expected = _is_lost(window, region, earlier.at) or _is_lost(window, region, later.at)
             if window.since < later.at <= window.until and not expected:

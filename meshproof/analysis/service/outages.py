@@ -22,7 +22,7 @@ def check_after_healing(plan: Plan, outage: Outage) -> Findings:
     """Check a surviving majority during the rejoin, and all regions after it. Requires a recovered outage."""
     injected, recovered = outage.times(Milestone.INJECTING, Milestone.RECOVERED)
     since, until = outage.times(Milestone.HEALING, Milestone.ENDED)
-    down = outage.regions if 2 * len(outage.regions) < len(plan.regions) else [each.name for each in plan.regions]
+    down = outage.regions if 2 * len(outage.regions) < len(plan.regions) else [region.name for region in plan.regions]
     # In a restored region, it may be the client's own probe pod that has not returned.
     unobserved = {region: [(since, until)] for region in outage.regions}
     window = Window(since, until, lost=dict.fromkeys(down, (injected, recovered)), unobserved=unobserved)
@@ -37,7 +37,7 @@ def check_all_regions(plan: Plan, outage: Outage) -> Findings:
     if outage.impact == Impact():
         since, until = outage.times(Milestone.INJECTING, Milestone.ENDED)
         indicators = _measure(plan, outage, Window(since, until))
-        unplanned = (each for each in indicators if each.kind not in (Kind.REDUNDANCY, Kind.CRASHES))
+        unplanned = (indicator for indicator in indicators if indicator.kind not in (Kind.REDUNDANCY, Kind.CRASHES))
         found = check_service(plan, unplanned, outage.about)
     found.violations.extend(_not_returned(plan, outage))
     return found
@@ -49,7 +49,7 @@ def _not_returned(plan: Plan, outage: Outage) -> list[Finding]:
     if ended - healed < plan.budgets.rejoin.total_seconds():
         return []
     findings = check_end_state(_measure(plan, outage, Window(healed, ended)))
-    return [replace(each, subject=outage.about(each.subject)) for each in findings]
+    return [replace(finding, subject=outage.about(finding.subject)) for finding in findings]
 
 
 def _measure(plan: Plan, outage: Outage, window: Window) -> list[Indicator]:

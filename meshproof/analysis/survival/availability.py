@@ -124,7 +124,7 @@ def _longest_table_downtime(outage: Outage, region: str, since: float, until: fl
 def longest_downtime(outage: Outage, operations: Sequence[Operation], since: float, until: float) -> float:
     """Return the longest stall or interruption (s) in a window of one client's operations, sorted by completion."""
     interruptions = client_interruptions(outage, operations, since, until)
-    return max([longest_stall(operations, since, until), *(each.seconds for each in interruptions)])
+    return max([longest_stall(operations, since, until), *(interruption.seconds for interruption in interruptions)])
 
 
 def client_interruptions(
@@ -133,7 +133,7 @@ def client_interruptions(
     """Find one client's interruptions in an outage."""
     baseline = (outage.at(Milestone.STEADY) or outage.origin, outage.at(Milestone.INJECTING) or outage.origin)
     found = interruptions_of(operations, baseline=baseline, since=since, until=until)
-    return [each for each in found if _blocked(operations, each)]  # and not merely idle
+    return [interruption for interruption in found if _blocked(operations, interruption)]  # and not merely idle
 
 
 def interruptions_of(

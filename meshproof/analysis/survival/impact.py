@@ -57,7 +57,7 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
         error = f" ({unread[0].error})" if unread else ""
         unknown = unknown or f"the nodes could not be read{error}, so any voter may be in a target pod"
     if mode not in SINGLE_POD_MODES:  # a node counts a range as unavailable only if it has a replica of it
-        units = [unit for unit in units if any(each.region not in ("", *regions) for each in unit.replicas)]
+        units = [unit for unit in units if any(replica.region not in ("", *regions) for replica in unit.replicas)]
     return Impact(tuple((name, tuple(lost[name])) for name in sorted(lost)), count_ranges(units), unknown, exempt)
 
 
@@ -120,7 +120,11 @@ def unavailable_ranges(
 def spared_canaries(plan: Plan, impact: Impact) -> set[str]:
     """Return the keys of the canaries whose databases are predicted to keep their quorum."""
     lost = set(impact.databases)
-    return {CANARY + x.name for x in database_of(plan).canaries if not lost & {option_name(x.database), SYSTEM}}
+    return {
+        CANARY + canary.name
+        for canary in database_of(plan).canaries
+        if not lost & {option_name(canary.database), SYSTEM}
+    }
 
 
 def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
@@ -144,8 +148,8 @@ def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings
 
 def _partly_exempt_canaries(database: DatabasePlan, impact: Impact) -> set[str]:
     """Return the keys of the canaries whose database loses only exempt tables. Which tables they read is unknown."""
-    not_exempt = (each for each in database.canaries if each.database not in database.single_region)
-    return {CANARY + each.name for each in not_exempt if option_name(each.database) in impact.exempt}
+    not_exempt = (canary for canary in database.canaries if canary.database not in database.single_region)
+    return {CANARY + canary.name for canary in not_exempt if option_name(canary.database) in impact.exempt}
 
 
 def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:

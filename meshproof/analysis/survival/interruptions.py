@@ -60,7 +60,7 @@ def join_interruptions(unavailable: Iterable[Interval]) -> list[Interruption]:
             found[-1] = Interruption(found[-1].since, end, unavailable=found[-1].unavailable + end - start)
         else:
             found.append(Interruption(start, end, unavailable=end - start))
-    return [each for each in found if each.unavailable > NEGLIGIBLE_S]
+    return [interruption for interruption in found if interruption.unavailable > NEGLIGIBLE_S]
 
 
 def is_within(at: float, intervals: Iterable[Interval]) -> bool:

@@ -117,7 +117,7 @@ def _leaks(outage: Outage) -> list[Finding]:
         if sample.ready and sample.region in outage.regions and effective < sample.at < until:
             answers.add(f"pod {sample.region}/{sample.pod} was ready")
     advice = _RESTORED if outage.mode is OutageMode.PODS else "the fault did not stop it"
-    return [Finding(outage.about(), "no answer from a lost node", f"{each}: {advice}") for each in sorted(answers)]
+    return [Finding(outage.about(), "no answer from a lost node", f"{answer}: {advice}") for answer in sorted(answers)]
 
 
 def _served_by_targets(outage: Outage) -> Iterator[Operation]:
@@ -131,7 +131,7 @@ def _paths_across(outage: Outage) -> list[PathSample]:
 
 
 def _crossing_probes(outage: Outage, since: float, until: float) -> Iterator[str]:
-    for path in (each for each in _paths_across(outage) if since < each.at < until):
+    for path in (sample for sample in _paths_across(outage) if since < sample.at < until):
         if path.answered:
             yield f"TCP probes crossed it: {path.source} -> {path.target}"
         elif path.held is HeldState.FLOWING:

@@ -175,8 +175,8 @@ class PortPlan:
 
     def probe_specs(self, sample: NodeSample | None = None) -> Iterator[PortProbeSpec]:
         """Yield the probes that nodes send: one per connection, or per sampled connection."""
-        for each in self.connections:
-            yield from each.probe_specs(select_pairs(sample, list(each.sources), list(each.targets)))
+        for connection in self.connections:
+            yield from connection.probe_specs(select_pairs(sample, list(connection.sources), list(connection.targets)))
 
     @property
     def gaps(self) -> list[Finding]:
@@ -232,7 +232,7 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
             connections += _cilium_connections(region, by_region, mesh_services)
     return PortPlan(
         endpoints=tuple(endpoints),
-        connections=tuple(each for each in connections if each.ports and each.region_pairs),
+        connections=tuple(connection for connection in connections if connection.ports and connection.region_pairs),
         control_planes=frozenset(target.address for target in servers),
         mesh_node_ports=tuple(sorted({port for service in mesh_services.values() for port in service.node_ports})),
         unexposed_regions=_unexposed_regions(plan, mesh_services),
@@ -339,8 +339,10 @@ def blocked_port_effects(
     if role is not PortRole.BGP:
         return None
     cidrs = [cidr for region in plan.regions if region.name in targets for cidr in region.node_cidrs]
-    sessions = [each for each in routing.sessions if each.region in sources and covers(cidrs, each.peer_address)]
-    if sessions and all(each.established and not each.restarts for each in sessions):
+    sessions = [
+        session for session in routing.sessions if session.region in sources and covers(cidrs, session.peer_address)
+    ]
+    if sessions and all(session.established and not session.restarts for session in sessions):
         return ("NET-ROUTE-017", "NET-ROUTE-021", "NET-POD-010", "NET-POD-011", "DB-SURV-004", "DB-SURV-009")
     return None
 

@@ -14,7 +14,7 @@ from meshproof.model.verdict import Finding, Setting
 def unplanned_tunnel_port(plan: Plan, tunnels: Iterable[Datapath | TunnelInterface]) -> Setting | None:
     """Return the setting of a cluster whose tunnels all lack the planned port, provided that another cluster has it."""
     planned = plan.tunnel_port
-    ports = {(each.region, each.port) for each in tunnels if each.port}
+    ports = {(tunnel.region, tunnel.port) for tunnel in tunnels if tunnel.port}
     conforming = {region for region, port in ports if port == planned}
     deviating = [(region, port) for region, port in ports if region not in conforming]
     if not (conforming and deviating):
@@ -46,7 +46,9 @@ def differing_settings(plan: Plan, inventory: Inventory, datapaths: Sequence[Dat
         ("encryption", "encryption", plan.cni_settings.encryption.value, "the Helm values `encryption.*`"),
     )
     for field, name, planned, key in comparisons:
-        nodes = grouped((value, (each.region, each.node)) for each in datapaths if (value := getattr(each, field)))
+        nodes = grouped(
+            (value, (datapath.region, datapath.node)) for datapath in datapaths if (value := getattr(datapath, field))
+        )
         if len(nodes) < 2:
             continue
         right = planned if planned in nodes else max(nodes, key=lambda value: len(nodes[value]))

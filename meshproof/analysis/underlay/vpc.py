@@ -65,7 +65,9 @@ def node_subnets(region: RegionPlan, networks: CloudNetworks) -> list[IPv4Networ
     selected = []
     for cidr in region.node_cidrs:
         subnets = _subnets(region, networks, [cidr])
-        selected += [subnet for subnet in subnets if any(each in subnet for each in addresses)] or subnets or [cidr]
+        selected += (
+            [subnet for subnet in subnets if any(address in subnet for address in addresses)] or subnets or [cidr]
+        )
     return selected
 
 
@@ -112,7 +114,7 @@ def route_tables(
     """Return the tables of the node and, optionally, pod subnets, and a violation for each subnet without one."""
     tables, violations = {}, []
     observed = {table.region for table in networks.route_tables}
-    for region in (each for each in plan.regions if each.name in observed):
+    for region in (region for region in plan.regions if region.name in observed):
         for subnet in (cluster_subnets if pods else node_subnets)(region, networks):
             if table := route_table_of(networks, region.name, subnet):
                 tables[table] = region
@@ -168,7 +170,7 @@ def trace_egress(networks: CloudNetworks, region: str, route: CloudRoute | None)
     if route is None or route.target is not RouteTarget.NAT:
         yield from _trace_internet_gateway(networks, region, route)
         return
-    nat = next((each for each in networks.nat_gateways if (each.region, each.name) == (region, route.via)), None)
+    nat = next((nat for nat in networks.nat_gateways if (nat.region, nat.name) == (region, route.via)), None)
     if nat is None:
         yield PathProblem(f"{describe_route(route)}, which is not in the cloud facts", unknown=True)
     elif nat.state not in FORWARDING_STATES:
@@ -241,8 +243,12 @@ def attachment_problems(networks: CloudNetworks, region: str, route: CloudRoute)
 
 def _vpc_attachment(networks: CloudNetworks, region: str, gateway: str) -> TransitAttachment | None:
     key = region, gateway, True
-    matches = (each for each in networks.transit_attachments if (each.region, each.gateway, each.local_vpc) == key)
-    return max(matches, key=lambda each: each.state in FORWARDING_STATES, default=None)
+    matches = (
+        attachment
+        for attachment in networks.transit_attachments
+        if (attachment.region, attachment.gateway, attachment.local_vpc) == key
+    )
+    return max(matches, key=lambda attachment: attachment.state in FORWARDING_STATES, default=None)
 
 
 def _inactive(attachment: TransitAttachment) -> PathProblem:
@@ -268,7 +274,7 @@ def _trace_transit(
                     f"{gateway} has {'a blackhole' if route else 'no'} route to {part} for {ingress.name}"
                 )
                 continue
-            ends = [each for each in networks.transit_attachments if each.name == route.via]
+            ends = [attachment for attachment in networks.transit_attachments if attachment.name == route.via]
             if inactive := next((end for end in ends if end.state not in FORWARDING_STATES), None):
                 yield _inactive(inactive)
             elif peer := next((end for end in ends if end.gateway != ingress.gateway), None):

@@ -79,7 +79,7 @@ class Totals:
         slowest: that of the record with the highest latency.
     """
 
-    series: dict[Service, dict[str, Total]] = field(default_factory=lambda: {each: {} for each in Service})
+    series: dict[Service, dict[str, Total]] = field(default_factory=lambda: {service: {} for service in Service})
     unobserved: dict[str, float] = field(default_factory=dict)
     baseline: Samples = field(default_factory=Samples)
     indicators: list[Indicator] = field(default_factory=list)
@@ -91,7 +91,7 @@ class Totals:
         lost = {region.name: _expected_downtime(plan, record, region.name) for region in plan.regions}
         silent = {region: _silent_intervals(record, region, since) for region in lost}
         for region in lost:
-            slow = (each for each in replacements[region] if each[1] - each[0] > plan.budgets.rto.total_seconds())
+            slow = (span for span in replacements[region] if span[1] - span[0] > plan.budgets.rto.total_seconds())
             for start, end in (*silent[region], *slow):
                 if (seconds := end - start - overlap((start, end), lost[region])) > availability.MAX_SILENCE_S:
                     self.unobserved[region] = max(seconds, self.unobserved.get(region, 0.0))
@@ -102,7 +102,7 @@ class Totals:
             longest = self._add_service(
                 plan, record, Window(since, until, expected, ignored=replacements, unobserved=silent)
             )
-        for series in (each for each in series_of(plan, record) if each.service is not Service.SQL):
+        for series in (series for series in series_of(plan, record) if series.service is not Service.SQL):
             excused = [*lost[series.region], *lost[series.remote], *silent[series.region], *replacements[series.region]]
             if series.service is Service.TCP:
                 excused += replacements[series.remote]
@@ -113,15 +113,15 @@ class Totals:
         indicators = measure_service(plan, self.baseline, Samples.of(record), window)
         self.indicators = add_up([*self.indicators, *indicators])
         performance = Performance.of(record.operations, window.since, window.until)
-        self.slowest = max(self.slowest, performance, key=lambda each: each.latency)
-        return max(each.seconds for each in indicators)
+        self.slowest = max(self.slowest, performance, key=lambda candidate: candidate.latency)
+        return max(indicator.seconds for indicator in indicators)
 
     def _add_series(self, record: Outage, series: Series, since: float, excused: Sequence[Interval]) -> float:
         total = self.series[series.service].setdefault(series.subject, Total())
-        counted = [each for each in series.attempts if each.at >= since and not is_within(each.at, excused)]
+        counted = [attempt for attempt in series.attempts if attempt.at >= since and not is_within(attempt.at, excused)]
         total.attempts += len(counted)
-        total.failures += sum(not each.ok for each in counted)
-        total.failing = not any(each.ok or is_within(each.at, excused) for each in series.attempts[-2:])
+        total.failures += sum(not attempt.ok for attempt in counted)
+        total.failing = not any(attempt.ok or is_within(attempt.at, excused) for attempt in series.attempts[-2:])
         longest = 0.0
         for start, end in _down_intervals(record, counted, since):
             longest = max(longest, end - start - overlap((start, end), excused))
@@ -133,7 +133,7 @@ class Totals:
 
 def series_of(plan: Plan, record: Outage) -> Iterator[Series]:
     """Yield every series that has an attempt."""
-    for region in (each.name for each in plan.regions):
+    for region in (region.name for region in plan.regions):
         tables = availability.by_data((*record.operations, *record.canaries), region)
         for name, work in product(tables, availability.AccessType):
             if operations := availability.select_operations(tables[name], region, work):
@@ -166,7 +166,7 @@ def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str],
 
 def _times_without_pods(record: Outage, region: str, margin: float) -> list[float]:
     """Return, in order, when a region's own DNS had no database pod, unless its nodes kept answering."""
-    empty = [each.at for each in record.names if each.region == each.remote == region and not each.addresses]
+    empty = [sample.at for sample in record.names if sample.region == sample.remote == region and not sample.addresses]
     if not empty:
         return []
     answers = sorted([record.origin, *database_answers(record, region), *record.times(Milestone.ENDED)])
@@ -177,12 +177,12 @@ def _times_without_pods(record: Outage, region: str, margin: float) -> list[floa
 def _down_intervals(record: Outage, attempts: Sequence[Attempt], since: float) -> Iterator[Interval]:
     """Yield the interruptions, and what is too short for one but can exceed a budget: consecutive failures."""
     (end,) = record.times(Milestone.ENDED)
-    responses = [each.at for each in attempts if each.ok]
-    errors = [each.at for each in attempts if not each.ok]
+    responses = [attempt.at for attempt in attempts if attempt.ok]
+    errors = [attempt.at for attempt in attempts if not attempt.ok]
     for found in find_interruptions(responses, errors, since=since, until=end, stall=math.inf):
         if bisect_left(errors, found.until) - bisect_left(errors, found.since) > 2:
             yield found.since, found.until
-    for ok, equal in groupby(attempts, key=lambda each: each.ok):
+    for ok, equal in groupby(attempts, key=lambda attempt: attempt.ok):
         if not ok:
             failures = list(equal)
             yield failures[0].at, failures[-1].at

@@ -47,11 +47,11 @@ def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> 
     since, until = silences[0]
     began = _onset(record, region, since, dropped)
     mode = OutageMode.PODS
-    if cut := next((each for each in unreachable if overlap(each, silences[:1])), None):
+    if cut := next((interval for interval in unreachable if overlap(interval, silences[:1])), None):
         since = max(since, cut[0])
         until = min(until, cut[1])
-        local = (each for each in record.readiness if each.region == region and each.ready is not None)
-        running = any(since + MIN_LOSS_S / 2 < each.at < min(until, since + MIN_LOSS_S) for each in local)
+        local = (sample for sample in record.readiness if sample.region == region and sample.ready is not None)
+        running = any(since + MIN_LOSS_S / 2 < sample.at < min(until, since + MIN_LOSS_S) for sample in local)
         mode = OutageMode.ISOLATION if running else OutageMode.POWER
     return Loss(region, mode, began, effective=since, returned=until if until < end else None)
 
@@ -94,7 +94,9 @@ def _unready_times(record: Outage, region: str) -> list[float]:
     """The control of a readiness probe is a sample, within about a second, from the monitor in the same region."""
     observed = {int(path.at) + step for path in record.paths if path.source == region for step in (-1, 0, 1)}
     return [
-        each.at for each in record.readiness if each.region == region and not each.ready and int(each.at) in observed
+        sample.at
+        for sample in record.readiness
+        if sample.region == region and not sample.ready and int(sample.at) in observed
     ]
 
 

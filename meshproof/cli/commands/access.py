@@ -134,8 +134,8 @@ def rbac(
         fleet = OutageSelection(names=outage).restrict(allow_disruption(fleet, fleet.plan.name))
     account = manifest.account_of(fleet)
     accounts = [account, *filter(None, [serviceaccount])]
-    choices = f"one of {', '.join(each.region for each in fleet.clusters)}"
-    handles = [each for each in cluster_handles(environment, kubeconfig_path) if region in (None, each.region)]
+    choices = f"one of {', '.join(cluster.region for cluster in fleet.clusters)}"
+    handles = [handle for handle in cluster_handles(environment, kubeconfig_path) if region in (None, handle.region)]
     if kubeconfig_path:
         _require_distinct_contexts(handles)
     _require_known_region(handles, region, choices)
@@ -166,7 +166,7 @@ def rbac(
 
     warning = list(_warning(fleet, restricted=not no_admission_policy))
     if not apply:
-        manifests = [printed(each.region) for each in handles]
+        manifests = [printed(handle.region) for handle in handles]
         _print_manifest(manifests, warning, choices, has_network_policies=not no_network_policy)
         return
     _require_no_outage(handles)
@@ -202,7 +202,7 @@ def _print_manifest(
 ) -> None:
     """Print the manifest that all regions share, with the warning as its header."""
     first, *others = manifests
-    if any(each != first for each in others):
+    if any(other != first for other in others):
         raise click.UsageError(f"The manifest differs by region. Pass --apply, or --region with {choices}.")
     if has_network_policies:
         warning.append("Network policies can override Deny rules. Only --apply checks that, and asks for consent.")
@@ -302,8 +302,10 @@ def _admit_probes(fleet: Fleet, *, revoke: bool, consent: Sequence[str]) -> None
             policies = _needed_policies(fleet, region, cluster, traffic) if traffic else []
             _require_consent(region, traffic.overridden(region, policies) if traffic else {}, consent)
             deleted = manifest.apply_network_policies(cluster, manifest.account_of(fleet).namespace, policies)
-        for each in policies:
-            click.echo(f"{region}: applied {each['kind']} {each['metadata']['namespace']}/{each['metadata']['name']}")
+        for policy in policies:
+            click.echo(
+                f"{region}: applied {policy['kind']} {policy['metadata']['namespace']}/{policy['metadata']['name']}"
+            )
         for name in deleted:
             click.echo(f"{region}: deleted {name}")
         for obstacle in traffic.obstacles(region) if traffic else ():
@@ -347,17 +349,17 @@ def _require_consent(region: str, overridden: Mapping[str, Sequence[str]], conse
 
 def _api_servers(cluster: Cluster) -> Iterator[Destination]:
     path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
-    for each in cluster.items(path, labelSelector="kubernetes.io/service-name=kubernetes"):
-        for endpoint, port in product(each.get("endpoints") or (), each.get("ports") or ()):
+    for endpoint_slice in cluster.items(path, labelSelector="kubernetes.io/service-name=kubernetes"):
+        for endpoint, port in product(endpoint_slice.get("endpoints") or (), endpoint_slice.get("ports") or ()):
             yield Destination("TCP", port["port"], endpoint["addresses"][0])
 
 
 def _require_distinct_contexts(handles: Sequence[ClusterHandle]) -> None:
     """Regions with their own kubeconfigs may use one context name. In a single file, it names only one cluster."""
-    if len({each.context for each in handles}) < len(handles):
+    if len({handle.context for handle in handles}) < len(handles):
         raise ProvisionError(
             "several regions have the same context name, so one kubeconfig cannot serve them",
-            observed=", ".join(f"{each.context} in {each.region}" for each in handles),
+            observed=", ".join(f"{handle.context} in {handle.region}" for handle in handles),
             remedy="run `kubectl config rename-context`, and update the context keys of the regions",
         )
 
@@ -393,9 +395,9 @@ def _require_outage_namespaces(cluster: Cluster, fleet: Fleet, *, creates: bool)
 def _warning(fleet: Fleet, *, restricted: bool) -> Iterator[str]:
     tier = fleet.tier
     yield f"WARNING: At the tier {tier}, anyone who has the {manifest.account_of(fleet).name}'s token can:"
-    yield from (f"  - {each.grants}" for each in Tier if each <= tier)
+    yield from (f"  - {level.grants}" for level in Tier if level <= tier)
     if Capability.DISRUPTION in fleet.capabilities:
-        outages = ", ".join(each.name for each in fleet.chosen_outages) or "every disruption that the file enables"
+        outages = ", ".join(outage.name for outage in fleet.chosen_outages) or "every disruption that the file enables"
         yield f"  - inject {outages}; killing database pods takes exec, which gives it their keys and data"
     if tier >= Tier.PROBES and not restricted:
         yield "Without the admission policy, they can create any pod where probes run, and exec into any pod there."

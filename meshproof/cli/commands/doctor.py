@@ -144,7 +144,7 @@ def _check_extras(environment: Environment) -> list[Diagnostic]:
 
 
 def _has_error(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> bool:
-    return any(each.level == "error" for group in diagnostics.values() for each in group)
+    return any(diagnostic.level == "error" for group in diagnostics.values() for diagnostic in group)
 
 
 def _can_query(fleet: Fleet) -> bool:
@@ -161,8 +161,8 @@ def connect_reachable(environment: Environment, *, may_create_pods: bool = True)
     say = partial(click.echo, err=True)
     fleet = planned_fleet(environment)
     unreachable = find_unreachable(fleet if may_create_pods else replace(fleet, tier=Tier.READ_ONLY), say)
-    for each in unreachable:
-        say(f"{each}; going on without it")
+    for cluster in unreachable:
+        say(f"{cluster}; going on without it")
     return AttachProvider(unreachable=unreachable).connect(environment, NoProgress())
 
 
@@ -184,12 +184,15 @@ def connect_existing(environment: Environment) -> Fleet:
 def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]], Policies | None]:
     """Return the diagnostics by region, and the policies if they were read."""
     diagnostics = {
-        each.region: [
-            Diagnostic("ok", f"API server {each.server} ({each.version})" + (f" as {each.user}" if each.user else ""))
+        cluster.region: [
+            Diagnostic(
+                "ok",
+                f"API server {cluster.server} ({cluster.version})" + (f" as {cluster.user}" if cluster.user else ""),
+            )
         ]
-        if each.version
+        if cluster.version
         else []
-        for each in preflight.identify_clusters(clusters)
+        for cluster in preflight.identify_clusters(clusters)
     }
 
     def examine(cluster: Cluster) -> None:
@@ -202,8 +205,10 @@ def _examine(clusters: Clusters, file: str) -> tuple[dict[str, list[Diagnostic]]
         preflight.check_namespaces(clusters, cluster)
         found += dict.fromkeys(check_admission(clusters.fleet, cluster))
 
-    for each in clusters.unreachable:
-        diagnostics[each.region].append(Diagnostic("warning", f"{each.observed}\n  remedy    {each.next_check.text}"))
+    for cluster in clusters.unreachable:
+        diagnostics[cluster.region].append(
+            Diagnostic("warning", f"{cluster.observed}\n  remedy    {cluster.next_check.text}")
+        )
     accessible = []
     for region, error in clusters.each_reachable(examine):
         if isinstance(error, ProbeError):
@@ -256,7 +261,7 @@ def predict_answers(
         for row in results.rows
     )
     answers = answer_questions(replace(results, rows=rows), plan, access=access, file=file)
-    return tuple(each.model_copy(update={"figure": ""}) for each in answers)  # nothing has been measured
+    return tuple(answer.model_copy(update={"figure": ""}) for answer in answers)  # nothing has been measured
 
 
 def _format_answers(answers: Sequence[AnswerEntry]) -> Iterator[str]:
@@ -279,20 +284,24 @@ def _as_data(
             {"id": row.requirement.id, "prediction": prediction, "reason": reason, "fails_gate": gate.blocks(row)}
         )
     questions = [
-        {"name": each.question, "prediction": _PREDICTIONS[each.answer], "step": each.step} for each in answers
+        {"name": answer.question, "prediction": _PREDICTIONS[answer.answer], "step": answer.step} for answer in answers
     ]
     return {"questions": questions, "diagnostics": _list_diagnostics(diagnostics), "requirements": requirements}
 
 
 def _list_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> list[dict[str, str]]:
-    return [{"subject": subject, **asdict(each)} for subject, group in diagnostics.items() for each in group]
+    return [
+        {"subject": subject, **asdict(diagnostic)} for subject, group in diagnostics.items() for diagnostic in group
+    ]
 
 
 def _format_diagnostics(diagnostics: Mapping[str, Sequence[Diagnostic]]) -> Iterator[str]:
     for subject, group in diagnostics.items():
         yield click.style(subject, bold=True)
-        for each in group:
-            yield click.style(f"  {each.level:<9}", fg=_COLOURS[each.level]) + each.text.replace("\n", "\n" + " " * 9)
+        for diagnostic in group:
+            yield click.style(f"  {diagnostic.level:<9}", fg=_COLOURS[diagnostic.level]) + diagnostic.text.replace(
+                "\n", "\n" + " " * 9
+            )
     yield ""
 
 
@@ -311,7 +320,7 @@ def _format_coverage(gate: Gate, verbose: bool) -> Iterator[str]:
         groups[prediction].setdefault(title, []).append(row.requirement.id)
     for prediction, group in groups.items():
         yield click.style(f"{_HEADINGS[prediction]}: {sum(map(len, group.values()))}", bold=True)
-        for title, ids in sorted(group.items(), key=lambda item: -len(item[1])):
+        for title, ids in sorted(group.items(), key=lambda pair: -len(pair[1])):
             if verbose or prediction != "not-applicable":
                 yield f"{len(ids):>5}  {title}"
             if verbose:

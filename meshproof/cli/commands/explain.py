@@ -17,7 +17,7 @@ def _full_catalogue() -> Catalogue:
 
 
 def _complete(_context: click.Context, _parameter: click.Parameter, prefix: str) -> list[str]:
-    return [each.id for each in _full_catalogue().requirements if each.id.startswith(prefix.upper())]
+    return [known.id for known in _full_catalogue().requirements if known.id.startswith(prefix.upper())]
 
 
 @click.command()
@@ -32,12 +32,16 @@ def explain(words: tuple[str, ...]) -> None:
         selected = catalogue.select(word.upper() for word in words)
     except CatalogueError as error:
         wanted = " ".join(words).lower().split()
-        pages = [each for each in catalogue.requirements if all(x in requirement_page(each).lower() for x in wanted)]
-        selected = tuple([each for each in pages if all(x in each.title.lower() for x in wanted)] or pages)
+        pages = [
+            candidate
+            for candidate in catalogue.requirements
+            if all(word in requirement_page(candidate).lower() for word in wanted)
+        ]
+        selected = tuple([page for page in pages if all(word in page.title.lower() for word in wanted)] or pages)
         if not selected:
             raise click.UsageError(f"no description matches, and {error}") from error
     if len(selected) > 1:
-        click.echo("\n".join(f"{each.id:<14} {each.title}" for each in selected))
+        click.echo("\n".join(f"{page.id:<14} {page.title}" for page in selected))
     elif sys.stdout.isatty():
         Console().print(Markdown(requirement_page(selected[0])))
     else:

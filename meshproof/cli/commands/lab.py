@@ -110,12 +110,12 @@ def list_labs(as_json: bool) -> None:
     """List your labs and any outage that is in effect."""
     from meshproof.cli.commands.heal import open_outages
 
-    labs = [_summary(each) for each in state.all_labs()]
+    labs = [_summary(lab) for lab in state.all_labs()]
     if as_json:
         click.echo(json.dumps(labs, indent=2))
         return
     rows = [("NAME", "STATE", "PROFILE", "SINCE")]
-    rows += [(each["name"], each["state"], each["profile"], each["created"]) for each in labs]
+    rows += [(lab["name"], lab["state"], lab["profile"], lab["created"]) for lab in labs]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     empty = "no labs; start one with: meshproof lab up lab:aws-calico --name demo"

@@ -57,7 +57,7 @@ def _run(command: list[str]) -> int:
     """Run pytest, and forward termination signals once so that it deletes its probe pods."""
     with subprocess.Popen(command, start_new_session=True) as process:
         numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-        handlers = {each: signal.signal(each, lambda number, _: process.send_signal(number)) for each in numbers}
+        handlers = {signum: signal.signal(signum, lambda number, _: process.send_signal(number)) for signum in numbers}
         code = process.wait()
     for number, handler in handlers.items():
         signal.signal(number, handler)

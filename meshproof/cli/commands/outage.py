@@ -110,7 +110,7 @@ def plan(
     read the replica placement. Exits with 1 if an outage could be refused.
     """
     selection = OutageSelection(outages == "all", outage, region)
-    selected = {each.id for each in load_catalogue().select(requirement)}
+    selected = {selected.id for selected in load_catalogue().select(requirement)}
     with StatusLine(str(file)) as status, TemporaryDirectory(prefix="meshproof-plan-") as reports:
         status.stage("verifying the prerequisites")
         environment = load_environment(file)
@@ -124,7 +124,7 @@ def plan(
         status.stage("reading the replica placement")
         writer = PlanWriter(fleet, provider_for(environment), accept_quorum_loss, refusals)
         sections = [(check.requirement, list(writer.describe_check(check))) for check in others]
-        sections += [(each.name, list(writer.describe_outage(each))) for each in experiments]
+        sections += [(experiment.name, list(writer.describe_outage(experiment))) for experiment in experiments]
     counts = f"{pluralize(len(experiments), 'outage')}, {pluralize(len(others), 'other disruption')}"
     lines = [f"{fleet.plan.name}: {counts}, as of {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"]
     for number, (title, details) in enumerate(sections, 1):
@@ -154,7 +154,7 @@ def _needed_experiments(fleet: Fleet, selection: OutageSelection, checks: Iterab
     for check in checks:
         if "outages" in check.inputs:
             needed.update(experiments_for(check.requirement, possible))
-    return [each for each in possible if each in needed]
+    return [experiment for experiment in possible if experiment in needed]
 
 
 def _requirements_to_verify(
@@ -165,8 +165,8 @@ def _requirements_to_verify(
     if has_outages:
         prerequisites.append(Prerequisites.of_outage(load_catalogue()))
     requirements: set[str] = set()
-    for each in prerequisites:
-        requirements |= each.in_fleet(fleet).required | each.evaluated | (each.related & selected)
+    for needed in prerequisites:
+        requirements |= needed.in_fleet(fleet).required | needed.evaluated | (needed.related & selected)
     return requirements
 
 
@@ -313,7 +313,9 @@ class PlanWriter:
             if isinstance(self._state.health, PreconditionError):
                 raise self._state.health
             yield self._state.health
-            yield from dict.fromkeys(require_headroom(self._fleet.plan, self._state.loads, mode, x) for x in candidates)
+            yield from dict.fromkeys(
+                require_headroom(self._fleet.plan, self._state.loads, mode, candidate) for candidate in candidates
+            )
             uptime = partial(RestartHistory.of(self._fleet).require_uptime, self._fleet.plan, self._state.pods, mode)
             yield from dict.fromkeys(map(uptime, candidates))
 
@@ -354,7 +356,7 @@ def describe(
         yield f"   Downtime:  the rollback starts after at most {downtime:g} s without service, from the first action"
     for regions, impact in impacts.items():
         limit = {OutageMode.PODS: None, **dict.fromkeys(SINGLE_POD_MODES, 1)}.get(mode, 0)
-        if pods := [pod for at in regions for pod in sorted(x for x in database.pods if x[0] == at)[:limit]]:
+        if pods := [pod for at in regions for pod in sorted(pod for pod in database.pods if pod[0] == at)[:limit]]:
             yield f"   Targets:   {', '.join(map('/'.join, pods))}"
         refusal = f"; REFUSED: {remedy}" if (remedy := refusal_remedy(impact, accepted)) else ""
         yield f"   Impact:    {'if in ' * (len(impacts) > 1)}{format_list(regions)}: {describe_impact(impact)}{refusal}"

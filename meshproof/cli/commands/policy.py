@@ -71,10 +71,10 @@ def _manifests(files: Sequence[str]) -> Iterator[PolicyManifest | LintFinding]:
     for name in files:
         path = Path(name)
         if name != _STANDARD_INPUT and os.path.isdir(path):  # noqa: PTH112 - Path.is_dir raises on EACCES
-            paths = sorted(each for each in path.rglob("*") if each.suffix in _SUFFIXES)
+            paths = sorted(file for file in path.rglob("*") if file.suffix in _SUFFIXES)
             if not paths:
                 raise click.UsageError(f"there is no {' or '.join(_SUFFIXES)} file in {name}")
-            yield from (manifest for each in paths for manifest in read_manifests(str(each), _text(str(each))))
+            yield from (manifest for file in paths for manifest in read_manifests(str(file), _text(str(file))))
         else:
             yield from read_manifests("standard input" if name == _STANDARD_INPUT else name, _text(name))
 

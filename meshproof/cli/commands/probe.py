@@ -83,7 +83,7 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
     flows, policies = prober.probe(timedelta(0), cleanup), read_policies(clusters)
     predictor = PolicyPredictor(plan, policies, flows.participants)
     verdicts = list(FlowEvaluator(plan, flows, policies).verdicts(plan.flows[0]))
-    if any(each.layer and _is_traced(clusters, each) for each in verdicts):
+    if any(verdict.layer and _is_traced(clusters, verdict) for verdict in verdicts):
         unused = set(clusters.reachable_regions) - {pod.region for pod in probes_on(set()).pods}
         with ignore_errors("starting a peer for control flows", ProbeError):
             probes_on({(region, "") for region in sorted(unused)[:1]})
@@ -100,7 +100,7 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
         label = labels.get(Outcome.MET if verdict.layer is FlowLayer.LOSS else verdict.outcome, verdict.outcome.value)
         for line in _format_result(verdict, label, traced):
             click.echo(escape_controls(redact(line)))
-    outcomes = [each.outcome for each in verdicts]
+    outcomes = [verdict.outcome for verdict in verdicts]
     if clusters.unreachable:
         outcomes.append(unreachable_verdict(clusters.unreachable).outcome)
     return worst_outcome(outcomes)

@@ -57,8 +57,9 @@ def plan(file: str) -> None:
         fields["open to"] = ", ".join(map(str, planned.underlay.administrators))
         fields["cost"] = describe_cost(settings, pipeline.node_count)
     regions = {
-        each.name: f"{each.node_count} nodes in {each.node_cidr}, pods {each.pod_cidr}, services {each.service_cidr}"
-        for each in planned.regions
+        region.name: f"{region.node_count} nodes in {region.node_cidr}, pods {region.pod_cidr}, "
+        f"services {region.service_cidr}"
+        for region in planned.regions
     }
     echo_tables(fields, regions, pipeline.infrastructure.planned())
     if isinstance(settings, CloudSettings):
@@ -94,26 +95,28 @@ def status(file: str, as_json: bool) -> None:
     """Show the state, nodes and cloud resources of the environment of FILE."""
     pipeline = _load_pipeline(file)
     resources, run = pipeline.resources(), pipeline.state.read_run()
-    local = run is not None and any(each.run == run.id for each in resources)
+    local = run is not None and any(resource.run == run.id for resource in resources)
     state = "no local state" if resources else "absent"
     if run and local:
         state = "provisioned" if run.ready else "incomplete"
     fields = {
         "name": pipeline.plan.name,
         "state": state,
-        "run": ", ".join(sorted({each.run for each in resources})),
-        "expires": max((each.tags.get(EXPIRES_TAG, "") for each in resources), default=""),
+        "run": ", ".join(sorted({resource.run for resource in resources})),
+        "expires": max((resource.tags.get(EXPIRES_TAG, "") for resource in resources), default=""),
         "kubeconfig": _kubeconfig(pipeline) if local else "",
         "outage": pipeline.journal.summary,
         "logs": str(pipeline.state.logs),
     }
     if as_json:
         nodes = [asdict(node) for node in pipeline.state.read_nodes() if local]
-        click.echo(json.dumps({**fields, "nodes": nodes, "resources": [asdict(each) for each in resources]}, indent=2))
+        click.echo(
+            json.dumps({**fields, "nodes": nodes, "resources": [asdict(resource) for resource in resources]}, indent=2)
+        )
         return
     if resources and isinstance(pipeline.settings, CloudSettings):
         fields["cost"] = describe_cost(pipeline.settings, pipeline.node_count)
-    counts = Counter(f"{each.kind} {each.state}" for each in resources)
+    counts = Counter(f"{resource.kind} {resource.state}" for resource in resources)
     echo_tables(fields, _node_addresses(pipeline) if local else {}, counts)
 
 
@@ -123,7 +126,7 @@ def down(file: str) -> None:
     """Delete every resource that is tagged as part of the environment of FILE."""
     pipeline = _load_pipeline(file)
     with pipeline.state.locked(), interrupt_on_termination():
-        deleted = Counter(each.kind for each in pipeline.down())
+        deleted = Counter(resource.kind for resource in pipeline.down())
     echo_tables(deleted, {pipeline.plan.name: "removed; nothing is left" if deleted else "nothing to remove"})
 
 

@@ -114,7 +114,7 @@ def _reachable_part(fleet: Fleet) -> Fleet:
     """Return the regions to watch. Nothing is written to a database whose members cannot all be observed."""
     if not fleet.unreachable:
         return fleet
-    plan = replace(fleet.plan, regions=tuple(fleet.plan.region(each.region) for each in fleet.reachable))
+    plan = replace(fleet.plan, regions=tuple(fleet.plan.region(cluster.region) for cluster in fleet.reachable))
     return replace(fleet, plan=plan, clusters=fleet.reachable, capabilities=fleet.capabilities - {Capability.DATABASE})
 
 
@@ -150,8 +150,8 @@ class _Session:
                 return watcher.finish()
         except BaseException:
             log.error("the watch ended without a result", exc_info=True)
-            for each in self._left_behind:
-                _say(f"left behind: {each}")
+            for leftover in self._left_behind:
+                _say(f"left behind: {leftover}")
             raise
 
     def evaluate(self, result: WatchResult) -> Report:
@@ -159,7 +159,9 @@ class _Session:
         bugs = tuple(dict.fromkeys(bug.summary for bug in read_events(self.run, Bug)))
         if bugs:  # a client or monitor that stopped would look like downtime
             gap = Finding("the watch", "no bug", bugs[0], reason=GapReason.BUG)
-            verdicts = {key: conclude(expected=each.expected, examined=0, gaps=[gap]) for key, each in verdicts.items()}
+            verdicts = {
+                key: conclude(expected=verdict.expected, examined=0, gaps=[gap]) for key, verdict in verdicts.items()
+            }
         evidence = write_records(self.run, self.fleet, result.records)
         gate = watch_gate(self.run, self.fleet, watch_catalogue(), verdicts, evidence)
         code = gate.exit_code or (EXIT_UNDECIDED if self._left_behind else 0)
@@ -212,7 +214,9 @@ class _Session:
 
     def _find_leftovers(self, clusters: Clusters) -> None:
         shared = f"{NAMESPACES}/{self.fleet.probe_namespace}"  # the last of several concurrent runs deletes it
-        events = [each for each in read_events(self.run, ResourceEvent) if getattr(each.resource, "path", "") != shared]
+        events = [
+            event for event in read_events(self.run, ResourceEvent) if getattr(event.resource, "path", "") != shared
+        ]
         self._left_behind = (*leftover_databases(events), *leftover_objects(events, clusters))
 
 

@@ -37,18 +37,22 @@ def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
     for survey in reversed(unnumbered):  # the first can keep the default
         used = [other.region["as_number"].value for other, _ in speakers]
         if used.count(DEFAULT_AS) > 1:
-            used += (each.as_number for _, other in speakers for each in other.peerings)  # such as those of routers
+            used += (
+                peering.as_number for _, other in speakers for peering in other.peerings
+            )  # such as those of routers
             free = DEFAULT_AS + [other for other, _ in speakers].index(survey)
-            _assume_as_number(survey, next(each for each in count(free) if each not in used), "a free private ASN")
+            _assume_as_number(
+                survey, next(number for number in count(free) if number not in used), "a free private ASN"
+            )
 
 
 def _named_by_peers(survey: Survey, speakers: Sequence[_Speaker]) -> Iterator[int]:
     """Yield the ASNs that each other cluster's BGPPeers have for the nodes of this one."""
     addresses = {read_node("", node).internal_ip for node in survey.nodes}
     for other, configuration in speakers:
-        peerings = (each for each in configuration.peerings if each.peer_ip and each.peer_ip in addresses)
+        peerings = (peering for peering in configuration.peerings if peering.peer_ip and peering.peer_ip in addresses)
         if other is not survey:
-            yield from {each.as_number for each in peerings if each.as_number}
+            yield from {peering.as_number for peering in peerings if peering.as_number}
 
 
 def _assume_as_number(survey: Survey, number: int, source: str) -> None:
@@ -73,7 +77,7 @@ def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
     if any(overlaps(one, *other) for one, other in pairs):
         return
     silent = [survey for survey in surveys if not survey.cni["services_routed"].value]
-    if 2 * len(silent) > len(surveys) and not any(_uses_remote_services(each, surveys) for each in surveys):
+    if 2 * len(silent) > len(surveys) and not any(_uses_remote_services(survey, surveys) for survey in surveys):
         return
     for survey in silent:
         survey.cni["services_routed"] = assumed(True, "the mesh is prepared for routed Service CIDRs")
@@ -84,4 +88,6 @@ def _uses_remote_services(survey: Survey, surveys: Sequence[Survey]) -> bool:
     """Return whether a cluster has an IPPool for a remote Service CIDR, or a DNS upstream in one."""
     remote = [cidr for other in surveys if other is not survey for cidr in other.used.get(SERVICES, ())]
     upstreams = (address for rule in zone_forwards(survey.corefile) for address, _ in rule.forward.targets)
-    return any(pool in remote for pool in survey.disabled_pools) or any(covers(remote, each) for each in upstreams)
+    return any(pool in remote for pool in survey.disabled_pools) or any(
+        covers(remote, upstream) for upstream in upstreams
+    )

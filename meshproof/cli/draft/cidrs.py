@@ -172,8 +172,8 @@ def _has_pods_in_node_subnet(survey: Survey) -> bool:
 
 def _share_node_subnet(survey: Survey, other: Survey) -> bool:
     own, others = (
-        sorted({address.supernet(new_prefix=USUAL_SUBNET) for address in _node_addresses(each)})
-        for each in (survey, other)
+        sorted({address.supernet(new_prefix=USUAL_SUBNET) for address in _node_addresses(side)})
+        for side in (survey, other)
     )
     return overlaps(own, *others) or _interleaved(own, others) or _interleaved(others, own)
 

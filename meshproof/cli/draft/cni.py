@@ -95,7 +95,7 @@ def _read_calico(survey: Survey) -> bool:
 
 def _calico_backend(survey: Survey, agent: KubeObject) -> str:
     """Return bird, vxlan or none. The operator sets the variable; the manifests refer to a ConfigMap."""
-    variables = {each["name"]: each for container in agent["spec"]["containers"] for each in container.get("env") or ()}
+    variables = {env["name"]: env for container in agent["spec"]["containers"] for env in container.get("env") or ()}
     variable = variables.get("CALICO_NETWORKING_BACKEND", {})
     if source := variable.get("valueFrom", {}).get("configMapKeyRef"):
         with survey.reading("Calico's networking backend"):
@@ -119,7 +119,7 @@ def _read_pools(survey: Survey) -> None:
     source = "enabled IPPools"
     record_cidrs(survey, PODS, [item["spec"]["cidr"] for item in enabled], source)
     pools, addresses = filter(None, (read_pool("", item) for item in enabled)), pod_addresses(survey)
-    if pool := max(pools, key=lambda each: overlaps(addresses, each.cidr), default=None):
+    if pool := max(pools, key=lambda pool: overlaps(addresses, pool.cidr), default=None):
         survey.region["block_size"] = observed(pool.block_size, source)
         survey.cni["encapsulation"] = observed(pool.encapsulation, source)
         survey.cni["cross_subnet"] = observed(pool.encapsulation_mode == "cross-subnet", source)
@@ -129,7 +129,7 @@ def _read_pools(survey: Survey) -> None:
 
 def _felix(survey: Survey) -> KubeObject:
     items = _calico_objects(survey, "felixconfigurations")
-    return next((each.get("spec") or {} for each in items if each["metadata"]["name"] == "default"), {})
+    return next((config.get("spec") or {} for config in items if config["metadata"]["name"] == "default"), {})
 
 
 def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> None:
@@ -142,7 +142,7 @@ def _read_federation(survey: Survey) -> None:
     """Without federation, Calico's WireGuard ends at the cluster, so it is not `cni.encryption`."""
     if not (remotes := _calico_objects(survey, "remoteclusterconfigurations")):
         return
-    survey.remotes["RemoteClusterConfigurations"] = {each["metadata"]["name"] for each in remotes}
+    survey.remotes["RemoteClusterConfigurations"] = {remote["metadata"]["name"] for remote in remotes}
     survey.cni["federation"] = observed(True, f"RemoteClusterConfigurations in {survey.context}")
     if (felix := _felix(survey)).get("wireguardEnabled"):
         survey.cni["encryption"] = observed("wireguard", f"FelixConfiguration in {survey.context}")
@@ -157,20 +157,22 @@ def _read_bgp(survey: Survey) -> None:
     configuration = read_configuration(survey.cluster)
     survey.bgp = configuration
     identity, overrides = configuration.identities[0], configuration.node_overrides
-    asns = [each.as_number for each in overrides if each.as_number]
+    asns = [override.as_number for override in overrides if override.as_number]
     survey.region["as_number"] = (
         observed(mode(asns), "Node annotations")
         if 2 * len(asns) > len(survey.nodes)
         else observed(identity.as_number, "Calico's default" if identity.has_default_as else "BGPConfiguration")
     )
     # A peering with a router or switch does not keep the next hop.
-    peers = {each.as_number for each in configuration.peerings if each.peer_ip and each.keep_next_hop}
+    peers = {peering.as_number for peering in configuration.peerings if peering.peer_ip and peering.keep_next_hop}
     survey.remotes["BGPPeers"] = {f"AS {asn}" for asn in peers - {None, survey.region["as_number"].value}}
     advertised, source = identity.advertised_service_cidrs, "BGPConfiguration serviceClusterIPs"
     survey.cni["services_routed"] = observed(bool(advertised), source)
     enclosing = [cidr for cidr in advertised if all(used.subnet_of(cidr) for used in survey.used[SERVICES])]
     record_cidrs(survey, SERVICES, enclosing[:1], source)
-    reflectors = {each.node: each.reflector_cluster_id for each in overrides if each.reflector_cluster_id}
+    reflectors = {
+        override.node: override.reflector_cluster_id for override in overrides if override.reflector_cluster_id
+    }
     topology = BgpTopology.FULL_MESH if identity.full_node_mesh and not reflectors else BgpTopology.ROUTE_REFLECTORS
     survey.cni["bgp"] = observed(topology.value, "BGPConfiguration and Node annotations")
     if reflectors:
@@ -179,7 +181,7 @@ def _read_bgp(survey: Survey) -> None:
 
 def _record_reflectors(survey: Survey, cluster_ids: dict[str, str], peerings: Sequence[BgpPeering]) -> None:
     labelled = {node["metadata"]["name"] for node in survey.nodes if labels_of(node).get(REFLECTOR_LABEL) == "true"}
-    awaits_label = not labelled and any(_LABEL_SELECTOR.match(each.peer_selector or "") for each in peerings)
+    awaits_label = not labelled and any(_LABEL_SELECTOR.match(peering.peer_selector or "") for peering in peerings)
     by_label = awaits_label or labelled >= set(cluster_ids)
     selection = {"label": f"{REFLECTOR_LABEL}=true"} if by_label else {"nodes": sorted(cluster_ids)}
     survey.region["route_reflectors"] = observed(selection, "Nodes with a route reflector cluster ID")
@@ -234,13 +236,15 @@ def propose_identities(surveys: Sequence[Survey]) -> None:
     meshed = [survey for survey in surveys if "cluster_name" in survey.region]
     known_as = {survey.context: _names_in_others(survey, meshed) for survey in meshed}
     # Of two clusters with one name, the one that the others know by it keeps it.
-    by_claim = sorted(meshed, key=lambda each: each.region["cluster_name"].value not in known_as[each.context])
-    _make_distinct(by_claim, "cluster_name", "default", lambda each: _possible_names(each, known_as[each.context]))
+    by_claim = sorted(meshed, key=lambda survey: survey.region["cluster_name"].value not in known_as[survey.context])
+    _make_distinct(
+        by_claim, "cluster_name", "default", lambda survey: _possible_names(survey, known_as[survey.context])
+    )
     _make_distinct(meshed, "cluster_id", 0, lambda _: count(1))
 
 
 def _names_in_others(survey: Survey, surveys: Sequence[Survey]) -> list[str]:
-    aliases = (item for other in surveys for item in other.aliases.items())
+    aliases = (alias for other in surveys for alias in other.aliases.items())
     return [name for name, addresses in aliases if overlaps(survey.used[NODES], *addresses)]
 
 
@@ -260,7 +264,7 @@ def _make_distinct(
         if value != unset and owner == survey.context:
             continue
         problem = f"Cilium's {key} is {value}, " + ("which means unset" if value == unset else f"as in {owner}")
-        free = next(each for each in candidates(survey) if each not in taken)
+        free = next(candidate for candidate in candidates(survey) if candidate not in taken)
         taken.add(free)
         survey.region[key] = assumed(free, f"a free value; {problem}")
         survey.notes.append(f"{problem}; the file assumes {free}")

@@ -96,7 +96,7 @@ def _locality_mappings(pod: KubeObject) -> list[KubeObject]:
     words = [word for container in containers for word in command_of(container)]
     arguments = [text for flag, text in pairwise(words) if flag == "-locality-mappings"]
     with ignore_errors("reading the locality mappings", ValueError, TypeError):
-        return [dict(each) for text in arguments for each in json.loads(text)]
+        return [dict(mapping) for text in arguments for mapping in json.loads(text)]
     return []
 
 
@@ -132,13 +132,13 @@ def database_section(regions: Mapping[str, Survey]) -> Entries:
 
 def policy_section(regions: Mapping[str, Survey], database: Entries) -> PolicyDraft:
     """Return the section that the add-on was given, or else the baseline."""
-    survey = next(each for each in regions.values() if each.members)
-    clusters = [read_cluster_policies(each) for each in regions.values() if each.members]
+    survey = next(survey for survey in regions.values() if survey.members)
+    clusters = [read_cluster_policies(survey) for survey in regions.values() if survey.members]
     with survey.reading(f"the annotation {POLICY_INTENT}"):
-        policies = [policy for each in clusters for policy in each.objects]
+        policies = [policy for cluster in clusters for policy in cluster.objects]
         if intent := _installed_intent(policies):
             return _describe_intent(intent)
-    directions = {direction for each in clusters for direction in each.directions}
+    directions = {direction for cluster in clusters for direction in cluster.directions}
     if not directions:
         survey.notes.append(
             "no network policy selects the database pods of any cluster, so their ports are not verified"
@@ -165,14 +165,14 @@ def _database_label(
     regions: Mapping[str, Survey], clusters: Sequence[ClusterPolicies], region_label: str
 ) -> tuple[str, str]:
     """Return the label for the database's role: one by which a policy selects, or else one of the headless Service."""
-    selectors = [_service_selector(each).items() for each in regions.values() if each.members]
+    selectors = [_service_selector(survey).items() for survey in regions.values() if survey.members]
     labels = sorted(selectors[0], key=lambda label: (label[0] == region_label, label))
     # A label with the name of a Helm release may differ by region.
     in_all_regions = set(labels).intersection(*selectors)
     if in_all_regions:
         labels = [label for label in labels if label in in_all_regions]
     for key, value in (*labels, *_common_labels(regions)):
-        if any(each.selects_by(key) for each in clusters):
+        if any(cluster.selects_by(key) for cluster in clusters):
             return key, value
     return labels[0]
 
@@ -209,7 +209,9 @@ def _describe_intent(intent: PolicyPlan) -> PolicyDraft:
 
 
 def _service_selector(survey: Survey) -> dict[str, str]:
-    services = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in survey.services}
+    services = {
+        (service["metadata"]["namespace"], service["metadata"]["name"]): service["spec"] for service in survey.services
+    }
     return dict(services[survey.members[0]["metadata"]["namespace"], survey.database["service"].value]["selector"])
 
 

@@ -70,9 +70,9 @@ def _custom_gke_domain(survey: Survey, servers: ClusterDns) -> str:
 
 def relate_dns(surveys: Sequence[Survey]) -> None:
     """Derive the cluster domains, and whether ClusterIPs are routed, from what the clusters forward."""
-    forwards = [each for survey in surveys for each in zone_forwards(survey.corefile)]
-    forwarded = {f".{each.zone}".rpartition(".svc.")[2].lstrip(".") for each in forwards} - {CLUSTER_DOMAIN}
-    targets = {str(address) for each in forwards for address, _port in each.forward.targets}
+    forwards = [forward for survey in surveys for forward in zone_forwards(survey.corefile)]
+    forwarded = {f".{forward.zone}".rpartition(".svc.")[2].lstrip(".") for forward in forwards} - {CLUSTER_DOMAIN}
+    targets = {str(address) for forward in forwards for address, _port in forward.forward.targets}
     addresses = [survey.region["dns_address"].value for survey in surveys if "dns_address" in survey.region]
     routed = len(set(addresses)) == len(addresses) and not targets.isdisjoint(addresses)
     for survey in surveys:

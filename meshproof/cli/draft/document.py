@@ -46,7 +46,9 @@ def merge(by_context: Mapping[str, Entries]) -> Entries:
         found = {context: entries[key] for context, entries in by_context.items() if key in entries}
         values = [entry.value for entry in found.values()]
         entry = list(found.values())[values.index(max(values, key=values.count))]
-        others = (f"; DIFFERS in {name}: {_flow(one.value)}" for name, one in found.items() if one.value != entry.value)
+        others = (
+            f"; DIFFERS in {name}: {_flow(other.value)}" for name, other in found.items() if other.value != entry.value
+        )
         merged[key] = replace(entry, comment=entry.comment + "".join(others))
     return merged
 
@@ -64,7 +66,7 @@ def comment(text: str) -> list[str]:
 
 def render(node: Mapping[str, Any] | list[Any], indent: str = "") -> Iterator[str]:
     """Yield the lines of nested mappings and lists whose leaves are entries. A string in a list is a comment."""
-    items = [("-", each) for each in node] if isinstance(node, list) else [(f"{key}:", node[key]) for key in node]
+    items = [("-", child) for child in node] if isinstance(node, list) else [(f"{key}:", node[key]) for key in node]
     for prefix, child in items:
         if isinstance(child, Entry):
             line = f"{indent}{prefix} {'' if child.value is None else _flow(child.value)}"

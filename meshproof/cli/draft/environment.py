@@ -117,7 +117,7 @@ def draft_environment(
     Raises:
         ProvisionError: the clusters have different CNIs, or `databases` (see `read_database`) does not select one.
     """
-    surveys = _survey_all([cast(Cluster, CachingCluster(each.region, each)) for each in clusters], databases)
+    surveys = _survey_all([cast(Cluster, CachingCluster(cluster.region, cluster)) for cluster in clusters], databases)
     _require_one_cni(surveys)
     omit_remote_pools(surveys)
     estimate_cidrs(surveys)
@@ -266,7 +266,7 @@ def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
         [assumed(f"region-{index + 1}", "the order of the contexts") for index in range(len(surveys))],
     )
     for entries in sources:
-        if len({each.value for each in entries if each.value == dns_label(each.value)} - {""}) == len(surveys):
+        if len({entry.value for entry in entries if entry.value == dns_label(entry.value)} - {""}) == len(surveys):
             break
     for survey, entry in zip(surveys, entries, strict=True):
         survey.region["name"] = entry
@@ -275,10 +275,10 @@ def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
 
 def _sections(regions: Mapping[str, Survey], database: Entries, login: Mapping[str, str]) -> Iterator[list[str]]:
     surveys = list(regions.values())
-    yield [*render({"cni": {"kind": MISSING} | merge({each.context: each.cni for each in surveys})})]
-    yield [*render({"regions": [_region(each) for each in surveys]})]
+    yield [*render({"cni": {"kind": MISSING} | merge({survey.context: survey.cni for survey in surveys})})]
+    yield [*render({"regions": [_region(survey) for survey in surveys]})]
     yield [*render({"underlay": _underlay(surveys)}), _UNDERLAY]
-    yield [*render({"dns": merge({each.context: each.dns for each in surveys})})]
+    yield [*render({"dns": merge({survey.context: survey.dns for survey in surveys})})]
     rtt = assumed(f"{Budgets.rtt.total_seconds() * 1000:g}ms", "a longer round trip between pods fails the run")
     yield [*render({"budgets": {"rtt": rtt}})]
     if not database:

@@ -143,7 +143,7 @@ def _add_remote_cidrs(fitted: PolicyDraft, required: RequiredConnections) -> Non
     count = len(fitted.allow)
     for region in _regions(required):
         role = f"pods-outside-{region}"
-        if role in (each.name for each in intent_of(required.plan).all_roles):
+        if role in (role.name for role in intent_of(required.plan).all_roles):
             continue
         for flow in _remote_flows(required, region, role):
             cidrs = [str(cidr) for other in required.plan.others(region) for cidr in other.pod_cidrs]

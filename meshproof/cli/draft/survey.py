@@ -97,7 +97,7 @@ class Survey:
     def node_values(self, key: str) -> set[str]:
         """Return the values of a node label or annotation."""
         metadata = (labels_of(node) | (node["metadata"].get("annotations") or {}) for node in self.nodes)
-        return {each[key] for each in metadata if key in each}
+        return {values[key] for values in metadata if key in values}
 
     def cidr_flag(self, name: str) -> list[str]:
         """Return the CIDRs in a flag of k3s or of a Kubernetes component's pod. GKE starts kube-proxy in a shell."""

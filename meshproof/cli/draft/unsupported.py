@@ -33,7 +33,7 @@ def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
     for design, contexts in designs.items():
         yield f"meshproof cannot verify this design: in {format_list(contexts)}, the database's pods {design}."
     if designs:
-        options = " ".join(f"--requirement {each}" for each in STILL_VERIFIED)
+        options = " ".join(f"--requirement {requirement}" for requirement in STILL_VERIFIED)
         yield (
             "The checks of routes, reachability, MTU, DNS and policy probe the pod network, so they can fail although "
             "the database works, or pass although it does not. Outages are not supported. If a probe pod can log in "
@@ -70,7 +70,7 @@ def _advertises_host_port(pod: KubeObject) -> bool:
 def _has_proxy(pod: KubeObject) -> bool:
     containers = (*pod["spec"]["containers"], *(pod["spec"].get("initContainers") or ()))
     annotations = pod["metadata"].get("annotations") or {}
-    return annotations.get(AMBIENT) == "enabled" or any(each.get("name") in PROXIES for each in containers)
+    return annotations.get(AMBIENT) == "enabled" or any(container.get("name") in PROXIES for container in containers)
 
 
 def _advertises_external_address(survey: Survey) -> bool:
@@ -107,11 +107,11 @@ def published_domains(survey: Survey) -> tuple[str, ...]:
         is_headless = service["spec"].get("clusterIP") == "None"
         if is_headless and not has_other_targets and any(service_selects(service, pod) for pod in survey.members):
             domains += annotations.get(f"{EXTERNAL_DNS}hostname", "").replace(",", " ").split()
-    return tuple(f".{each.lower().strip('.')}" for each in domains)
+    return tuple(f".{domain.lower().strip('.')}" for domain in domains)
 
 
 def _exposes_each_pod(survey: Survey) -> bool:
-    exposed = [each for each in survey.services if each["spec"].get("type") in ("LoadBalancer", "NodePort")]
+    exposed = [service for service in survey.services if service["spec"].get("type") in ("LoadBalancer", "NodePort")]
     backends = []
     for service in exposed:
         backends.append([pod for pod in survey.members if service_selects(service, pod)])

@@ -123,7 +123,7 @@ class MeshConfiguration(FactFamily):
 
     def identity(self, region: str) -> MeshIdentity | None:
         """Return the first identity of a region; None if its configuration was not read."""
-        return next((each for each in self.identities if each.region == region), None)
+        return next((identity for identity in self.identities if identity.region == region), None)
 
 
 @dataclass(frozen=True)

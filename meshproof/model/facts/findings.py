@@ -30,7 +30,7 @@ def describe_node_path(sources: Collection[NodeKey], targets: Collection[NodeKey
 
 def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
     """Add the nodes that are down or start no probe pod, which it does not cover, to a met verdict."""
-    uncovered = (each.node for each in inventory.excluded_nodes if each.is_down or each.problem)
+    uncovered = (excluded.node for excluded in inventory.excluded_nodes if excluded.is_down or excluded.problem)
     names = [NodeRef(node.region, node.name) for node in uncovered]
     if verdict.outcome is not Outcome.MET or not names:
         return verdict

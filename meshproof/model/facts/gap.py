@@ -86,7 +86,7 @@ class FactFamily:
     @classmethod
     def parts(cls) -> frozenset[str]:
         """Return the names that a gap or a query can use."""
-        names = (each.name for each in fields(cast(Any, cls)) if each.name != "gaps")
+        names = (part.name for part in fields(cast(Any, cls)) if part.name != "gaps")
         return frozenset((*names, *cls.EXTRA_PARTS))
 
     @classmethod

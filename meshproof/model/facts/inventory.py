@@ -153,7 +153,7 @@ class Inventory(FactFamily):
     @property
     def unlisted_regions(self) -> set[str]:
         """The regions of the unreachable clusters, of which no node is known."""
-        return {each.region for each in self.unreachable} - {node.region for node in self.nodes}
+        return {cluster.region for cluster in self.unreachable} - {node.region for node in self.nodes}
 
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
         """Return the `reference_gaps` of a check that judges nothing that refers to the `unlisted_regions`."""
@@ -163,8 +163,8 @@ class Inventory(FactFamily):
     @property
     def counted_nodes(self) -> tuple[Node, ...]:
         """The verified nodes, and the other planned ones that are up or needed."""
-        planned = (each for each in self.excluded_nodes if each.planned)
-        return (*self.nodes, *(each.node for each in planned if each.node.needed_because or not each.is_down))
+        planned = (entry for entry in self.excluded_nodes if entry.planned)
+        return (*self.nodes, *(entry.node for entry in planned if entry.node.needed_because or not entry.is_down))
 
     @property
     def present_nodes(self) -> tuple[Node, ...]:
@@ -175,18 +175,18 @@ class Inventory(FactFamily):
     @property
     def running_nodes(self) -> tuple[Node, ...]:
         """The verified nodes, and the other planned ones that are up."""
-        return (*self.nodes, *(each.node for each in self.excluded_nodes if each.planned and not each.is_down))
+        return (*self.nodes, *(entry.node for entry in self.excluded_nodes if entry.planned and not entry.is_down))
 
     @property
     def absent_nodes(self) -> tuple[ExcludedNode, ...]:
         """The nodes to which no session and no route is expected."""
-        return tuple(each for each in self.excluded_nodes if each.is_down)
+        return tuple(entry for entry in self.excluded_nodes if entry.is_down)
 
     @property
     def registered_nodes(self) -> tuple[Node, ...]:
         """All nodes. An excluded node that runs the CNI is still a valid peer and next hop."""
         # In a mapping by address, a verified node then replaces an absent predecessor.
-        return (*(each.node for each in self.excluded_nodes), *self.nodes)
+        return (*(entry.node for entry in self.excluded_nodes), *self.nodes)
 
 
 @dataclass(frozen=True)

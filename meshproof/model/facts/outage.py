@@ -138,7 +138,7 @@ class RangeSample:
     @classmethod
     def of(cls, at: float, region: str, count: ReplicationCount) -> "RangeSample":
         """Take the fields of the same names from a count."""
-        return cls(at, region, **{each.name: getattr(count, each.name) for each in fields(cls)[2:]})
+        return cls(at, region, **{attribute.name: getattr(count, attribute.name) for attribute in fields(cls)[2:]})
 
 
 @dataclass(frozen=True)
@@ -164,7 +164,9 @@ class PodSample:
     def of(cls, at: float, region: str, pods: Iterable[DatabasePod]) -> "PodSample":
         """Sample those of the pods that are in the region. One that is terminating does not count as Ready."""
         own = (pod for pod in pods if pod.region == region)
-        states = (PodState(x.name, x.uid, x.ready and not x.terminating, x.restarts, x.terminating) for x in own)
+        states = (
+            PodState(pod.name, pod.uid, pod.ready and not pod.terminating, pod.restarts, pod.terminating) for pod in own
+        )
         return cls(at, region, tuple(states))
 
     @property

@@ -137,10 +137,10 @@ def _step(compliance: Compliance, row: RequirementEntry, check: CheckEntry) -> T
         parameters=[Parameter(name, value) for name, value in values.items() if value],
         steps=[
             TestStepResult(
-                name=describe_finding(each),
-                status=finding_status(compliance, row, each) if check.fails_gate else status,
+                name=describe_finding(finding),
+                status=finding_status(compliance, row, finding) if check.fails_gate else status,
             )
-            for each in check.findings
+            for finding in check.findings
         ],
         **_interval(compliance, check.seconds),
     )

@@ -61,18 +61,18 @@ class Decisions:
 
     def marks_at(self, regions: Collection[str] = (), outage: str = "") -> list[MarkEntry]:
         """Return the marks that concern these regions, or this outage. A finding without a place concerns all."""
-        marks = [each for row in self.rows for each in row.marks]
+        marks = [entry for row in self.rows for entry in row.marks]
         if outage:
-            return [each for each in marks if each.outage in ("", outage)]
-        return [each for each in marks if set(each.regions).issubset(regions)]
+            return [entry for entry in marks if entry.outage in ("", outage)]
+        return [entry for entry in marks if set(entry.regions).issubset(regions)]
 
     def has_finding_about(self, regions: Collection[str]) -> bool:
         """Return whether a finding is about exactly this region, or the link between these two."""
-        return any(set(each.regions) == set(regions) for each in self.marks_at(regions))
+        return any(set(entry.regions) == set(regions) for entry in self.marks_at(regions))
 
     def cell(self, observed: Observation, regions: Collection[str] = (), outage: str = "") -> Cell:
         """Mark an observation. A deviation whose finding is waived, or that has none, is neutral."""
-        marks = {each.mark for each in self.marks_at(regions, outage)}
+        marks = {entry.mark for entry in self.marks_at(regions, outage)}
         return Cell(self._mark_of(observed, marks), observed.text, observed.detail)
 
     def _mark_of(self, observed: Observation, marks: Collection[Mark]) -> Mark:

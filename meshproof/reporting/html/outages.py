@@ -72,7 +72,7 @@ def outage_rows(run: FinishedRun) -> list[OutageRow]:
 
 def longest_rto_s(outage: OutageEntry) -> float:
     """Return the longest downtime of a region that must remain available; 0 if there is none."""
-    return max((each.rto_s for each in outage.service if each.budget_s is not None), default=0)
+    return max((service.rto_s for service in outage.service if service.budget_s is not None), default=0)
 
 
 def _title(outage: OutageEntry) -> str:
@@ -105,9 +105,9 @@ def _rto(compliance: Compliance, outage: OutageEntry) -> Cell | None:
     decisions = Decisions.of(compliance, DOWNTIME)
     if not outage.service:
         return _missing(decisions, outage, "not measured")
-    if not (budgeted := [each for each in outage.service if each.budget_s is not None]):
+    if not (budgeted := [service for service in outage.service if service.budget_s is not None]):
         return None
-    worst = max(budgeted, key=lambda each: (not each.kept, each.rto_s))
+    worst = max(budgeted, key=lambda service: (not service.kept, service.rto_s))
     text = f"{'' if worst.resumed else '≥ '}{worst.rto_s:.1f} s (budget {worst.budget_s:g} s)"
     detail = f"{worst.work} in {worst.region}"
     return decisions.cell(Observation(text, detail, deviates=not worst.kept), outage=outage.name)

@@ -74,7 +74,7 @@ def render_html(run: FinishedRun) -> str:
         **dict(run.compliance),
         **_measurements(run),
         compliance=run.compliance,
-        trace_figures=[_embed(run, each.files[0].path) for each in run.compliance.traces],
+        trace_figures=[_embed(run, trace.files[0].path) for trace in run.compliance.traces],
         header=header_fields(run.compliance),
         by_id={row.id: row for row in run.compliance.requirements},
         Outcome=Outcome,
@@ -109,7 +109,9 @@ def _measurements(run: FinishedRun) -> dict[str, Any]:
         "links": build_links(plan, matrices, routing, federation, decisions),
         "down": down_by_region(run.fleet, run.facts("inventory", Inventory), decisions["nodes"]),
         "refuted_survival": _refuted_survival(run.compliance),
-        "survival_cells": {each: _survival_cell(plan, each, decisions["survival"]) for each in run.compliance.survival},
+        "survival_cells": {
+            entry: _survival_cell(plan, entry, decisions["survival"]) for entry in run.compliance.survival
+        },
         "access": access_rows(plan.policy, enforcement, run.compliance) if plan.policy and enforcement else (),
     }
 
@@ -148,7 +150,9 @@ def decisions_by_figure(compliance: Compliance) -> dict[str, Decisions]:
 
 def _refuted_survival(compliance: Compliance) -> str:
     """Return the sentence of the answer about survival, if that is no."""
-    return "".join(each.figure for each in compliance.answers if (each.question, each.answer) == (SURVIVAL, Answer.NO))
+    return "".join(
+        answer.figure for answer in compliance.answers if (answer.question, answer.answer) == (SURVIVAL, Answer.NO)
+    )
 
 
 def key_figures(
@@ -158,7 +162,7 @@ def key_figures(
     rto, row = _longest_rto(outages), decisions["rto"].worst
     if row and row.marks and rto.mark != worst_mark([rto.mark, row.mark]):
         rto = _figure(row, rto.text, rto.detail)
-    figures = [("Worst RTO", "outages", rto), ("RPO", "outages", _worst([each.rpo for each in outages]))]
+    figures = [("Worst RTO", "outages", rto), ("RPO", "outages", _worst([outage.rpo for outage in outages]))]
     for label, name, (text, detail) in (
         ("Placed to survive a region loss", "survival", _survival(run.compliance)),
         ("Open ports of the database pods", "ports", _ports(plan, run.facts("enforcement", Enforcement))),
@@ -182,18 +186,18 @@ def _figure(row: RequirementEntry, text: str, detail: str) -> Cell:
 
 def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
     """A shorter RTO is the worst only if it fails the gate. One that was not measured could be any length."""
-    longest_first = sorted(outages, key=lambda each: (bool(each.entry.service), -longest_rto_s(each.entry)))
-    cells = [each.rto for each in longest_first if each.rto]
-    mark = worst_mark(each.mark for each in cells)
-    return _worst(cells if mark == "failed" else [replace(each, mark=mark) for each in cells])
+    longest_first = sorted(outages, key=lambda outage: (bool(outage.entry.service), -longest_rto_s(outage.entry)))
+    cells = [outage.rto for outage in longest_first if outage.rto]
+    mark = worst_mark(cell.mark for cell in cells)
+    return _worst(cells if mark == "failed" else [replace(cell, mark=mark) for cell in cells])
 
 
 def _worst(cells: Sequence[Cell]) -> Cell:
     """Return the first cell with the worst mark, and count the outages."""
     if not cells:
         return Cell("neutral", "not measured", "no outage was recorded")
-    mark = worst_mark(each.mark for each in cells)
-    cell = next(each for each in cells if each.mark == mark)
+    mark = worst_mark(cell.mark for cell in cells)
+    cell = next(cell for cell in cells if cell.mark == mark)
     return replace(cell, detail="; ".join(filter(None, (cell.detail, pluralize(len(cells), "outage")))))
 
 
@@ -208,8 +212,8 @@ def _survival_cell(plan: Plan, entry: SurvivalEntry, decisions: Decisions) -> Ce
 
 
 def _survival(compliance: Compliance) -> tuple[str, str]:
-    names = dict.fromkeys(each.database for each in compliance.survival)
-    others = dict.fromkeys(each.database for each in compliance.survival if not each.survives)
+    names = dict.fromkeys(entry.database for entry in compliance.survival)
+    others = dict.fromkeys(entry.database for entry in compliance.survival if not entry.survives)
     if not names:
         return "", ""
     detail = f"not required of {format_list(others)}" if others else format_list(names)
@@ -225,7 +229,7 @@ def _ports(plan: Plan, enforcement: Enforcement | None) -> tuple[str, str]:
 
 def _rtt(plan: Plan, performance: PathPerformance | None) -> tuple[str, str]:
     pairs = performance.pairs if performance else ()
-    if not (rtts := [(each.pod_rtt, each.source_region, each.target_region) for each in pairs if each.pod_rtt]):
+    if not (rtts := [(pair.pod_rtt, pair.source_region, pair.target_region) for pair in pairs if pair.pod_rtt]):
         return "", ""
     rtt, source, target = max(rtts)
     budget = plan.budgets.rtt.total_seconds() * 1000

@@ -86,14 +86,14 @@ def _row(
         for part, allowed in ((deny, False), (allow, True))
         if part
     ]
-    remarks = dict.fromkeys(each.text for each in results if each.text != _AS_INTENDED)
-    result = Cell(worst_mark(each.mark for each in results), "; ".join(remarks) or _AS_INTENDED)
+    remarks = dict.fromkeys(result.text for result in results if result.text != _AS_INTENDED)
+    result = Cell(worst_mark(result.mark for result in results), "; ".join(remarks) or _AS_INTENDED)
     return AccessRow(*peers, _ports(allow, deny), _ports(passed, deny), len(flows), conclusive, result)
 
 
 def _evaluated_by(flow: ObservedFlow, *, allowed: bool) -> tuple[str, ...]:
     """Return the requirements whose checks evaluate a flow that the intent allows or denies."""
-    from_database, to_database = (role_of(each) == DATABASE for each in (flow.source, flow.target))
+    from_database, to_database = (role_of(end) == DATABASE for end in (flow.source, flow.target))
     if allowed and from_database:
         return ("NET-POL-009",) if flow.target.kind is PeerKind.DNS else ("NET-POL-005",)
     if allowed:

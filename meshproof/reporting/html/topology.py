@@ -71,13 +71,13 @@ def build_links(
 def _bgp_sessions(plan: Plan, routing: Routing) -> Iterable[tuple[RegionPair, bool]]:
     """CalicoNodeStatus has no AS numbers, and clusters can share one. The peer's address then shows its region."""
     by_asn = {region.as_number: region.name for region in plan.regions if region.as_number}
-    for each in routing.sessions:
-        if each.peer_as and each.peer_as != each.local_as:
-            remote = by_asn.get(each.peer_as)
+    for session in routing.sessions:
+        if session.peer_as and session.peer_as != session.local_as:
+            remote = by_asn.get(session.peer_as)
         else:
-            remote = _region_with(plan, each.peer_address)
+            remote = _region_with(plan, session.peer_address)
         if remote:
-            yield (each.region, remote), each.established
+            yield (session.region, remote), session.established
 
 
 def _region_with(plan: Plan, address: IPv4Address | None) -> str | None:
@@ -87,9 +87,9 @@ def _region_with(plan: Plan, address: IPv4Address | None) -> str | None:
 
 def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[RegionPair, bool]]:
     by_name = regions_by_mesh_name(plan)
-    for each in federation.remotes:
-        if each.remote in by_name:
-            yield (each.region, by_name[each.remote].name), each.ready
+    for remote in federation.remotes:
+        if remote.remote in by_name:
+            yield (remote.region, by_name[remote.remote].name), remote.ready
 
 
 def _session_cells(
@@ -114,7 +114,7 @@ def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisio
     for cluster in (*(inventory.unreachable if inventory else ()), *fleet.unreachable):
         text = "region lost" if cluster.lost else "API unreachable"
         observed[cluster.region] = Observation(text, cluster.observed, deviates=True)
-    return {region: decisions.cell(each, [region]) for region, each in observed.items()}
+    return {region: decisions.cell(rows, [region]) for region, rows in observed.items()}
 
 
 def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict[str, Observation]:
@@ -130,7 +130,7 @@ def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict
 def _faulty_nodes(inventory: Inventory) -> dict[str, Observation]:
     """A node that is Ready but starts no pod is "unusable"."""
     is_down = {node: True for node in inventory.nodes if not node.ready}
-    is_down |= {each.node: each.is_down for each in inventory.excluded_nodes if each.problem}
+    is_down |= {excluded.node: excluded.is_down for excluded in inventory.excluded_nodes if excluded.problem}
     observed = {}
     for region, nodes in grouped((node.region, node) for node in is_down).items():
         state = "down" if all(is_down[node] for node in nodes) else "unusable"

@@ -20,7 +20,7 @@ def write_traces(run: Run, facts: Traces, violated: Collection[str]) -> list[Tra
     """Write the evidence of the traces that concern violated requirements. One that cannot be written is left out."""
     entries = []
     for number, trace in enumerate(facts.traces, start=1):
-        requirements = tuple(each for each in trace.requirements if each in violated)
+        requirements = tuple(identifier for identifier in trace.requirements if identifier in violated)
         if not requirements:
             continue
         with contain_errors("reporting a trace"):

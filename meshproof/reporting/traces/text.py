@@ -54,7 +54,7 @@ def summarize_trace(trace: Trace, result: TraceResult) -> str:
     """Return where the flow is lost, with the routing rule there and the first change, if any."""
     flow, loss, total = trace.flow, result.loss, len(trace.attempts)
     if loss is None:
-        return f"{sum(each.outcome is ProbeOutcome.OPEN for each in trace.attempts)} of {total} probes answered"
+        return f"{sum(attempt.outcome is ProbeOutcome.OPEN for attempt in trace.attempts)} of {total} probes answered"
     share = f" ({result.lost} of {total} probes)" if result.lost < total else ""
     parts = [f"{_describe_loss(trace, loss)}{share}"]
     if result.error:
@@ -76,7 +76,7 @@ def _suspect_rules(trace: Trace, loss: Loss) -> list[str]:
     """
     if loss.layer is not Layer.FIB:
         return []
-    rules = [rule for each in routes_at(trace, loss) for rule in each.rules]
+    rules = [rule for lookup in routes_at(trace, loss) for rule in lookup.rules]
     selective = [rule for rule in rules if " from all " not in rule]
     return selective or rules
 
@@ -131,9 +131,9 @@ def _describe_point(trace: Trace, point: PointResult) -> tuple[str, str, str, st
     details = []
     if point.packets:
         details.append(_describe_interface(trace, point.packets[0]))
-    for each in trace.routes:
-        if (each.reply, Place(each.region, each.node)) == (reply, place_of(trace.flow, ROUND_TRIP[point.number])):
-            details += [f"route {each.route}", *(f"ip rule {rule}" for rule in each.rules)]
+    for lookup in trace.routes:
+        if (lookup.reply, Place(lookup.region, lookup.node)) == (reply, place_of(trace.flow, ROUND_TRIP[point.number])):
+            details += [f"route {lookup.route}", *(f"ip rule {rule}" for rule in lookup.rules)]
     return (
         f"{_DIRECTIONS[reply]} {_POINTS[position]}",
         name_hop(trace.flow, ROUND_TRIP[point.number + position // 2]),  # the hop that it leaves, or that it reaches

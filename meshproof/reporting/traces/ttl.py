@@ -32,10 +32,10 @@ def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
     rows: list[tuple[str, ...]] = []
     for name, all_sent in (("request", probes.requests), ("like a reply", probes.replies)):
         sent = usable_probes(all_sent)
-        by_ttl = grouped((each.ttl, each) for each in sent if each.role is not ProbeRole.PEER)
+        by_ttl = grouped((probe.ttl, probe) for probe in sent if probe.role is not ProbeRole.PEER)
         for ttl in _ttls_to_show(sent):
-            flow = [each for each in by_ttl[ttl] if each.role is ProbeRole.FLOW]
-            controls = [each for each in by_ttl[ttl] if each.role is ProbeRole.CONTROL]
+            flow = [probe for probe in by_ttl[ttl] if probe.role is ProbeRole.FLOW]
+            controls = [probe for probe in by_ttl[ttl] if probe.role is ProbeRole.CONTROL]
             limit = f"hop {ttl} (IP option)" if by_ttl[ttl][0].by_option else f"TTL {ttl}"
             rows.append((f"{name}, {limit}", _count_answers(flow), f"controls: {_count_answers(controls)}"))
     return rows
@@ -43,15 +43,15 @@ def describe_ttls(probes: TtlProbes) -> list[tuple[str, ...]]:
 
 def _ttls_to_show(sent: Sequence[TtlProbe]) -> list[int]:
     """Return the low TTLs up to the one after the last that caused "time exceeded", and the full TTL."""
-    expired = {each.ttl for each in sent if each.expired}
+    expired = {probe.ttl for probe in sent if probe.expired}
     last_answered = max(expired - {FULL_TTL}, default=0)
-    ttls = {each.ttl for each in sent if each.role is not ProbeRole.PEER}
+    ttls = {probe.ttl for probe in sent if probe.role is not ProbeRole.PEER}
     hidden = range(last_answered + 2, FULL_TTL)
     return sorted(ttls.difference(hidden))
 
 
 def _count_answers(probes: Sequence[TtlProbe]) -> str:
-    answers = Counter(_describe_answer(each) for each in probes if each.outcome is not ProbeOutcome.DROPPED)
+    answers = Counter(_describe_answer(probe) for probe in probes if probe.outcome is not ProbeOutcome.DROPPED)
     counts = (f"{number}/{len(probes)} {answer}" for answer, number in answers.items())
     return ", ".join(counts) or f"0/{len(probes)} answered"
 

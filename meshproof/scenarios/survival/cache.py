@@ -97,7 +97,7 @@ class OutageCache:
                     failure = as_inconclusive(error, component=name, context=f"{name} could not be run")
                     unsafe = isinstance(error, PreconditionError) or is_bug(error)
                     skipped, pending = (pending, []) if unsafe else ([], pending)
-                    for each in (experiment, *skipped):
-                        write_failure(self._failure_file(each), on_one_line(str(failure)), failure)
+                    for failed in (experiment, *skipped):
+                        write_failure(self._failure_file(failed), on_one_line(str(failure)), failure)
                 finally:
                     marker.unlink(missing_ok=True)

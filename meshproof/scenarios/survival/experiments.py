@@ -103,19 +103,25 @@ class OutageSelection:
 
     def experiments(self, fleet: Fleet) -> tuple[Experiment, ...]:
         """Return the selected experiments in execution order. Raises `ProvisionError` if an option matches none."""
-        default, extended = (plan_experiments(fleet.plan, fleet.outage_modes, all_outages=x) for x in (False, True))
+        default, extended = (
+            plan_experiments(fleet.plan, fleet.outage_modes, all_outages=every) for every in (False, True)
+        )
         if not self.is_narrow:
             return extended if self.everything else default
         check_region_option(self.region, [region.name for region in fleet.plan.regions])
-        known = {each.name: each for each in (*extended, *default) if self.region in (None, each.region)}
+        known = {
+            experiment.name: experiment
+            for experiment in (*extended, *default)
+            if self.region in (None, experiment.region)
+        }
         for name in (name for name in self.names if name not in known):
             expected = ", ".join(known) or "--allow-disruption NAME, and a database section"
             raise ProvisionError("no such outage", where=f"--outage {name}", expected=expected)
         if self.names:
-            return tuple(each for each in known.values() if each.name in self.names)
+            return tuple(experiment for experiment in known.values() if experiment.name in self.names)
         if self.everything:
             return tuple(known.values())
-        return tuple(known[f"{each.mode.value}-{self.region}"] for each in default)
+        return tuple(known[f"{experiment.mode.value}-{self.region}"] for experiment in default)
 
     def restrict(self, fleet: Fleet) -> Fleet:
         """Return the fleet with the permissions of only a narrow selection. Raises as `experiments`."""
@@ -123,8 +129,8 @@ class OutageSelection:
             return fleet
         everywhere = tuple(region.name for region in fleet.plan.regions)  # any of them may be the primary
         chosen = tuple(
-            ChosenOutage(each.name, each.mode, (each.region,) if each.region else everywhere)
-            for each in self.experiments(fleet)
+            ChosenOutage(experiment.name, experiment.mode, (experiment.region,) if experiment.region else everywhere)
+            for experiment in self.experiments(fleet)
         )
         return replace(fleet, chosen_outages=chosen, tier=min(fleet.tier, Tier.SECRETS))
 
@@ -200,11 +206,11 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
 def unselected_outage_verdict(requirement: str, fleet: Fleet) -> Verdict:
     """Return the not-tested verdict of a run whose `--outage` or `--region` selects no experiment for it."""
     modes = fleet.outage_modes.union(PARTITION_MODES)
-    default, extended = (plan_experiments(fleet.plan, modes, all_outages=each) for each in (False, True))
+    default, extended = (plan_experiments(fleet.plan, modes, all_outages=every) for every in (False, True))
     candidates = experiments_for(requirement, (*default, *extended))
     if not candidates:
         return not_tested("", "needs an outage mode that this environment lacks", opt_in=True)
-    experiment = next((each for each in candidates if each.mode in fleet.outage_modes), candidates[0])
+    experiment = next((experiment for experiment in candidates if experiment.mode in fleet.outage_modes), candidates[0])
     steps = [f"--outage {experiment.name} in the same run"]
     if experiment.mode not in fleet.outage_modes:
         steps.insert(0, "outages.partition_image")
@@ -292,7 +298,9 @@ def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[
 def longest_series(plan: Plan, experiments: Iterable[Experiment]) -> timedelta:
     """Return an upper bound on the time for all experiments."""
     total = timedelta(0)
-    for each in experiments:
-        faults = 1 + len(trial_regions(plan, each.mode, each.regions(plan, primary="")))
-        total += PREPARATION + faults * catch_up_time(plan) + FaultDurations.of(plan, each).ttl + plan.budgets.rejoin
+    for experiment in experiments:
+        faults = 1 + len(trial_regions(plan, experiment.mode, experiment.regions(plan, primary="")))
+        total += (
+            PREPARATION + faults * catch_up_time(plan) + FaultDurations.of(plan, experiment).ttl + plan.budgets.rejoin
+        )
     return total

@@ -78,7 +78,7 @@ class MonitorSamples:
         """Return whether the field named `part` has no sample from `region`."""
         if part == "paths":
             return all(sample.source != region for sample in self.paths)
-        return all(item.region != region for item in getattr(self, part))
+        return all(sample.region != region for sample in getattr(self, part))
 
 
 class ProbeMonitor:
@@ -171,7 +171,7 @@ class ProbeMonitor:
                 tails[region] = pods
             else:
                 targets += ((region, pod) for pod in pods)
-        for (region, pod), tail in self._clusters.each(targets, lambda item: item[0], log):
+        for (region, pod), tail in self._clusters.each(targets, lambda target: target[0], log):
             tails[f"{region}.{pod['metadata']['name']}"] = tail
         return tails
 
@@ -249,7 +249,7 @@ class ProbeMonitor:
 def _dns_names(plan: Plan, region: str) -> dict[str, str]:
     """Return the names that a region resolves, by the region that serves them."""
     if plan.database:
-        return {each.name: headless_name(plan, each.name) for each in plan.regions}
+        return {region.name: headless_name(plan, region.name) for region in plan.regions}
     zones = {other.name: zone_of(plan, other.name) for other in plan.others(region)}
     remote = {name: zone for name, zone in zones.items() if domain_owner(plan, zone) == name}
     return {region: f"kubernetes.default.svc.{plan.region(region).cluster_domain}", **remote}

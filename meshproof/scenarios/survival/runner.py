@@ -566,7 +566,7 @@ class _ExperimentRun:
             if not cancelled.wait(delay.total_seconds()):
                 self._workload.run(region, session, history, [request], self._timeout)
 
-        threads = [threading.Thread(target=send, args=each, name="minority", daemon=True) for each in sessions]
+        threads = [threading.Thread(target=send, args=session, name="minority", daemon=True) for session in sessions]
         for thread in threads:
             thread.start()
             stack.callback(thread.join)
@@ -713,7 +713,7 @@ class _ExperimentRun:
     ) -> list[Operation]:
         """Run the reads from all regions concurrently. A region that cannot connect is recorded as a gap."""
         reads = map_concurrently(lambda region: self._read_from(region, history, queries), regions)
-        return sorted(chain.from_iterable(each for _, each in reads), key=lambda operation: operation.number)
+        return sorted(chain.from_iterable(result for _, result in reads), key=lambda operation: operation.number)
 
     def _read_from(
         self, region: str, history: HistoryRecorder, queries: Sequence[tuple[OperationType, str]]
@@ -821,9 +821,9 @@ def _require_service(context: ExperimentContext, history: HistoryRecorder, pod: 
 
 
 def _describe_excess(indicators: Iterable[Indicator], limit: timedelta) -> str:
-    for each in indicators:
-        if each.crashes or each.seconds + each.doubtful > limit.total_seconds():
-            return f"{each.subject}: {each.describe()}"
+    for indicator in indicators:
+        if indicator.crashes or indicator.seconds + indicator.doubtful > limit.total_seconds():
+            return f"{indicator.subject}: {indicator.describe()}"
     return ""
 
 

@@ -54,7 +54,7 @@ class SupervisedMonitor:
     def start(self) -> MonitorSamples:
         """Start sampling into the returned object."""
         regions = self._clusters.regions
-        self._threads = [threading.Thread(target=self._supervise, args=(each,), daemon=True) for each in regions]
+        self._threads = [threading.Thread(target=self._supervise, args=(region,), daemon=True) for region in regions]
         self._threads.append(threading.Thread(target=self._restart_periodically, daemon=True))
         self._monitor.start(self._samples)
         for thread in self._threads:

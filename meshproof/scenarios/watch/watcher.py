@@ -114,12 +114,12 @@ class Watcher:
             self._workload.start()
         self._samples = self._monitor.start()
         self._window = replace(self._window, before=self._database_pods())
-        if missing := poll(self._without_baseline, until=lambda each: not each, within=BASELINE_TIMEOUT, wait=TICK_S):
+        if missing := poll(self._without_baseline, until=lambda names: not names, within=BASELINE_TIMEOUT, wait=TICK_S):
             raise PreconditionError(
                 f"the watch did not start: no steady state of {format_list(missing)} within "
                 f"{BASELINE_TIMEOUT.total_seconds():g} s; find the cause with `meshproof run`"
             )
-        if reason := poll(self._unhealthy_reason, until=lambda each: not each, within=BASELINE_TIMEOUT, wait=TICK_S):
+        if reason := poll(self._unhealthy_reason, until=lambda text: not text, within=BASELINE_TIMEOUT, wait=TICK_S):
             raise PreconditionError(
                 f"the watch did not start: the database is not healthy: {reason}",
                 remedy="find the cause with `meshproof run`",
@@ -174,10 +174,14 @@ class Watcher:
     def _without_baseline(self) -> list[str]:
         self._collect()
         series = self._recent_series()
-        missing = [each.subject for each in series if sum(ok for _, ok in each.attempts[-MIN_ACKS:]) < MIN_ACKS]
-        present = Counter((each.service, each.region) for each in series)
+        missing = [stream.subject for stream in series if sum(ok for _, ok in stream.attempts[-MIN_ACKS:]) < MIN_ACKS]
+        present = Counter((stream.service, stream.region) for stream in series)
         for service in (Service.DNS, Service.SQL) if self._workload else (Service.DNS,):
-            missing += (f"{service.value} in {x.name}" for x in self._plan.regions if not present[service, x.name])
+            missing += (
+                f"{service.value} in {region.name}"
+                for region in self._plan.regions
+                if not present[service, region.name]
+            )
         return missing
 
     def _collect(self) -> None:
@@ -230,16 +234,18 @@ class Watcher:
     def _update_states(self) -> None:
         series = self._recent_series()
         now = time.monotonic()
-        failures = (attempt.at for each in series for attempt in each.attempts if not attempt.ok)
+        failures = (attempt.at for stream in series for attempt in stream.attempts if not attempt.ok)
         self._last_failure = max([self._last_failure, *failures])
         states = {}
-        for region in (each.name for each in self._plan.regions):
-            by_service = grouped((each.service, _is_up(each, now)) for each in series if each.region == region)
+        for region in (planned.name for planned in self._plan.regions):
+            by_service = grouped((stream.service, _is_up(stream, now)) for stream in series if stream.region == region)
             if not by_service or not all(map(all, by_service.values())):
                 self._last_failure = now
             parts = [f"{service.value} {_state(up)}" for service, up in by_service.items()]
             parts += self._describe_missing_pods(region)
-            observed = any(x.region == region and now - x.at < MAX_SILENCE_S for x in reversed(self._window.names))
+            observed = any(
+                sample.region == region and now - sample.at < MAX_SILENCE_S for sample in reversed(self._window.names)
+            )
             states[region] = ", ".join(parts) if observed else "not observed"
         if self._loss and self._is_degraded():
             states[self._loss.region] = "rejoining" if self._loss.returned else "lost"
@@ -247,7 +253,7 @@ class Watcher:
 
     def _describe_missing_pods(self, region: str) -> list[str]:
         listings = self._window.pods or ()
-        last = next((each for each in reversed(listings) if each.region == region), None)
+        last = next((listing for listing in reversed(listings) if listing.region == region), None)
         if last is None or self._plan.database is None:
             return []
         planned = database_of(self._plan).replicas_in(region)
@@ -267,7 +273,7 @@ class Watcher:
         """Return, and remember, whether all nodes are back and the database is healthy and about as fast as before."""
         if self._is_degraded():
             return False
-        if any(each.worse for each in self._recent_indicators()):
+        if any(indicator.worse for indicator in self._recent_indicators()):
             return False
         self._rejoined = not self._end_state_problem()
         self._collect()  # the health check can take long
@@ -277,7 +283,9 @@ class Watcher:
         return "" if self._rejoined or self._is_degraded() else self._end_state_problem()
 
     def _end_state_problem(self) -> str:
-        slowdowns = [f"{each.subject}: {each.slower}" for each in self._recent_indicators() if each.slower]
+        slowdowns = [
+            f"{indicator.subject}: {indicator.slower}" for indicator in self._recent_indicators() if indicator.slower
+        ]
         return self._unhealthy_reason() or next(iter(slowdowns), "")
 
     def _unhealthy_reason(self) -> str:
@@ -285,7 +293,7 @@ class Watcher:
 
     def _recent_series(self) -> list[Series]:
         series = series_of(self._plan, _recent(self._window))
-        return [each for each in series if self._has_tcp or each.service is not Service.TCP]
+        return [stream for stream in series if self._has_tcp or stream.service is not Service.TCP]
 
     def _is_degraded(self) -> bool:
         return self._loss is not None and self._recovered is None
@@ -298,10 +306,10 @@ class Watcher:
         if self._loss:
             record = replace(with_loss(record, self._loss, self._recovered), after=self._database_pods())
             self._expected_loss = None  # only one loss is expected
-        replacements = {region: list(each) for region, each in self._monitor.replacements.items()}
+        replacements = {region: list(intervals) for region, intervals in self._monitor.replacements.items()}
         downtime = self._totals.add(self._plan, record, self._since, replacements)
         self._records.append((downtime, record))
-        self._records.sort(key=lambda each: (bool(each[1].regions), each[0]), reverse=True)
+        self._records.sort(key=lambda record: (bool(record[1].regions), record[0]), reverse=True)
         del self._records[MAX_RECORDS:]
         self._windows += 1
         self._window = replace(_recent(self._window), name=f"watch-{self._windows}", before=self._database_pods())
@@ -343,9 +351,9 @@ def _recent(window: Outage) -> Outage:
         wall=window.wall + since - window.origin,
         operations=tuple(op for op in window.operations if op.completed >= since),
         canaries=tuple(op for op in window.canaries if op.completed >= since),
-        paths=tuple(each for each in window.paths if each.at >= since),
-        names=tuple(each for each in window.names if each.at >= since),
-        readiness=tuple(each for each in window.readiness if each.at >= since),
-        ranges=tuple(each for each in window.ranges if each.at >= since),
-        pods=tuple(each for each in window.pods or () if each.at >= since),
+        paths=tuple(sample for sample in window.paths if sample.at >= since),
+        names=tuple(sample for sample in window.names if sample.at >= since),
+        readiness=tuple(sample for sample in window.readiness if sample.at >= since),
+        ranges=tuple(sample for sample in window.ranges if sample.at >= since),
+        pods=tuple(sample for sample in window.pods or () if sample.at >= since),
     )

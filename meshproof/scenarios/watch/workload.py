@@ -174,5 +174,5 @@ class RotatingWorkload:
 
     def _report(self, kind: AnomalyKind, explanation: str) -> None:
         anomalies = self.checked.anomalies
-        if sum(each == kind.value for each, _ in anomalies) < MAX_ANOMALIES:
+        if sum(name == kind.value for name, _ in anomalies) < MAX_ANOMALIES:
             self.checked = replace(self.checked, anomalies=(*anomalies, (kind.value, explanation)))

@@ -107,9 +107,9 @@ class ClusterView:
         self._local = to_bitset(position for position, endpoint in self._endpoints() if endpoint.cluster == cluster)
         self._address_cache: dict[IpAddress, int] = {}
         self._services: Mapping[tuple[str, str], Service] = {
-            (each.namespace, each.name): each for each in snapshot.services if each.cluster == cluster
+            (service.namespace, service.name): service for service in snapshot.services if service.cluster == cluster
         }
-        local = (each for each in snapshot.policies if each.cluster == cluster and each.kind in _PARSERS)
+        local = (policy for policy in snapshot.policies if policy.cluster == cluster and policy.kind in _PARSERS)
         parsed, self.invalid_policies = parse_specs(local, lambda policy: [_PARSERS[policy.kind](policy)])
         self.tiers = _sort_tiers(snapshot, cluster, parsed)
         self._policy_cache: dict[
@@ -140,7 +140,7 @@ class ClusterView:
     @cached_property
     def remote_index(self) -> LabelIndex:
         """The label index of `remote_pods`."""
-        return LabelIndex([pod_labels(each, self._snapshot) for each in self.remote_pods])
+        return LabelIndex([pod_labels(pod, self._snapshot) for pod in self.remote_pods])
 
     def position_of(self, endpoint: Selectable) -> int | None:
         """Return the position of an endpoint in `resources`, or None if it is not selectable."""
@@ -160,9 +160,9 @@ class ClusterView:
     def resolve_named_port(self, name: str, members: int) -> Iterator[tuple[Protocol, int]]:
         """Yield the (protocol, port) of a named port on each member that defines it."""
         for position in bit_positions(members & self._by_port_name.get(name, 0)):
-            each = self.resources[position]
-            if not isinstance(each, NetworkSet):
-                yield from ((protocol, port) for port_name, protocol, port in each.ports if port_name == name)
+            member = self.resources[position]
+            if not isinstance(member, NetworkSet):
+                yield from ((protocol, port) for port_name, protocol, port in member.ports if port_name == name)
 
     @cached_property
     def _by_port_name(self) -> Mapping[str, int]:
@@ -170,7 +170,7 @@ class ClusterView:
         for position, endpoint in self._endpoints():
             for name in dict.fromkeys(name for name, _, _ in endpoint.ports):
                 positions[name].append(position)
-        return {name: to_bitset(each) for name, each in positions.items()}
+        return {name: to_bitset(indices) for name, indices in positions.items()}
 
     def service(self, name: tuple[str, str]) -> Service | None:
         """Look up a Service by (namespace, name)."""
@@ -182,12 +182,12 @@ class ClusterView:
         """Return the policies that apply to an endpoint, grouped by tier, in evaluation order."""
         key = member, direction, stage
         if key not in self._policy_cache:
-            policies = [each for each in self._policies_by_endpoint.get(member, ()) if direction in each.types]
-            enforced = [each for each in policies if _applies_at(each, stage)]
+            policies = [policy for policy in self._policies_by_endpoint.get(member, ()) if direction in policy.types]
+            enforced = [policy for policy in policies if _applies_at(policy, stage)]
             self._policy_cache[key] = [
                 (tier, in_tier)
                 for tier in self.tiers
-                if (in_tier := [each for each in enforced if each.tier == tier.name])
+                if (in_tier := [policy for policy in enforced if policy.tier == tier.name])
             ]
         return self._policy_cache[key]
 
@@ -293,9 +293,9 @@ def get_tier_settings(snapshot: PolicySnapshot, cluster: str, tier: str) -> tupl
 
 def _tier_settings(snapshot: PolicySnapshot, cluster: str) -> dict[str, tuple[float, bool]]:
     return _BUILT_IN_TIERS | {
-        each.name: (inf if each.order is None else each.order, each.default_action != "Pass")
-        for each in snapshot.tiers
-        if each.cluster == cluster
+        tier.name: (inf if tier.order is None else tier.order, tier.default_action != "Pass")
+        for tier in snapshot.tiers
+        if tier.cluster == cluster
     }
 
 

@@ -42,7 +42,7 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
         tier=DEFAULT_TIER,
         order=NETWORK_POLICY_ORDER,
         selector=policy_selector({"selector": _pod_selector(spec.get("podSelector"))}, policy.namespace),
-        types=frozenset(Direction(each.lower()) for each in types),
+        types=frozenset(Direction(name.lower()) for name in types),
         rules={
             direction: tuple(
                 rule
@@ -159,9 +159,9 @@ def _terms(selector: Mapping[str, Any] | None) -> Iterator[Selector]:
     selector = selector or {}
     for key, value in (selector.get("matchLabels") or {}).items():
         yield Equal(key, str(value))
-    for each in selector.get("matchExpressions") or ():
-        key, values = each["key"], frozenset(map(str, each.get("values") or ()))
-        match each["operator"]:
+    for expression in selector.get("matchExpressions") or ():
+        key, values = expression["key"], frozenset(map(str, expression.get("values") or ()))
+        match expression["operator"]:
             case "In":
                 yield In(key, values)
             case "NotIn":
@@ -177,18 +177,18 @@ def _terms(selector: Mapping[str, Any] | None) -> Iterator[Selector]:
 def _ports(items: Any) -> Iterator[dict[str, Any]]:
     """Group ports by protocol; an entry without a port matches all ports."""
     by_protocol: defaultdict[str, list[Any]] = defaultdict(list)
-    for item in items:
-        port, last = item.get("port"), item.get("endPort")
-        by_protocol[item.get("protocol", "TCP")].append(f"{port}:{last}" if last else port)
+    for entry in items:
+        port, last = entry.get("port"), entry.get("endPort")
+        by_protocol[entry.get("protocol", "TCP")].append(f"{port}:{last}" if last else port)
     for protocol, ports in by_protocol.items():
         yield {"protocol": protocol, "ports": [] if None in ports else ports}
 
 
 def _cluster_ports(items: Any) -> Iterator[dict[str, Any]]:
-    for item in items:
+    for entry in items:
         for protocol in ("tcp", "udp", "sctp"):
-            if protocol in item:
-                port = (item[protocol] or {}).get("destinationPort") or {}
+            if protocol in entry:
+                port = (entry[protocol] or {}).get("destinationPort") or {}
                 port_range = port.get("range")
                 ports = (
                     [f"{port_range['start']}:{port_range['end']}"]
@@ -198,5 +198,5 @@ def _cluster_ports(items: Any) -> Iterator[dict[str, Any]]:
                     else []
                 )
                 yield {"protocol": protocol.upper(), "ports": ports}
-        if name := item.get("destinationNamedPort"):
+        if name := entry.get("destinationNamedPort"):
             yield {"protocol": None, "ports": [name]}

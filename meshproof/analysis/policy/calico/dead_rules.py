@@ -86,7 +86,7 @@ class DeadRuleFinder:
         self._view = view
         self._snapshot = snapshot
         self._shadows = ShadowAnalysis(view)
-        self._dual_stack = any(each.ipv6_address for each in snapshot.endpoints)
+        self._dual_stack = any(endpoint.ipv6_address for endpoint in snapshot.endpoints)
 
     def find(self) -> Iterator[DeadRule]:
         """Yield the dead rules. A Kubernetes rule is dead only if all Calico rules that it expands to are."""
@@ -100,7 +100,7 @@ class DeadRuleFinder:
                 for direction in Direction:
                     by_name = grouped((rule.name, self._dead_rule(policy, rule)) for rule in policy.rules[direction])
                     for expanded in by_name.values():
-                        dead = [each for each in expanded if each]
+                        dead = [rule for rule in expanded if rule]
                         if len(dead) == len(expanded):
                             yield dead[0]
 
@@ -124,7 +124,7 @@ class DeadRuleFinder:
         if dead := _contradiction(rule):
             return dead
         if rule.direction not in policy.types:
-            types = format_list(sorted(each.value for each in policy.types))
+            types = format_list(sorted(direction.value for direction in policy.types))
             return DeadRule(
                 rule.name,
                 "direction-not-in-types",
@@ -144,8 +144,8 @@ class DeadRuleFinder:
     def _reachable_over_ipv6(self, rule: CalicoRule, shadows: tuple[str, ...]) -> bool:
         """Return whether IPv6 packets may get past the rules that shadow a rule over IPv4."""
         policies = (policy for tier in self._view.tiers for policy in tier.policies)
-        earlier = (each for policy in policies for each in policy.rules[rule.direction] if each.name in shadows)
-        return self._dual_stack and 6 in rule.families and any(6 not in each.families for each in earlier)
+        earlier = (other for policy in policies for other in policy.rules[rule.direction] if other.name in shadows)
+        return self._dual_stack and 6 in rule.families and any(6 not in other.families for other in earlier)
 
     def _unmatched(self, policy: CalicoPolicy, rule: CalicoRule) -> DeadRule | None:
         """Report a rule that matches no existing endpoint or named port."""
@@ -240,7 +240,7 @@ class ShadowAnalysis:
             while earlier and (solution := solve(packets, *shadows.values())):
                 packet = {
                     **solution.labels,
-                    **{key: str(each.intervals[0][0]) for key, each in solution.numbers.items()},
+                    **{key: str(numbers.intervals[0][0]) for key, numbers in solution.numbers.items()},
                 }
                 first = next((index for index, (_, stopped) in enumerate(earlier) if stopped.matches(packet)), None)
                 if first is None or len(shadows) == MAX_SHADOWS:
@@ -255,9 +255,9 @@ class ShadowAnalysis:
         """Yield the name of each rule and tier end before a rule, and the packets that it keeps from that rule."""
         candidates = bit_positions(self._overlaps.candidates(required_labels(policy.selector)))
         for tier, entries in groupby((self._enforced[number] for number in candidates), key=itemgetter(0)):
-            policies = [each for _, each in entries if until.direction in each.types and _same_stage(policy, each)]
+            policies = [other for _, other in entries if until.direction in other.types and _same_stage(policy, other)]
             not_passed: list[Selector] = []
-            for owner, rule in ((each, rule) for each in policies for rule in each.rules[until.direction]):
+            for owner, rule in ((other, rule) for other in policies for rule in other.rules[until.direction]):
                 if rule is until:
                     return
                 if rule.action is CalicoAction.LOG or 4 not in rule.families or rule.ignored or rule.layer_7:
@@ -292,7 +292,7 @@ class ShadowAnalysis:
 
 def _same_stage(policy: CalicoPolicy, other: CalicoPolicy) -> bool:
     """Return whether `other` is evaluated wherever `policy` is."""
-    stages = {(each.untracked, each.pre_dnat) for each in (policy, other)}
+    stages = {(other.untracked, other.pre_dnat) for other in (policy, other)}
     return len(stages) == 1 and (other.apply_on_forward or not policy.apply_on_forward)
 
 
@@ -325,7 +325,7 @@ def _with_prefix(prefix: str, selector: Selector) -> Selector:
 
 @lru_cache(maxsize=4096)
 def _members(bits: int) -> IntervalSet:
-    return IntervalSet.of((each, each) for each in bit_positions(bits))
+    return IntervalSet.of((position, position) for position in bit_positions(bits))
 
 
 def explain_unmatched(view: ClusterView, snapshot: PolicySnapshot, selector: Selector, *, subjects: bool) -> str:

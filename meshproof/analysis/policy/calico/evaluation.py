@@ -51,7 +51,7 @@ class CalicoEngine:
     @cached_property
     def _host_endpoints(self) -> Mapping[tuple[str, str], Sequence[HostEndpoint]]:
         """Host endpoints by (cluster, node)."""
-        return grouped(((each.cluster, each.node), each) for each in self.snapshot.host_endpoints)
+        return grouped(((host.cluster, host.node), host) for host in self.snapshot.host_endpoints)
 
     def view(self, cluster: str) -> ClusterView:
         """Return the index of a cluster."""
@@ -146,13 +146,15 @@ class CalicoEngine:
             first = next(_first_matches(view, policies, flow, direction), None)
             if first is None:
                 if tier.default_deny and stage in (EnforcementStage.NORMAL, EnforcementStage.FORWARDED):
-                    paths = tuple(each.policy.path for each in policies)
+                    paths = tuple(other.policy.path for other in policies)
                     return DirectionDecision(False, f"tier/{tier.name}/end", unresolved=tie, isolated_by=paths)
                 continue
             policy, rule = first
-            tied = (each for each in policies if each.precedence == policy.precedence and each is not policy)
-            rivals = (each for _, each in _first_matches(view, tied, flow, direction) if each.action is not rule.action)
-            tie = next((f"{each.name}, with the same order as {rule.name}" for each in rivals), tie)
+            tied = (other for other in policies if other.precedence == policy.precedence and other is not policy)
+            rivals = (
+                other for _, other in _first_matches(view, tied, flow, direction) if other.action is not rule.action
+            )
+            tie = next((f"{other.name}, with the same order as {rule.name}" for other in rivals), tie)
             if rule.action is not CalicoAction.PASS:
                 allowed = rule.action is CalicoAction.ALLOW
                 return DirectionDecision(allowed, rule.name, layer_7=allowed and rule.layer_7, unresolved=tie)
@@ -164,7 +166,7 @@ class CalicoEngine:
     def _host_endpoint(self, endpoint: Endpoint) -> HostEndpoint | None:
         """Return the host endpoint that carries the traffic of a node or of one of its pods."""
         hosts = self._host_endpoints.get((endpoint.cluster, endpoint.node), ())
-        return next((each for each in hosts if endpoint.address in each.addresses), hosts[0] if hosts else None)
+        return next((host for host in hosts if endpoint.address in host.addresses), hosts[0] if hosts else None)
 
 
 def _first_matches(

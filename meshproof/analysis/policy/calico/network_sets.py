@@ -18,5 +18,7 @@ def admitted_sets(snapshot: PolicySnapshot, pod: Endpoint, port: int) -> list[Ne
         if rule.action is CalicoAction.ALLOW and rule.source.selector.included is not None
         if port in rule.destination.port_numbers or (rule.destination.ports and rule.destination.ports.names)
     ]
-    local = (each for each in snapshot.network_sets if each.cluster == pod.cluster)
-    return [each for each in local if any(source.matches(network_set_labels(each, snapshot)) for source in sources)]
+    local = (netset for netset in snapshot.network_sets if netset.cluster == pod.cluster)
+    return [
+        netset for netset in local if any(source.matches(network_set_labels(netset, snapshot)) for source in sources)
+    ]

@@ -82,10 +82,10 @@ def policy_selector(spec: Mapping[str, Any], namespace: str) -> Selector:
     if namespace:
         terms.append(Equal(NAMESPACE, namespace))
     elif selector := _parse_field(spec, "namespaceSelector"):
-        terms = [_replace_all(each, Has(NAMESPACE)) for each in (base, _prefix_keys(selector, NAMESPACE_PREFIX))]
+        terms = [_replace_all(term, Has(NAMESPACE)) for term in (base, _prefix_keys(selector, NAMESPACE_PREFIX))]
     if selector := _parse_field(spec, "serviceAccountSelector"):
         account = _replace_all(_prefix_keys(selector, ACCOUNT_PREFIX), Has(SERVICE_ACCOUNT))
-        terms = [*(_replace_all(each, Has(SERVICE_ACCOUNT)) for each in terms), account]
+        terms = [*(_replace_all(term, Has(SERVICE_ACCOUNT)) for term in terms), account]
     return conjoin(*terms)
 
 
@@ -333,7 +333,7 @@ def protocol_bit(protocol: Protocol) -> int:
 def _types(spec: Mapping[str, Any]) -> frozenset[Direction]:
     """Return `types`, which defaults to the directions that have rules, or to ingress if there are none."""
     if types := spec.get("types"):
-        return frozenset(Direction(str(each).lower()) for each in types)
+        return frozenset(Direction(str(name).lower()) for name in types)
     if not spec.get("egress"):
         return frozenset({Direction.INGRESS})
     return frozenset(Direction) if spec.get("ingress") else frozenset({Direction.EGRESS})

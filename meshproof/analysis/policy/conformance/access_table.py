@@ -82,7 +82,7 @@ def _row(plan: Plan, predictor: PolicyPredictor, pair: tuple[str, str], group: l
 def _ipv6_note(enforcement: Enforcement) -> Iterator[str]:
     if enforcement.ipv6 is not None:
         pods = f"Pods of {format_list(enforcement.ipv6)} have" if enforcement.ipv6 else "No pod has"
-        probed = any(each.family == 6 for each in enforcement.participants)
+        probed = any(participant.family == 6 for participant in enforcement.participants)
         yield from (f"{pods} IPv6 addresses. IPv6 {'has its own rows' if probed else 'was not probed'}.", "")
 
 

@@ -40,13 +40,13 @@ def remainder_findings(
     snapshot, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
     may_federate = snapshot.engine is Engine.CALICO and not snapshot.options.federation
     unread = policies.gaps_in(*_INPUTS, "remotes") if may_federate else policies.gaps_in(*_INPUTS)
-    unknown = [each for each in result.unknown if direction in (None, each.direction)]
+    unknown = [part for part in result.unknown if direction in (None, part.direction)]
     gaps = [
         *gap_findings(unread),
-        *(Finding(_subject(each.cluster, each.direction), _EXPECTED, each.reason) for each in unknown),
+        *(Finding(_subject(part.cluster, part.direction), _EXPECTED, part.reason) for part in unknown),
     ]
-    uncertain = {(each.cluster, each.direction) for each in unknown if each.may_deny}
-    probes = {(each.region, each.direction, each.rule, each.internal): each for each in enforcement.witnesses}
+    uncertain = {(part.cluster, part.direction) for part in unknown if part.may_deny}
+    probes = {(probe.region, probe.direction, probe.rule, probe.internal): probe for probe in enforcement.witnesses}
     violations = []
     for excess in result.excess:
         if direction is not (None if excess.internal else excess.direction):
@@ -69,7 +69,7 @@ def _unconfirmed_tiers(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> Iterator[Finding]:
     """Yield a gap for undeclared flows that are open if the CNI ignores policy.networking.k8s.io, as many do."""
-    objects = tuple(each for each in policies.objects if not each.api_version.startswith(CLUSTER_POLICY_GROUP))
+    objects = tuple(policy for policy in policies.objects if not policy.api_version.startswith(CLUSTER_POLICY_GROUP))
     if len(objects) == len(policies.objects):
         return
     without = replace(policies, objects=objects)
@@ -83,7 +83,7 @@ def _unconfirmed_tiers(
 
 def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
     """Yield the clusters that blocked a probe which `policies` deny and `without` allows."""
-    complete, reduced = (PolicyPredictor(plan, each, enforcement.participants) for each in (policies, without))
+    complete, reduced = (PolicyPredictor(plan, variant, enforcement.participants) for variant in (policies, without))
     for flow in observed_flows(enforcement):
         if flow.direct and flow.result is FlowResult.BLOCKED and not flow.uncertainty:
             decision = complete.decide(flow)
@@ -93,8 +93,8 @@ def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforce
 
 def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]:
     """Return the addresses of test pods with a role, which a controller may have added to a network set."""
-    pods = (each for each in participants if each.kind is PeerKind.ROLE)
-    return frozenset(ip for each in pods for ip in (each.address, each.ipv6_address) if ip)
+    pods = (peer for peer in participants if peer.kind is PeerKind.ROLE)
+    return frozenset(ip for pod in pods for ip in (pod.address, pod.ipv6_address) if ip)
 
 
 @cached_on_facts
@@ -103,7 +103,7 @@ def evaluate_remainder(
 ) -> tuple[PolicySnapshot, Remainder]:
     """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
     snapshot = snapshot_of(policies, plan)
-    role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
+    role = next((role for role in intent_of(plan).roles if role.name == DATABASE), None)
     if role is None:
         return snapshot, Remainder()
     members = {(pod.region, pod.namespace, pod.name) for pod in database_pods(plan, policies)}
@@ -142,9 +142,11 @@ def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforce
         return False
     regions = {
         excess.pod.cluster,
-        *(each.name for each in plan.regions for cidr in each.pod_cidrs if witness.address in cidr),
+        *(region.name for region in plan.regions for cidr in region.pod_cidrs if witness.address in cidr),
     }
-    regions.update(each.name for each in plan.regions if each.ipv6_pod_cidr and witness.address in each.ipv6_pod_cidr)
+    regions.update(
+        region.name for region in plan.regions if region.ipv6_pod_cidr and witness.address in region.ipv6_pod_cidr
+    )
     return not any(gap.region in (*regions, "") for gap in unread)
 
 
@@ -160,7 +162,9 @@ def _finding(snapshot: PolicySnapshot, excess: ExcessFlows, probe: WitnessProbe 
     if excess.rule == DEFAULT_ALLOW:
         allows, cause = "no policy denies", "no enforced policy isolates the pod in this direction, or a Pass skips it"
         ignored = (
-            f"{each.rule} has no effect: {each.explanation}" for each in snapshot.ignored if each.cluster == pod.cluster
+            f"{ignored.rule} has no effect: {ignored.explanation}"
+            for ignored in snapshot.ignored
+            if ignored.cluster == pod.cluster
         )
         cause = why_unenforced(snapshot, pod) or "; ".join((cause, *islice(ignored, 1)))
     if pod.kind is EndpointKind.HOST_POD:

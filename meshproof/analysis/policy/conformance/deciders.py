@@ -9,8 +9,8 @@ from meshproof.model.verdict import Setting
 
 def policy_of(snapshot: PolicySnapshot, cluster: str, rule: str) -> Policy | None:
     """Return the policy that has a rule; None for the name of a default, such as "default-deny"."""
-    policies = (each for each in snapshot.policies if each.cluster == cluster)
-    return next((each for each in policies if rule.startswith(f"{each.path}/")), None)
+    policies = (policy for policy in snapshot.policies if policy.cluster == cluster)
+    return next((policy for policy in policies if rule.startswith(f"{policy.path}/")), None)
 
 
 def denying_rule(policy: Policy, rule: str, overridden: str) -> Setting:
@@ -46,7 +46,7 @@ def denying_policy(snapshot: PolicySnapshot, denial: Denial, traffic: str) -> Se
         return _rule_setting(policy, decision.decider, effect=effect, is_root=True)
     isolating = filter(None, (policy_of(snapshot, cluster, f"{path}/") for path in decision.isolated_by))
     # A default deny has no rules, and is not the one to change.
-    policy = max(isolating, key=lambda each: len(each.specs[0].get(section) or ()), default=None)
+    policy = max(isolating, key=lambda policy: len(policy.specs[0].get(section) or ()), default=None)
     if policy is None:
         return None
     path = f"spec.{section}" if len(policy.specs) == 1 else f"specs[*].{section}"

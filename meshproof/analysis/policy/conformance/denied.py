@@ -27,19 +27,28 @@ _IDENTITIES = "NET-POL-016"
 
 def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedFlow]) -> list[DeniedConnection]:
     """Omit the connections that a probe has made. A test pod does not count for a real one."""
-    passed = grouped((_probed_case(each), each) for each in probes if each.direct and each.result is FlowResult.PASSED)
+    passed = grouped(
+        (_probed_case(probe), probe) for probe in probes if probe.direct and probe.result is FlowResult.PASSED
+    )
 
     def has_passed(connection: DeniedConnection) -> bool:
         candidates = passed.get(_case(connection), ())
-        return any(connection.source.includes(x.source) and connection.target.includes(x.target) for x in candidates)
+        return any(
+            connection.source.includes(probe.source) and connection.target.includes(probe.target)
+            for probe in candidates
+        )
 
-    return [each for each in denied if not (each.is_probed and has_passed(each))]
+    return [connection for connection in denied if not (connection.is_probed and has_passed(connection))]
 
 
 def not_reported(denied: Iterable[DeniedConnection], blocked: Iterable[ObservedFlow]) -> list[DeniedConnection]:
     """Omit the connections whose roles, regions and port are those of a blocked probe, which has its own finding."""
-    reported = {(role_of(each.source), role_of(each.target), _probed_case(each)) for each in blocked}
-    return [each for each in denied if (each.source.role, each.target.role, _case(each)) not in reported]
+    reported = {(role_of(probe.source), role_of(probe.target), _probed_case(probe)) for probe in blocked}
+    return [
+        connection
+        for connection in denied
+        if (connection.source.role, connection.target.role, _case(connection)) not in reported
+    ]
 
 
 def _probed_case(probe: ObservedFlow) -> tuple[str, str, str, int, int]:
@@ -53,8 +62,11 @@ def _case(connection: DeniedConnection) -> tuple[str, str, str, int, int]:
 
 def denial_findings(denied: Sequence[DeniedConnection], required: RequiredConnections) -> list[Finding]:
     """Return a violation for each pair of roles and regions, and each rule or default that denies it."""
-    is_root = not all(_may_lack_identity(each, required) for each in denied)
-    groups = grouped(((_subject(each), each.denial.direction, each.denial.decision), each) for each in denied)
+    is_root = not all(_may_lack_identity(connection, required) for connection in denied)
+    groups = grouped(
+        ((_subject(connection), connection.denial.direction, connection.denial.decision), connection)
+        for connection in denied
+    )
     return [_finding(group, required, is_root=is_root) for group in groups.values()]
 
 
@@ -72,8 +84,10 @@ def _subject(connection: DeniedConnection) -> Subject:
 
 def _finding(group: list[DeniedConnection], required: RequiredConnections, *, is_root: bool) -> Finding:
     first = group[0]
-    traffic = dict.fromkeys(Traffic(each.denial.flow.protocol.value, each.denial.flow.port) for each in group)
-    ports = format_list(format_protocol_port(each.protocol, each.port) for each in traffic)
+    traffic = dict.fromkeys(
+        Traffic(connection.denial.flow.protocol.value, connection.denial.flow.port) for connection in group
+    )
+    ports = format_list(format_protocol_port(kind.protocol, kind.port) for kind in traffic)
     setting = _setting(first, ports, required)
     return Finding(
         Subject(_subject(first), _subject(first), *traffic),

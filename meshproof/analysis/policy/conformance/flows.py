@@ -332,11 +332,15 @@ def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predi
     outcome = OUTCOME_TEXT.get(first.trial.outcome, first.trial.outcome.value)
     prediction = predictor.explain(first)
     observed = f"{format_flows(group)}: {outcome} in {len(group)} of {pluralize(len(same_pair), 'connection')}"
-    answered = (x for x in same_pair if x.result is FlowResult.PASSED or _is_refused(x))
-    working = {(x.source, x.target, x.trial.protocol) for x in answered}
+    answered = (probe for probe in same_pair if probe.result is FlowResult.PASSED or _is_refused(probe))
+    working = {(probe.source, probe.target, probe.trial.protocol) for probe in answered}
     traffic = (
-        Traffic(x.trial.protocol, x.trial.port, only_port=(x.source, x.target, x.trial.protocol) in working)
-        for x in group
+        Traffic(
+            probe.trial.protocol,
+            probe.trial.port,
+            only_port=(probe.source, probe.target, probe.trial.protocol) in working,
+        )
+        for probe in group
     )
     finding = Finding(
         extend_location(flow_subject(first), *traffic),

@@ -186,7 +186,7 @@ def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
         return None
     if trial.mode is ProbeMode.NODE_PORT and declared:
         return None  # SNAT gives it a node's address, and the intent covers only pods
-    if not declared and trial.protocol == "TCP" and any(_may_cover(each, flow) for each in intent.external):
+    if not declared and trial.protocol == "TCP" and any(_may_cover(external, flow) for external in intent.external):
         return None  # permitted, but whether a CIDR covers pods and nodes depends on the CNI
     return declared
 

@@ -156,8 +156,8 @@ class PolicyPredictor:
         if participant.kind is not PeerKind.API_SERVER:
             yield end, port
             return
-        nodes = (each for each in self._snapshot.endpoints if each.kind is EndpointKind.HOST_POD)
-        node = next((each.address for each in nodes if each.cluster == participant.region), end.address)
+        nodes = (endpoint for endpoint in self._snapshot.endpoints if endpoint.kind is EndpointKind.HOST_POD)
+        node = next((node.address for node in nodes if node.cluster == participant.region), end.address)
         labels = {API_SERVER: ""}
         for target_port in (port, *_API_SERVER_PORTS):
             yield replace(end, kind=EndpointKind.EXTERNAL, cluster="", labels=labels), target_port
@@ -233,7 +233,9 @@ class PolicyPredictor:
             evaluator.decide(Flow(source, target, protocol, port, icmp_type=icmp_type, family=family))
             for target, port in self._backends(flow.target, flow.trial.port)
         ]
-        agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
+        agreed = len({decision.allowed for decision in decisions}) == 1 and not any(
+            decision.unresolved for decision in decisions
+        )
         return decisions[0] if agreed else None
 
     def describe(self, flow: ObservedFlow) -> str:
@@ -281,7 +283,9 @@ class PolicyPredictor:
 
     def _without(self, region: str, paths: tuple[str, ...]) -> Evaluator:
         if (region, paths) not in self._reduced:
-            kept = (each for each in self._snapshot.policies if each.cluster != region or each.path not in paths)
+            kept = (
+                policy for policy in self._snapshot.policies if policy.cluster != region or policy.path not in paths
+            )
             self._reduced[region, paths] = Evaluator(replace(self._snapshot, policies=tuple(kept)))
         return self._reduced[region, paths]
 
@@ -396,7 +400,7 @@ class PolicyPredictor:
         if (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
             return ""
         own = self._participants.index(participant)
-        peers = (i for i, each in enumerate(self._participants) if i != own and each.namespace)
+        peers = (i for i, participant in enumerate(self._participants) if i != own and participant.namespace)
         for peer, port in product(peers, database_of(self.plan).ports):
             for source, target in ((peer, own), (own, peer)):
                 trial = FlowTrial(source, target, "TCP", port, ProbeOutcome.INCONCLUSIVE)
@@ -425,15 +429,15 @@ class PolicyPredictor:
         key = source.role, source.region, flow.target.region, flow.target.role, flow.trial.port
         if key not in self._admitting:
             pod, target = self._endpoint(source), self._endpoint(flow.target)
-            others = tuple(each for each in self._snapshot.endpoints if each is not pod)
+            others = tuple(endpoint for endpoint in self._snapshot.endpoints if endpoint is not pod)
             moved = (
                 replace(pod, namespace=name) for region, name in self._snapshot.namespaces if region == source.region
             )
             admitted = (
-                each.namespace
-                for each in moved
-                if Evaluator(replace(self._snapshot, endpoints=(*others, each)))
-                .decide(Flow(each, target, Protocol.TCP, flow.trial.port))
+                candidate.namespace
+                for candidate in moved
+                if Evaluator(replace(self._snapshot, endpoints=(*others, candidate)))
+                .decide(Flow(candidate, target, Protocol.TCP, flow.trial.port))
                 .allowed
             )
             self._admitting[key] = next(admitted, "")
@@ -510,7 +514,7 @@ def with_probes_listed(
     snapshot: PolicySnapshot, intent: PolicyPlan, participants: Sequence[Participant]
 ) -> PolicySnapshot:
     """Return a copy of `snapshot` in which each /32 or /128 list includes the test pods of its role and region."""
-    probes = [each for each in participants if each.kind is PeerKind.ROLE]
+    probes = [peer for peer in participants if peer.kind is PeerKind.ROLE]
 
     def extend(network_set: NetworkSet) -> NetworkSet:
         if any(parse_cidr(net).num_addresses > 1 for net in network_set.nets):
@@ -547,7 +551,9 @@ def _with_ip_blocks(
         hosts = {cidr[0] for cidr in cidrs if cidr.num_addresses == 1}
         remote = (pod for pod in snapshot.endpoints if hosts and pod.cluster != policy.cluster)
         pods = [(pod, ip) for pod in remote for ip in pod.addresses if ip in hosts]
-        added = [{"ipBlock": {"cidr": str(ip_network(each.ip))}} for each in probes if _lists_peer(pods, each, intent)]
+        added = [
+            {"ipBlock": {"cidr": str(ip_network(probe.ip))}} for probe in probes if _lists_peer(pods, probe, intent)
+        ]
         return {**rule, peer_key: [*rule[peer_key], *added]} if added else rule
 
     peer_keys = {"ingress": "from", "egress": "to"}

@@ -53,7 +53,7 @@ class Peers:
             return False
         if self.kind in (PeerKind.ROLE, PeerKind.DNS):
             return (end.region, end.role) == (self.region, self.role)
-        return any(end.address == each.address for each in self.endpoints)
+        return any(end.address == endpoint.address for endpoint in self.endpoints)
 
 
 @dataclass(frozen=True)
@@ -132,8 +132,8 @@ class RequiredConnections:
                 continue
             narrowed = copy(self)
             narrowed._finder = DenialFinder(self.plan, self._policies, snapshot)
-            for each in narrowed._denied_queries(region, f" for {names[0]}"):
-                yield replace(each, is_probed=False)
+            for query in narrowed._denied_queries(region, f" for {names[0]}"):
+                yield replace(query, is_probed=False)
 
     def denied_of_flow(self, flow: DeclaredFlow, region: str) -> Iterator[DeniedConnection]:
         """Yield those of an entry of `flows` from the real pods of a region to a role, a Service or an address."""
@@ -233,7 +233,7 @@ class RequiredConnections:
         pods = self._endpoints(pod for pod in others if pod.has_role(role) and not is_probe(pod.labels))
         is_namespace = not role.labels and not role.service_account
         workloads = grouped((None if is_namespace else _workload(pod), pod) for pod in pods)
-        return [_pods_of(role.name, region, each) for each in workloads.values()]
+        return [_pods_of(role.name, region, endpoints) for endpoints in workloads.values()]
 
     def _endpoints(self, pods: Iterable[PolicyEndpoint]) -> list[Endpoint]:
         networked = (pod for pod in pods if pod.address and not pod.host_network)
@@ -258,7 +258,7 @@ class RequiredConnections:
 
     def _backends(self, service: PolicyService, protocol: Protocol, port: int) -> dict[int, list[Endpoint]]:
         """Return the pods behind one port of a Service, by their own port. Policy applies after DNAT."""
-        ports = tuple(each for each in service.ports if each[:2] == (protocol.value, port))
+        ports = tuple(entry for entry in service.ports if entry[:2] == (protocol.value, port))
         scope = service.region, service.namespace
         candidates = (pod for pod in self._policies.endpoints if (pod.region, pod.namespace) == scope)
         backends: dict[int, list[Endpoint]] = {}
@@ -287,8 +287,8 @@ class RequiredConnections:
         """Return all that policy may see as the target of a pod's queries; nothing if no server is known."""
         region, namespace = self.plan.region(pod.cluster), self.plan.dns.namespace
         labels = dns_labels(self.snapshot, region.name, namespace).items()
-        local = (each for each in self.snapshot.endpoints if each.cluster == region.name)
-        servers = [each for each in local if labels <= each.labels.items()]
+        local = (endpoint for endpoint in self.snapshot.endpoints if endpoint.cluster == region.name)
+        servers = [pod for pod in local if labels <= pod.labels.items()]
         caches = dns_caches(self.snapshot, region.name, namespace).values()
         if caches or region.node_local_dns:
             address = region.node_local_dns or NODE_LOCAL_DNS
@@ -302,7 +302,7 @@ class RequiredConnections:
         role = next((role for role in self._intent.roles if role.name == CLIENT), None)
         if role is None:
             return
-        existing = {each.name for each in self._policies.namespaces if each.region == region}
+        existing = {namespace.name for namespace in self._policies.namespaces if namespace.region == region}
         planned = {name for scope in self._policies.scopes if scope.region == region for name in scope.namespaces}
         namespaces = role.namespaces or sorted(existing | planned)
         for namespace, address in zip(namespaces, self._free_addresses(region), strict=False):
@@ -319,7 +319,7 @@ class RequiredConnections:
     def _free_addresses(self, region: str) -> Iterator[IPv4Address]:
         """Yield those next to a database pod, because an estimated pod CIDR can be wider than the real one."""
         cidrs = self.plan.region(region).pod_cidrs
-        start = next((each.endpoints[0].address for each in self.database(region)), cidrs[0][0])
+        start = next((pods.endpoints[0].address for pods in self.database(region)), cidrs[0][0])
         taken = {*self._policies.transient, *(pod.address for pod in self._policies.endpoints)}
         for distance in range(min(cidr.num_addresses for cidr in cidrs)):
             if (address := IPv4Address(int(start) ^ distance)) not in taken:
@@ -335,7 +335,9 @@ class RequiredConnections:
         for group in groups:
             for pod in group.endpoints:
                 ipv4 = Participant(group.region, PeerKind.ROLE, pod.name, pod.address, group.role)
-                listed += (replace(ipv4, ipv6_address=pod.ipv6_address, family=each) for each in self._families(pod))
+                listed += (
+                    replace(ipv4, ipv6_address=pod.ipv6_address, family=family) for family in self._families(pod)
+                )
         clients = [pod for group in new for pod in group.endpoints]
         future = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in clients}
         return replace(

@@ -24,11 +24,11 @@ class Resets:
 
     def __init__(self, enforcement: Enforcement) -> None:
         self._participants = enforcement.participants
-        direct = [each for each in enforcement.trials if (each.protocol, each.mode) == ("TCP", ProbeMode.DIRECT)]
-        declared = [each for each in direct if self._is_declared(each)]
-        accepted = _ports([each for each in declared if each.outcome is ProbeOutcome.OPEN])
-        failed = _ports([each for each in declared if each.outcome is not ProbeOutcome.OPEN])
-        unauthorized = _ports([each for each in direct if self._resets_pod_without_role(each)])
+        direct = [trial for trial in enforcement.trials if (trial.protocol, trial.mode) == ("TCP", ProbeMode.DIRECT)]
+        declared = [trial for trial in direct if self._is_declared(trial)]
+        accepted = _ports([trial for trial in declared if trial.outcome is ProbeOutcome.OPEN])
+        failed = _ports([trial for trial in declared if trial.outcome is not ProbeOutcome.OPEN])
+        unauthorized = _ports([trial for trial in direct if self._resets_pod_without_role(trial)])
         # A closed port would accept nobody, and policy would keep a pod without a role from reaching it.
         self._behind_filter = accepted | unauthorized
         servers = ((self._participants[target], port) for target, port in accepted)
@@ -36,7 +36,7 @@ class Resets:
         real_pods = (pod for pod in self._participants if pod.kind is PeerKind.MEMBER)
         self._real_pods = grouped(((pod.role, pod.region), pod.address) for pod in real_pods)
         self.filtered = {target for target, _ in (unauthorized & accepted) - failed}
-        refused = {each.target for each in declared if self._is_refused_by_real_pod(each)}
+        refused = {trial.target for trial in declared if self._is_refused_by_real_pod(trial)}
         self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
 
     def interpret(self, trial: FlowTrial) -> FlowTrial:
@@ -85,7 +85,7 @@ def resets_of(enforcement: Enforcement) -> Resets:
 
 
 def _ports(trials: list[FlowTrial]) -> _Ports:
-    return {(each.target, each.port) for each in trials}
+    return {(trial.target, trial.port) for trial in trials}
 
 
 def _undecided(trial: FlowTrial) -> FlowTrial:

@@ -167,10 +167,10 @@ def _check_selector(path: FieldPath, text: Any, *, global_allowed: bool) -> Iter
     if len(str(text)) > _MAX_SELECTOR_LENGTH:
         yield FieldIssue(path, f"the selector has {len(str(text))} characters; the limit is {_MAX_SELECTOR_LENGTH}")
     only_global = isinstance(selector, Global)
-    if not (only_global and global_allowed) and any(isinstance(each, Global) for each in leaves(selector)):
+    if not (only_global and global_allowed) and any(isinstance(leaf, Global) for leaf in leaves(selector)):
         yield FieldIssue(path, "global() is only valid as the entire namespaceSelector of a rule")
     for value in sorted(
-        {value for each in leaves(selector) for value in _exact_values(each) if not is_label_value(value)}
+        {value for leaf in leaves(selector) for value in _exact_values(leaf) if not is_label_value(value)}
     ):
         yield FieldIssue(
             path,
@@ -186,7 +186,7 @@ def _check_namespace_scope(path: FieldPath, text: Any) -> Iterator[FieldIssue]:
     except SelectorError:
         return
     terms = list(leaves(selector))
-    if Global() in terms or not any(isinstance(each, LabelTest) for each in terms):
+    if Global() in terms or not any(isinstance(term, LabelTest) for term in terms):
         return
     if selector.matches({}):
         yield FieldIssue(

@@ -23,7 +23,7 @@ _NON_PEER_FIELDS = {"toPorts", "icmps", "authentication"}
 def check_policy(document: Mapping[str, Any], *, clusterwide: bool) -> Iterator[FieldIssue]:
     """Validate a CiliumNetworkPolicy or CiliumClusterwideNetworkPolicy object."""
     specs: list[tuple[FieldPath, Any]] = [(("spec",), document["spec"])] if document.get("spec") else []
-    specs += [(("specs", index), each) for index, each in enumerate(document.get("specs") or ())]
+    specs += [(("specs", index), spec) for index, spec in enumerate(document.get("specs") or ())]
     if not specs:
         yield FieldIssue((), "the policy has neither spec nor specs")
     for path, spec in specs:
@@ -41,8 +41,8 @@ def _check_own_namespace(path: FieldPath, selector: Mapping[str, Any], namespace
 
 def check_cidr_group(spec: Mapping[str, Any]) -> Iterator[FieldIssue]:
     """Validate the `spec` of a CiliumCIDRGroup."""
-    for index, each in enumerate(spec.get("externalCIDRs") or ()):
-        yield from check_cidr(("spec", "externalCIDRs", index), each)
+    for index, cidr in enumerate(spec.get("externalCIDRs") or ()):
+        yield from check_cidr(("spec", "externalCIDRs", index), cidr)
 
 
 def _check_spec(path: FieldPath, spec: Mapping[str, Any], clusterwide: bool) -> Iterator[FieldIssue]:
@@ -89,8 +89,8 @@ def _check_peers(path: FieldPath, rule: Mapping[str, Any], clusterwide: bool) ->
         for index, cidr in enumerate(rule.get(key) or ()):
             yield from check_cidr((*path, key, index), cidr)
     for key in ("fromCIDRSet", "toCIDRSet"):
-        for index, each in enumerate(rule.get(key) or ()):
-            yield from _check_cidr_set((*path, key, index), each or {})
+        for index, cidr_set in enumerate(rule.get(key) or ()):
+            yield from _check_cidr_set((*path, key, index), cidr_set or {})
 
 
 def _check_cidr_set(path: FieldPath, item: Mapping[str, Any]) -> Iterator[FieldIssue]:
@@ -103,13 +103,13 @@ def _check_cidr_set(path: FieldPath, item: Mapping[str, Any]) -> Iterator[FieldI
 
 def _check_ports(path: FieldPath, rule: Mapping[str, Any], section: str) -> Iterator[FieldIssue]:
     items = rule.get("toPorts") or ()
-    for index, item in enumerate(items):
-        ports = (item or {}).get("ports") or ()
+    for index, port_rule in enumerate(items):
+        ports = (port_rule or {}).get("ports") or ()
         if len(ports) > _MAX_PORTS:
             yield FieldIssue((*path, index, "ports"), f"more than {_MAX_PORTS} ports")
-        if section.endswith("Deny") and (item or {}).get("rules"):
+        if section.endswith("Deny") and (port_rule or {}).get("rules"):
             yield FieldIssue((*path, index, "rules"), "deny rules do not support L7 rules")
-        yield from _check_layer_7((*path, index, "rules"), (item or {}).get("rules") or {})
+        yield from _check_layer_7((*path, index, "rules"), (port_rule or {}).get("rules") or {})
         for port_index, port in enumerate(ports):
             port_path = (*path, index, "ports", port_index)
             if port.get("protocol") is not None:
@@ -129,11 +129,11 @@ def _check_layer_7(path: FieldPath, rules: Mapping[str, Any]) -> Iterator[FieldI
 def _check_namespace_scope(path: FieldPath, selector: Any) -> Iterator[FieldIssue]:
     """Warn about a negated namespace in a clusterwide policy, which also matches non-namespaced identities."""
     expressions = [
-        each
-        for each in (selector or {}).get("matchExpressions") or ()
-        if str(each.get("key", "")).removeprefix("k8s:").removeprefix("any:") == NAMESPACE
+        expression
+        for expression in (selector or {}).get("matchExpressions") or ()
+        if str(expression.get("key", "")).removeprefix("k8s:").removeprefix("any:") == NAMESPACE
     ]
-    operators = {each.get("operator") for each in expressions}
+    operators = {expression.get("operator") for expression in expressions}
     if operators and operators <= {"NotIn", "DoesNotExist"}:
         yield FieldIssue(
             path,

@@ -112,11 +112,11 @@ class _PolicySummary:
             return False
         earlier_tier = up_to_tier is not None and self.tier_order < up_to_tier
         return any(
-            each.effective
-            and each.direction is direction
-            and (each.dns or not dns)
-            and not (each.passes and earlier_tier)
-            for each in self.allow_rules
+            rule.effective
+            and rule.direction is direction
+            and (rule.dns or not dns)
+            and not (rule.passes and earlier_tier)
+            for rule in self.allow_rules
         )
 
 
@@ -132,7 +132,7 @@ def find_unintended_effects(snapshot: PolicySnapshot, dead: Collection[tuple[str
             direction
             for direction in Direction
             if direction in summary.isolates
-            and (direction in summary.partial_deny or any(each.direction is direction for each in summary.allow_rules))
+            and (direction in summary.partial_deny or any(rule.direction is direction for rule in summary.allow_rules))
             and not any(
                 other.allows(direction, up_to_tier=summary.tier_order) and other.may_overlap(summary)
                 for other in candidates
@@ -144,8 +144,8 @@ def find_unintended_effects(snapshot: PolicySnapshot, dead: Collection[tuple[str
         )
         dns_blocked = dns_blocked and any(other.closes_egress(summary) for other in candidates)
         if denied or dns_blocked:
-            deny_only = not any(each.direction in denied for each in summary.allow_rules)
-            dns_rule_missing = not any(each.dns for each in summary.allow_rules if each.direction is Direction.EGRESS)
+            deny_only = not any(rule.direction in denied for rule in summary.allow_rules)
+            dns_rule_missing = not any(rule.dns for rule in summary.allow_rules if rule.direction is Direction.EGRESS)
             yield UnintendedEffect(summary.policy, denied, deny_only, dns_blocked, dns_rule_missing)
 
 
@@ -167,7 +167,7 @@ def _summarize(policy: Policy, snapshot: PolicySnapshot, dead: Collection[tuple[
 
 def _selects_pods(spec: ParsedSpec) -> bool:
     """Exclude unsatisfiable selectors and Cilium's health and ingress endpoints, which send no DNS queries."""
-    required = {each.key for each in spec.subject if each.operator in (LabelOperator.IN, LabelOperator.EXISTS)}
+    required = {term.key for term in spec.subject if term.operator in (LabelOperator.IN, LabelOperator.EXISTS)}
     return not find_conflict(spec.subject) and required.isdisjoint({f"{RESERVED}health", f"{RESERVED}ingress"})
 
 
@@ -235,7 +235,7 @@ def _matches_all(rule: AdditiveRule) -> bool:
 def _matches_dns(ports: Iterable[PortMatch] | None, peers: RulePeers | None, cluster: str) -> bool:
     if ports is not None:
         return any(
-            each.name or (each.protocol is Protocol.UDP and each.first <= DNS_PORT <= each.last) for each in ports
+            port.name or (port.protocol is Protocol.UDP and port.first <= DNS_PORT <= port.last) for port in ports
         )
     if peers is None or peers.blocks or peers.unresolved:
         return True

@@ -99,7 +99,7 @@ def check_tiered_policy(spec: Mapping[str, Any], kind: str, name: str) -> Iterat
 
 def check_enforcement(snapshot: PolicySnapshot) -> Iterator[tuple[Policy, FieldIssue]]:
     """Report priority ties, and the kinds and fields that the engine of the other manifests does not implement."""
-    policies = [each for each in snapshot.policies if each.kind in TIERED_KINDS]
+    policies = [policy for policy in snapshot.policies if policy.kind in TIERED_KINDS]
     for policy in policies:
         if snapshot.engine is Engine.CILIUM and policy.kind is not PolicyKind.CLUSTER_NETWORK_POLICY:
             yield policy, FieldIssue(("kind",), NOT_IN_CILIUM, "use CiliumClusterwideNetworkPolicy", "unsupported")
@@ -118,9 +118,9 @@ def _check_tiered_rule(
     for key, check in ((peers, _check_tiered_peer), (ports, _check_tiered_port)):
         if rule.get(key) is not None and not 1 <= len(rule[key]) <= limit:
             yield FieldIssue((*path, key), f"`{key}` must have 1 to {limit} entries")
-        for index, item in enumerate(rule.get(key) or ()):
-            used.update(item)
-            yield from check((*path, key, index), item)
+        for index, peer in enumerate(rule.get(key) or ()):
+            used.update(peer)
+            yield from check((*path, key, index), peer)
     if used & _ADDRESS_PEERS and used & _NAMED_PORTS:
         yield FieldIssue(path, "a named port cannot be combined with networks, nodes or domainNames")
     if "domainNames" in used and rule["action"] in ("Deny", "Pass"):

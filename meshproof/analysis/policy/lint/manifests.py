@@ -143,7 +143,7 @@ def _objects(file: str, document: Any, source_map: _SourceMap) -> Iterator[Polic
     if document is None or (isinstance(document, list) and not any(map(_is_object, document))):
         return  # empty, or an unrelated list such as a JSON patch
     if isinstance(document, list) and all(
-        _is_object(each) and each.get("apiVersion") == _CALICOCTL for each in document
+        _is_object(member) and member.get("apiVersion") == _CALICOCTL for member in document
     ):
         yield from _items(file, document, source_map, ())
         return
@@ -192,18 +192,22 @@ def read_inventory(text: str) -> PodInventory:
     """
     objects = list(_listed_objects(_parse_documents(text)))
     try:
-        pods = tuple(endpoint for each in objects if each.get("kind") == "Pod" for endpoint in _endpoint(each))
+        pods = tuple(
+            endpoint for resource in objects if resource.get("kind") == "Pod" for endpoint in _endpoint(resource)
+        )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InventoryError(f"a pod has a malformed address or port: {error}") from error
     if not pods:
         raise InventoryError("no pods found; use `kubectl get pods,namespaces,serviceaccounts -A -o json`")
     return PodInventory(
         endpoints=pods,
-        namespaces={("", _name(each)): _labels(each) for each in objects if each.get("kind") == "Namespace"},
+        namespaces={
+            ("", _name(resource)): _labels(resource) for resource in objects if resource.get("kind") == "Namespace"
+        },
         service_accounts={
-            ("", str(each["metadata"].get("namespace", "")), _name(each)): _labels(each)
-            for each in objects
-            if each.get("kind") == "ServiceAccount"
+            ("", str(resource["metadata"].get("namespace", "")), _name(resource)): _labels(resource)
+            for resource in objects
+            if resource.get("kind") == "ServiceAccount"
         },
     )
 
@@ -230,13 +234,13 @@ def _endpoint(pod: Mapping[str, Any]) -> Iterator[Endpoint]:
     spec, status = pod.get("spec") or {}, pod.get("status") or {}
     if status.get("phase") in _TERMINAL_PHASES or not status.get("podIP"):
         return
-    addresses = [ip_address(status["podIP"]), *(ip_address(each["ip"]) for each in status.get("podIPs") or ())]
-    if address := next((each for each in addresses if isinstance(each, IPv4Address)), None):
+    addresses = [ip_address(status["podIP"]), *(ip_address(entry["ip"]) for entry in status.get("podIPs") or ())]
+    if address := next((address for address in addresses if isinstance(address, IPv4Address)), None):
         yield Endpoint(
             name=_name(pod),
             kind=EndpointKind.HOST_POD if spec.get("hostNetwork") else EndpointKind.POD,
             address=address,
-            ipv6_address=next((each for each in addresses if isinstance(each, IPv6Address)), None),
+            ipv6_address=next((address for address in addresses if isinstance(address, IPv6Address)), None),
             namespace=str(pod["metadata"].get("namespace") or "default"),
             node=str(spec.get("nodeName") or ""),
             service_account=str(spec.get("serviceAccountName") or ""),

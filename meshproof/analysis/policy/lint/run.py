@@ -76,7 +76,7 @@ class LintResult:
 
     def count(self, level: LintLevel) -> int:
         """Return the number of findings of a severity."""
-        return sum(each.level is level for each in self.findings)
+        return sum(finding.level is level for finding in self.findings)
 
     def reaches(self, threshold: LintLevel) -> bool:
         """Return whether a finding has this severity or a higher one."""
@@ -85,7 +85,7 @@ class LintResult:
 
     def without(self, checks: Container[str]) -> "LintResult":
         """Return the result without the findings of these rule ids."""
-        kept = tuple(each for each in self.findings if each.check not in checks)
+        kept = tuple(finding for finding in self.findings if finding.check not in checks)
         return replace(self, findings=kept, ignored=self.ignored + len(self.findings) - len(kept))
 
 
@@ -99,21 +99,23 @@ def lint(parsed: Iterable[PolicyManifest | LintFinding], inventory: PodInventory
     findings: list[LintFinding] = []
     valid: list[PolicyManifest] = []
     objects = skipped = 0
-    for each in parsed:
-        if isinstance(each, LintFinding):
-            findings.append(each)
+    for manifest in parsed:
+        if isinstance(manifest, LintFinding):
+            findings.append(manifest)
             continue
-        object_findings = list(_check_object(each))
+        object_findings = list(_check_object(manifest))
         findings += object_findings
-        known = _version(each) in KINDS
+        known = _version(manifest) in KINDS
         objects += known
         skipped += not known
-        if known and not any(_prevents_analysis(each, item.check) for item in object_findings):
-            valid.append(each)
+        if known and not any(_prevents_analysis(manifest, finding.check) for finding in object_findings):
+            valid.append(manifest)
     findings += dict.fromkeys(_check_rules(valid, inventory or PodInventory()))
     order = {level: number for number, level in enumerate(LintLevel)}
     return LintResult(
-        tuple(sorted(findings, key=lambda each: (each.file, each.line, order[each.level]))), objects, skipped
+        tuple(sorted(findings, key=lambda finding: (finding.file, finding.line, order[finding.level]))),
+        objects,
+        skipped,
     )
 
 
@@ -133,27 +135,29 @@ def _check_object(manifest: PolicyManifest) -> Iterator[LintFinding]:
         yield _to_finding(manifest, FieldIssue(path, message, check="repeated-field"))
     if (version, kind) not in KINDS:
         if version or kind or {"metadata", "spec"} & manifest.document.keys():  # else not a Kubernetes manifest
-            yield from (_to_finding(manifest, each) for each in _check_api_version(version, kind))
+            yield from (_to_finding(manifest, issue) for issue in _check_api_version(version, kind))
         return
     issues = list(validate_fields(manifest.document))
-    if not any(_prevents_analysis(manifest, each.check) for each in issues):
+    if not any(_prevents_analysis(manifest, issue.check) for issue in issues):
         issues += _check_spec(manifest.document, manifest.object)
-    yield from (_to_finding(manifest, each) for each in issues)
+    yield from (_to_finding(manifest, issue) for issue in issues)
 
 
 def _check_api_version(version: str, kind: str) -> Iterator[FieldIssue]:
     """Report a missing or misspelled apiVersion or kind; ignore unrelated kinds."""
     if not version or not kind:
         missing = format_list([name for name, value in (("apiVersion", version), ("kind", kind)) if not value])
-        versions = sorted(each for each, name in KINDS if name == kind)
+        versions = sorted(api_version for api_version, name in KINDS if name == kind)
         hint = f"for {kind}: {' or '.join(versions)}" if versions else ""
         yield FieldIssue((), f"the object is missing {missing}", hint, "no-object")
         return
     group = version.rpartition("/")[0]
     if kind in _KINDS and (group in _FORMER_GROUPS or get_close_matches(group, _GROUPS, 1, cutoff=0.7)):
-        closest = get_close_matches(version, [each for each, name in KINDS if name == kind], 1, cutoff=0)
+        closest = get_close_matches(version, [api_version for api_version, name in KINDS if name == kind], 1, cutoff=0)
         yield FieldIssue(("apiVersion",), f"{version} has no kind {kind}", f"use {closest[0]!r}", "unknown-version")
-    elif closest := get_close_matches(kind, [name for each, name in KINDS if each == version], 1, cutoff=0.8):
+    elif closest := get_close_matches(
+        kind, [name for api_version, name in KINDS if api_version == version], 1, cutoff=0.8
+    ):
         yield FieldIssue(("kind",), f"{version} has no kind {kind}", f"use {closest[0]!r}", "unknown-version")
 
 
@@ -183,21 +187,23 @@ def _check_rules(manifests: list[PolicyManifest], inventory: PodInventory) -> It
         snapshot_from(engine, members)
         for engine, members in _group_by_engine([api_object for api_object, _ in objects]).items()
     )
-    for snapshot, other_cluster_specs in (variant for each in snapshots for variant in expand_cluster_names(each)):
+    for snapshot, other_cluster_specs in (
+        variant for original in snapshots for variant in expand_cluster_names(original)
+    ):
         policies = {(policy.cluster, policy.path): policy for policy in snapshot.policies}
         by_source = {api_object.source: manifest for api_object, manifest in objects}
-        static = {(each.cluster, each.rule): each for each in dead_rules(snapshot)}
+        static = {(dead.cluster, dead.rule): dead for dead in dead_rules(snapshot)}
         with_pods = dead_rules(_with_inventory(snapshot, inventory)) if inventory.endpoints else ()
-        current = {(each.cluster, each.rule): each for each in with_pods}
+        current = {(dead.cluster, dead.rule): dead for dead in with_pods}
         titles = {policy.path: by_source[policy.source].title for policy in snapshot.policies}
-        for key, each in (current | static).items():
+        for key, dead in (current | static).items():
             policy = _find_policy(key, policies)
-            if each.reason not in _REPORTED_PER_OBJECT and key not in other_cluster_specs:
-                yield _dead_rule_finding(each, policy, by_source[policy.source], titles)
+            if dead.reason not in _REPORTED_PER_OBJECT and key not in other_cluster_specs:
+                yield _dead_rule_finding(dead, policy, by_source[policy.source], titles)
         for policy, issue in kubernetes.check_enforcement(snapshot):
             yield _to_finding(by_source[policy.source], issue)
-        invalid = {key for key, each in static.items() if each.reason == "invalid"}
-        valid = tuple(each for each in snapshot.policies if (each.cluster, each.path) not in invalid)
+        invalid = {key for key, dead in static.items() if dead.reason == "invalid"}
+        valid = tuple(policy for policy in snapshot.policies if (policy.cluster, policy.path) not in invalid)
         for effect in find_unintended_effects(replace(snapshot, policies=valid), static):
             yield from _effect_findings(effect, by_source[effect.policy.source])
 
@@ -225,17 +231,17 @@ def _assign_clusters(manifests: list[PolicyManifest]) -> Iterator[tuple[ApiObjec
 def _group_by_engine(objects: list[ApiObject]) -> dict[Engine, list[ApiObject]]:
     """Group objects by engine. Kubernetes policies join Calico's or Cilium's if only one of the two is present."""
     native = {
-        Engine.CALICO: [each for each in objects if each.group in CALICO_GROUPS],
-        Engine.CILIUM: [each for each in objects if each.group == CILIUM_GROUP],
+        Engine.CALICO: [policy for policy in objects if policy.group in CALICO_GROUPS],
+        Engine.CILIUM: [policy for policy in objects if policy.group == CILIUM_GROUP],
     }
     by_engine = {engine: members for engine, members in native.items() if members}
-    built_in = [each for each in objects if each.policy_kind in ENFORCED[Engine.KUBERNETES]]
+    built_in = [policy for policy in objects if policy.policy_kind in ENFORCED[Engine.KUBERNETES]]
     if len(by_engine) == 1:
         (members,) = by_engine.values()
         members += built_in
     elif built_in:
         # Only Cilium interprets its cluster label.
-        meshed = any(CLUSTER in str(each.spec) for each in built_in)
+        meshed = any(CLUSTER in str(policy.spec) for policy in built_in)
         by_engine.setdefault(Engine.CILIUM if meshed else Engine.KUBERNETES, []).extend(built_in)
     return by_engine
 
@@ -332,8 +338,8 @@ def expand_cluster_names(snapshot: PolicySnapshot) -> Iterator[tuple[PolicySnaps
     explicit = {
         (spec.policy.cluster, spec.path): spec.subject[1:] for spec in specs if not find_conflict(spec.subject[1:])
     }
-    requirements = (each for subject in explicit.values() for each in subject if each.key == CLUSTER)
-    names = sorted({name for each in requirements if each.operator is LabelOperator.IN for name in each.values})
+    requirements = (term for subject in explicit.values() for term in subject if term.key == CLUSTER)
+    names = sorted({name for term in requirements if term.operator is LabelOperator.IN for name in term.values})
     if not names:
         yield snapshot, set()
     for name in names:

@@ -22,8 +22,8 @@ def check_enum(path: FieldPath, value: Any, choices: Iterable[str]) -> Iterator[
 def check_policy_types(spec: Mapping[str, Any], field: str) -> Iterator[FieldIssue]:
     """Check `types` or `policyTypes`, and that it lists every direction that has rules."""
     types = spec.get(field) or ()
-    for index, each in enumerate(types):
-        yield from check_enum(("spec", field, index), each, ("Ingress", "Egress"))
+    for index, name in enumerate(types):
+        yield from check_enum(("spec", field, index), name, ("Ingress", "Egress"))
     for direction in ("ingress", "egress"):
         if types and spec.get(direction) and direction.capitalize() not in types:
             yield FieldIssue(
@@ -63,14 +63,14 @@ def check_ip_block(path: FieldPath, cidr: Any, exceptions: Iterable[Any]) -> Ite
         yield from issues
         return
     supernet = ip_network(str(cidr), strict=False)
-    for index, each in enumerate(exceptions):
+    for index, exception in enumerate(exceptions):
         item_path = (*path, "except", index)
-        if issues := list(check_cidr(item_path, each)):
+        if issues := list(check_cidr(item_path, exception)):
             yield from issues
             continue
-        subnet = ip_network(str(each), strict=False)
+        subnet = ip_network(str(exception), strict=False)
         if subnet.version != supernet.version or not subnet.subnet_of(supernet) or subnet == supernet:  # type: ignore[arg-type]
-            yield FieldIssue(item_path, f"{each} is not a strict subnet of {cidr}")
+            yield FieldIssue(item_path, f"{exception} is not a strict subnet of {cidr}")
 
 
 def is_dns_subdomain(text: str) -> bool:
@@ -102,14 +102,14 @@ def check_label_selector(path: FieldPath, document: Any, *, sources: bool = Fals
     else:
         for key, value in (document.get("matchLabels") or {}).items():
             yield from _check_label((*path, "matchLabels", str(key)), str(key), [value], sources)
-    for index, each in enumerate(document.get("matchExpressions") or ()):
+    for index, expression in enumerate(document.get("matchExpressions") or ()):
         item_path = (*path, "matchExpressions", index)
-        operator, values = each.get("operator"), each.get("values") or ()
-        if not each.get("key"):
+        operator, values = expression.get("operator"), expression.get("values") or ()
+        if not expression.get("key"):
             yield FieldIssue(item_path, "an expression requires a key")
         else:
-            yield from _check_label(item_path, each["key"], values, sources)
-        if issues := list(check_enum((*item_path, "operator"), operator, [each.value for each in LabelOperator])):
+            yield from _check_label(item_path, expression["key"], values, sources)
+        if issues := list(check_enum((*item_path, "operator"), operator, [known.value for known in LabelOperator])):
             yield from issues
         elif bool(values) is not (operator in ("In", "NotIn")):
             problem = "requires values" if not values else "takes no values"

@@ -80,7 +80,7 @@ class _Translator:
     def rule(self, rule: AdditiveRule) -> RuleMatch:
         action = CalicoAction.DENY if rule.deny else CalicoAction.PASS if rule.passes else CalicoAction.ALLOW
         peers = ALL_FLOWS if rule.peers is None else any_of(*self._peers(rule.peers, action))
-        ports = ALL_FLOWS if rule.ports is None else any_of(*(self._ports(each, rule.direction) for each in rule.ports))
+        ports = ALL_FLOWS if rule.ports is None else any_of(*(self._ports(port, rule.direction) for port in rule.ports))
         return RuleMatch(rule.path, action, all_of(peers, ports))
 
     def _peers(self, peers: RulePeers, action: CalicoAction) -> Iterator[Selector]:

@@ -40,7 +40,7 @@ def describe_unmodelled(
 ) -> Iterator[str]:
     """Describe each kind, field or value that `chains` omit and that may affect the pod."""
     snapshot, engine = evaluator.snapshot, evaluator.engine
-    yield from (f"{each} {each.reason}" for each in unmodelled_policies(snapshot, pod, direction))
+    yield from (f"{policy} {policy.reason}" for policy in unmodelled_policies(snapshot, pod, direction))
     if not isinstance(engine, CalicoEngine):
         yield from engine.cluster_policies.describe_ties(pod, direction)
     refused = _unparsed(evaluator, pod)
@@ -50,7 +50,7 @@ def describe_unmodelled(
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
         if not in_scope or policy.kind is PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
             continue
-        yield from (f"{policy.path} cannot be evaluated: {reason}" for each, reason in refused if each is policy)
+        yield from (f"{policy.path} cannot be evaluated: {reason}" for other, reason in refused if other is policy)
         applies = any(rule.startswith(f"{policy.path}/") for rule in rules)
         if policy.kind in TIERED_KINDS:  # its rules vanish if all their peers are unknown
             applies = subject_may_select(policy.specs[0], snapshot, pod)
@@ -104,5 +104,5 @@ def find_validation_error(snapshot: PolicySnapshot, policy: Policy) -> str:
 
 
 def _has_l7_rules(policy: Policy) -> bool:
-    rules = (rule or {} for spec in policy.specs for each in Direction for rule in spec.get(each.value) or ())
+    rules = (rule or {} for spec in policy.specs for direction in Direction for rule in spec.get(direction.value) or ())
     return any(ports.get("rules") for rule in rules for ports in rule.get("toPorts") or ())

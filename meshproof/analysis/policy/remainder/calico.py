@@ -66,7 +66,7 @@ def _in_any_order(policies: list[list[RuleMatch]]) -> list[RuleMatch]:
     by_action: dict[CalicoAction, list[RuleMatch]] = {action: [] for action in CalicoAction}
     for rules in policies:
         for index, match in enumerate(rules):
-            earlier = (each.flows for each in rules[:index] if each.action is not match.action)
+            earlier = (earlier.flows for earlier in rules[:index] if earlier.action is not match.action)
             by_action[match.action].append(replace(match, flows=all_of(match.flows, none_of(*earlier))))
     denying, passing = by_action[CalicoAction.DENY], by_action[CalicoAction.PASS]
     strict = (replace(match, flows=all_of(match.flows, none_of(flows.TIE))) for match in (*denying, *passing))
@@ -81,7 +81,7 @@ class _Translator:
 
     def rules(self, rules: Iterable[CalicoRule]) -> list[RuleMatch]:
         return [
-            RuleMatch(each.name, each.action, self._rule(each)) for each in rules if each.action is not CalicoAction.LOG
+            RuleMatch(rule.name, rule.action, self._rule(rule)) for rule in rules if rule.action is not CalicoAction.LOG
         ]
 
     def _rule(self, rule: CalicoRule) -> Selector:
@@ -90,7 +90,7 @@ class _Translator:
         return all_of(
             constant(not rule.ignored),
             among(flows.PROTOCOL, bit_positions(rule.protocols)),
-            ALL_FLOWS if len(rule.families) > 1 else any_of(*(_FAMILIES[each] for each in rule.families)),
+            ALL_FLOWS if len(rule.families) > 1 else any_of(*(_FAMILIES[family] for family in rule.families)),
             ALL_FLOWS if rule.icmp is None else within(flows.ICMP, rule.icmp),
             *self._selected_pod(*local),
             *self._peer(*peer, rule.action),
@@ -140,19 +140,19 @@ class _Translator:
     def _selected(self, selector: Selector, *, by_domain: bool = False) -> Selector:
         """Match pods by label, and network sets and host endpoints by address."""
         known = [self.view.resources[number] for number in bit_positions(self.view.index.select(selector))]
-        sets = [each for each in known if isinstance(each, NetworkSet)]
+        sets = [peer for peer in known if isinstance(peer, NetworkSet)]
         return any_of(
             all_of(self._known_pods, selector.map_leaves(_to_peer_test)),
-            within(ADDRESS, dual_stack_set(net for each in sets for net in each.nets)),
-            among(ADDRESS, (address for each in known if isinstance(each, HostEndpoint) for address in each.addresses)),
-            *(_domains(frozenset(each.domains)) for each in sets if each.domains and by_domain),
+            within(ADDRESS, dual_stack_set(net for network_set in sets for net in network_set.nets)),
+            among(ADDRESS, (address for peer in known if isinstance(peer, HostEndpoint) for address in peer.addresses)),
+            *(_domains(frozenset(network_set.domains)) for network_set in sets if network_set.domains and by_domain),
         )
 
     def _named_port(self, name: str, port: str, side: EntityRule) -> Selector:
         """Resolve a port name on the selected endpoints; network sets have no named ports."""
         selector = side.selector.included or ALL_FLOWS
         known = [self.view.resources[number] for number in bit_positions(self.view.index.select(selector))]
-        on_pods = flows.peer_port(name, (each for each in known if isinstance(each, Endpoint)), port)
+        on_pods = flows.peer_port(name, (peer for peer in known if isinstance(peer, Endpoint)), port)
         on_hosts = (
             (address, protocol, number)
             for host in known

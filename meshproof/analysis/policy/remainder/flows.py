@@ -106,8 +106,8 @@ def none_of(*sets: Selector) -> Selector:
 
 
 def _flat(sets: Iterable[Selector], group: type[And | Or]) -> Iterator[Selector]:
-    for each in sets:
-        yield from each.terms if isinstance(each, group) else (each,)
+    for flow_set in sets:
+        yield from flow_set.terms if isinstance(flow_set, group) else (flow_set,)
 
 
 def constant(holds: object) -> Selector:
@@ -122,13 +122,13 @@ def within(key: str, numbers: IntervalSet) -> Selector:
 
 def among(key: str, values: Iterable[int | IpAddress]) -> Selector:
     """Match flows whose numeric attribute is one of the values."""
-    numbers = (each if isinstance(each, int) else address_number(each) for each in values)
-    return within(key, IntervalSet.of((each, each) for each in numbers))
+    numbers = (value if isinstance(value, int) else address_number(value) for value in values)
+    return within(key, IntervalSet.of((number, number) for number in numbers))
 
 
 def with_protocol(*protocols: Protocol) -> Selector:
     """Match flows of these protocols."""
-    return among(PROTOCOL, (each.number for each in protocols))
+    return among(PROTOCOL, (protocol.number for protocol in protocols))
 
 
 def with_labels(labels: Mapping[str, str]) -> Selector:

@@ -144,7 +144,7 @@ class _Search:
             return
         self._examined.add((*key, flows))
         try:
-            unknowns = [each for each in _UNKNOWNS if each.key in selector_keys(flows)]
+            unknowns = [unknown for unknown in _UNKNOWNS if unknown.key in selector_keys(flows)]
             witnesses = list(self._witnesses(pod, all_of(*map(none_of, unknowns), flows)))
             certain = {internal for internal, *_ in witnesses}
             if unknowns and any(internal not in certain for internal, *_ in self._witnesses(pod, flows)):
@@ -170,7 +170,7 @@ class _Search:
             return
         outside, inside = all_of(none_of(self._role), flows), all_of(self._role, flows)
         keys = selector_keys(inside)
-        replicas = [*self._peers.existing((each for each in self._database if each is not pod), keys)]
+        replicas = [*self._peers.existing((other for other in self._database if other is not pod), keys)]
         if witness := find_witness(outside, self._peers.classes(keys, pod.cluster), self._ports):
             yield False, outside, witness
         else:
@@ -231,8 +231,14 @@ def external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
 
 
 def _own_node(snapshot: PolicySnapshot, pod: Endpoint) -> Selector:
-    on_node = (each for each in snapshot.endpoints if each.kind is not EndpointKind.POD and same_node(pod, each))
-    return any_of(Equal(flows.KIND, flows.HOST), among(ADDRESS, (ip for each in on_node for ip in each.addresses)))
+    on_node = (
+        endpoint
+        for endpoint in snapshot.endpoints
+        if endpoint.kind is not EndpointKind.POD and same_node(pod, endpoint)
+    )
+    return any_of(
+        Equal(flows.KIND, flows.HOST), among(ADDRESS, (ip for endpoint in on_node for ip in endpoint.addresses))
+    )
 
 
 def _dns(plan: Plan, snapshot: PolicySnapshot, cluster: str) -> Selector:
@@ -265,21 +271,21 @@ def choose_probe_flow(
     """
     peers, evaluator, keys = PeerClasses(plan, snapshot), Evaluator(snapshot), selector_keys(excess.flows)
     ingress = excess.direction is Direction.INGRESS
-    for peer in (each for each in vantage_points if each is not test_pod):
+    for peer in (point for point in vantage_points if point is not test_pod):
         (usable,) = peers.existing([peer], keys)
         if peer.kind is not EndpointKind.POD:  # it has no test listener, and only TCP responds without one
             usable = all_of(usable, with_protocol(Protocol.TCP))
         if peer.kind is EndpointKind.EXTERNAL:
             usable = all_of(usable, among(flows.PORT, [plan.egress.port] if plan.egress and not ingress else []))
         if witness := _sendable(plan, excess, usable):
-            protocol = next(each for each in Protocol if each.number == witness.protocol)
+            protocol = next(protocol for protocol in Protocol if protocol.number == witness.protocol)
             port = witness.port if protocol in PORT_PROTOCOLS else 0
             probed, real = (
                 Flow(peer, pod, protocol, port) if ingress else Flow(pod, peer, protocol, port)
                 for pod in (test_pod, excess.pod)
             )
-            deciders = {evaluator.decide_direction(each, excess.direction).decider for each in (probed, real)}
-            if len(deciders) == 1 or all(each.startswith("profile/") for each in deciders):
+            deciders = {evaluator.decide_direction(flow, excess.direction).decider for flow in (probed, real)}
+            if len(deciders) == 1 or all(decider.startswith("profile/") for decider in deciders):
                 return probed
     return None
 
@@ -291,7 +297,7 @@ def labels_to_probe(
     keys = selector_keys(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]
-    for region in sorted((each.name for each in plan.regions), key=lambda name: name != excess.pod.cluster):
+    for region in sorted((region.name for region in plan.regions), key=lambda name: name != excess.pod.cluster):
         new_pod = all_of(
             with_attributes(fixed, [*fixed, *absent]), PeerClasses(plan, snapshot).hypothetical(region, keys)
         )

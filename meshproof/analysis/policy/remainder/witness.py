@@ -48,7 +48,7 @@ PACKETS = all_of(
 """All well-formed first packets."""
 
 _EXAMPLES = dual_stack_set(["192.0.2.1", "2001:db8::1"])
-_PROTOCOL_NAMES = {each.number: each.value for each in Protocol}
+_PROTOCOL_NAMES = {protocol.number: protocol.value for protocol in Protocol}
 _KIND_NAMES = {flows.WORLD: "host", flows.NODE: "node", flows.HOST: "the pod's own node"}
 _MAX_LISTED = 6
 
@@ -66,12 +66,12 @@ class PeerClasses:
 
     def __init__(self, plan: Plan, snapshot: PolicySnapshot, transient: Iterable[IpAddress] = ()) -> None:
         self._plan, self._snapshot, self._cluster_name = plan, snapshot, Identities(snapshot).cluster_name
-        self.pods = [each for each in snapshot.endpoints if each.kind is EndpointKind.POD]
+        self.pods = [endpoint for endpoint in snapshot.endpoints if endpoint.kind is EndpointKind.POD]
         self._nodes = dual_stack_set(
-            {ip for each in snapshot.endpoints if each.kind not in _KINDS for ip in each.addresses}
+            {ip for endpoint in snapshot.endpoints if endpoint.kind not in _KINDS for ip in endpoint.addresses}
         )
-        self._taken = dual_stack_set({*transient, *(ip for each in self.pods for ip in each.addresses)})
-        self._ipv6_pods = dual_stack_set(each.ipv6_pod_cidr for each in plan.regions if each.ipv6_pod_cidr)
+        self._taken = dual_stack_set({*transient, *(ip for pod in self.pods for ip in pod.addresses)})
+        self._ipv6_pods = dual_stack_set(region.ipv6_pod_cidr for region in plan.regions if region.ipv6_pod_cidr)
 
     def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
         """Yield all classes. Existing and local peers come first, since they make better witnesses."""
@@ -89,15 +89,15 @@ class PeerClasses:
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV6) for region in regions)
         if self._snapshot.engine is Engine.CILIUM:
             yield all_of(In(KIND, frozenset(SPECIAL_ENTITIES)), no_pod)
-            planned = frozenset(self._cluster_name(each.name) for each in regions)
+            planned = frozenset(self._cluster_name(region.name) for region in regions)
             yield all_of(_ANY_POD, Has(flows.CLUSTER), NotIn(flows.CLUSTER, planned))
 
     def existing(self, endpoints: Iterable[Endpoint], keys: Collection[str]) -> Iterator[Selector]:
         """Yield a class for each group of endpoints that agree in `keys`."""
         tested = sorted({KIND, flows.CLUSTER, flows.NAME, flows.API_SERVER, *_pod_keys(keys)})
         groups: defaultdict[tuple[str | None, ...], list[IpAddress]] = defaultdict(list)
-        for each in endpoints:
-            groups[tuple(map(self._attributes(each).get, tested))].extend(each.addresses)
+        for endpoint in endpoints:
+            groups[tuple(map(self._attributes(endpoint).get, tested))].extend(endpoint.addresses)
         for values, addresses in groups.items():
             yield all_of(with_attributes(dict(zip(tested, values, strict=True)), tested), among(ADDRESS, addresses))
 
@@ -189,7 +189,7 @@ class Witness:
         if kind != flows.POD:
             return f"entity {kind}"
         if flows.HYPOTHETICAL not in peer:
-            pod = next(each for each in pods if self.address in each.addresses)
+            pod = next(pod for pod in pods if self.address in pod.addresses)
             return f"pod {pod.namespace}/{pod.name} of {pod.cluster} ({self.address})"
         details = [f"namespace {peer[flows.NAMESPACE]}", f"service account {peer[flows.ACCOUNT]}"]
         for owner, prefix in (
@@ -209,7 +209,7 @@ def find_witness(flow_set: Selector, peers: Iterable[Selector], ports: Sequence[
         UndecidedError: the solver's limits were exceeded.
     """
     flow_set = all_of(flow_set, PACKETS)
-    peer = next((each for each in peers if solve(each, flow_set)), None) if solve(flow_set) else None
+    peer = next((peer for peer in peers if solve(peer, flow_set)), None) if solve(flow_set) else None
     if peer is None:
         return None
     narrowed = all_of(peer, flow_set)
@@ -246,7 +246,7 @@ def _extent(flow_set: Selector) -> Iterator[str]:
     if len(others) > _MAX_LISTED:
         yield f"{len(others)} other IP protocols"
     else:
-        yield from (_PROTOCOL_NAMES.get(each, f"IP protocol {each}") for each in range(256) if each in others)
+        yield from (_PROTOCOL_NAMES.get(number, f"IP protocol {number}") for number in range(256) if number in others)
 
 
 def _values(flow_set: Selector, key: str) -> IntervalSet:

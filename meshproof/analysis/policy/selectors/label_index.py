@@ -107,7 +107,10 @@ class OverlapIndex:
     def __init__(self, required: Sequence[RequiredLabels]) -> None:
         self._universe = (1 << len(required)) - 1
         by_label = grouped(
-            ((key, value), position) for position, each in enumerate(required) for key in each for value in each[key]
+            ((key, value), position)
+            for position, labels in enumerate(required)
+            for key in labels
+            for value in labels[key]
         )
         self._by_label = {pair: to_bitset(positions) for pair, positions in by_label.items()}
         self._by_key: dict[str, int] = {}
@@ -126,10 +129,10 @@ class OverlapIndex:
 def required_labels(selector: Selector | label_selector.Selector) -> RequiredLabels:
     """Return the label values that a Calico or Kubernetes selector requires."""
     if isinstance(selector, tuple):
-        constraints = [(each.key, each.values) for each in selector if each.operator is label_selector.LabelOperator.IN]
+        constraints = [(term.key, term.values) for term in selector if term.operator is label_selector.LabelOperator.IN]
     else:
-        tests = (each for each in conjuncts(selector) if isinstance(each, Equal | In))
-        constraints = [(each.key, each.values if isinstance(each, In) else frozenset({each.text})) for each in tests]
+        tests = (term for term in conjuncts(selector) if isinstance(term, Equal | In))
+        constraints = [(test.key, test.values if isinstance(test, In) else frozenset({test.text})) for test in tests]
     result: dict[str, frozenset[str]] = {}
     for key, values in constraints:
         result[key] = result.get(key, values) & values

@@ -83,11 +83,11 @@ def parse_label_selector(document: Mapping[str, Any] | None, prefix: str = "") -
     equal = (equals(prefix + key, str(value)) for key, value in (document.get("matchLabels") or {}).items())
     expressions = (
         LabelRequirement(
-            prefix + each["key"],
-            LabelOperator(each["operator"]),
-            frozenset(str(value) for value in each.get("values") or ()),
+            prefix + expression["key"],
+            LabelOperator(expression["operator"]),
+            frozenset(str(value) for value in expression.get("values") or ()),
         )
-        for each in document.get("matchExpressions") or ()
+        for expression in document.get("matchExpressions") or ()
     )
     return (*equal, *expressions)
 
@@ -101,17 +101,17 @@ def find_conflict(selector: Selector) -> str:
     """Explain why a selector is unsatisfiable, or return "". Keys are independent, so the per-key check is exact."""
     for key in dict.fromkeys(requirement.key for requirement in selector):
         same_key = [requirement for requirement in selector if requirement.key == key]
-        by_operator = {operator: [each for each in same_key if each.operator is operator] for operator in LabelOperator}
+        by_operator = {operator: [term for term in same_key if term.operator is operator] for operator in LabelOperator}
         present = by_operator[LabelOperator.IN] or by_operator[LabelOperator.EXISTS]
         if present and by_operator[LabelOperator.DOES_NOT_EXIST]:
             return f'the label "{key}" cannot be both present and absent'
         if not by_operator[LabelOperator.IN]:
             continue
-        allowed = frozenset.intersection(*(each.values for each in by_operator[LabelOperator.IN]))
+        allowed = frozenset.intersection(*(term.values for term in by_operator[LabelOperator.IN]))
         if not allowed:
-            choices = format_list([_format_values(each.values) for each in by_operator[LabelOperator.IN]])
+            choices = format_list([_format_values(term.values) for term in by_operator[LabelOperator.IN]])
             return f'the label "{key}" cannot simultaneously be {choices}: a label has one value'
-        excluded = frozenset().union(*(each.values for each in by_operator[LabelOperator.NOT_IN]))
+        excluded = frozenset().union(*(term.values for term in by_operator[LabelOperator.NOT_IN]))
         if allowed <= excluded:
             return f'the label "{key}" must be {_format_values(allowed)}, which NotIn excludes'
     return ""
@@ -123,7 +123,7 @@ def implies(left: Selector, right: Selector) -> bool:
 
 
 def _implies_requirement(selector: Selector, requirement: LabelRequirement) -> bool:
-    same_key = [each for each in selector if each.key == requirement.key]
+    same_key = [term for term in selector if term.key == requirement.key]
     return requirement in same_key or bool(find_conflict((*same_key, requirement.negation)))
 
 

@@ -84,7 +84,7 @@ def solve(*conditions: Selector) -> Solution | None:
     labels = {
         key: _find_value(key, literals) or ""
         for key, literals in assignment.items()
-        if key not in numbers and not all(each.matches({}) for each in literals)
+        if key not in numbers and not all(literal.matches({}) for literal in literals)
     }
     return Solution(labels, numbers)
 
@@ -130,7 +130,7 @@ def satisfiable_by_subjects(selector: Selector) -> bool | None:
 
 def selector_keys(selector: Selector) -> set[str]:
     """Return the keys that a selector tests."""
-    return {each.key for each in leaves(selector) if isinstance(each, LabelTest)}
+    return {leaf.key for leaf in leaves(selector) if isinstance(leaf, LabelTest)}
 
 
 def _search(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
@@ -147,7 +147,7 @@ def _search(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
             return assignment
         shortest, *rest = sorted(clauses, key=lambda clause: len(clause.terms))
         for index, term in reversed(list(enumerate(shortest.terms))):
-            refuted = (Not(each) for each in shortest.terms[:index] if not isinstance(push_negation(each), Group))
+            refuted = (Not(term) for term in shortest.terms[:index] if not isinstance(push_negation(term), Group))
             stack.append(((term, *refuted, *rest), dict(assignment)))
     raise UndecidedError
 
@@ -180,9 +180,9 @@ def _may_hold(condition: Selector, assignment: Mapping[str, Literals]) -> bool:
     """Return False if the assignment refutes the condition. True does not prove that it is satisfiable."""
     match term := push_negation(condition):
         case And(terms):
-            return all(_may_hold(each, assignment) for each in terms)
+            return all(_may_hold(term, assignment) for term in terms)
         case Or(terms):
-            return any(_may_hold(each, assignment) for each in terms)
+            return any(_may_hold(term, assignment) for term in terms)
         case LabelTest(key) | Not(LabelTest(key)):
             return key not in assignment or _is_consistent(key, assignment[key] | {term})
     return not isinstance(term, Not)
@@ -205,14 +205,14 @@ def _is_consistent(key: str, literals: Literals) -> bool:
     """Return whether the literals of one key are satisfiable together."""
     if (numbers := _numbers(literals)) is not None:
         return bool(numbers)
-    return all(each.matches({}) for each in literals) or _find_value(key, literals) is not None
+    return all(literal.matches({}) for literal in literals) or _find_value(key, literals) is not None
 
 
 def _numbers(literals: Literals) -> IntervalSet | None:
     """Return the values that satisfy all literals of a numeric key; None if the key is a label."""
     remaining = _ALL_NUMBERS
-    for each in literals:
-        match each:
+    for literal in literals:
+        match literal:
             case Within(_, numbers):
                 remaining &= numbers
             case Not(Within(_, numbers)):
@@ -228,9 +228,11 @@ def _find_value(key: str, literals: Literals) -> str | None:
         return None
     finite = [values for values in map(_exact_values, literals) if values is not None]
     for text in sorted(min(finite, key=len, default={_DEFAULT_VALUE})):
-        if all(each.matches({key: text}) for each in literals):
+        if all(literal.matches({key: text}) for literal in literals):
             return text
-    return None if finite else _shortest_accepted([automaton for each in literals for automaton in _automata(each)])
+    return (
+        None if finite else _shortest_accepted([automaton for literal in literals for automaton in _automata(literal)])
+    )
 
 
 def _exact_values(literal: Selector) -> frozenset[str] | None:
@@ -277,17 +279,17 @@ def _automata(literal: Selector) -> Iterator[_Automaton]:
 
 def _shortest_accepted(automata: Sequence[_Automaton]) -> str | None:
     """Return the shortest string that all automata accept, or None, by breadth-first search of their product."""
-    alphabet = {char for each in automata for char in each.pattern}
+    alphabet = {char for automaton in automata for char in automaton.pattern}
     fresh = next(char for char in map(chr, count(ord("a"))) if char not in alphabet)
     start = (0,) * len(automata)
     seen = {start: ""}
     queue = deque(seen)
     while queue:
         states = queue.popleft()
-        if all(each.accepts(state) for each, state in zip(automata, states, strict=True)):
+        if all(automaton.accepts(state) for automaton, state in zip(automata, states, strict=True)):
             return seen[states]
         for char in (fresh, *sorted(alphabet)):
-            successor = tuple(each.step(state, char) for each, state in zip(automata, states, strict=True))
+            successor = tuple(automaton.step(state, char) for automaton, state in zip(automata, states, strict=True))
             if successor not in seen:
                 seen[successor] = seen[states] + char
                 queue.append(successor)

@@ -279,7 +279,7 @@ def leaves(selector: Selector) -> Iterator[Selector]:
 
 def conjuncts(selector: Selector) -> list[Selector]:
     """Flatten nested conjunctions into their terms."""
-    return [each for term in selector.terms for each in conjuncts(term)] if isinstance(selector, And) else [selector]
+    return [part for term in selector.terms for part in conjuncts(term)] if isinstance(selector, And) else [selector]
 
 
 def _quoted(text: str) -> str:
@@ -343,7 +343,7 @@ def _terminal_name(name: str) -> str:
     """Return the display name of a terminal; for Lark's anonymous terminals, the pattern."""
     if name in _TERMINAL_NAMES:
         return _TERMINAL_NAMES[name]
-    return next(str(each.pattern.value) for each in _parser().terminals if each.name == name)
+    return next(str(terminal.pattern.value) for terminal in _parser().terminals if terminal.name == name)
 
 
 @v_args(inline=True)

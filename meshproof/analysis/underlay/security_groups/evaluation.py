@@ -170,7 +170,7 @@ def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
     present = sum(node.region == region.name for node in inventory.running_nodes)
     if present and not region.max_node_count:  # the cluster may have shrunk
         return min(region.node_count, present)
-    absent = sum(each.node.region == region.name for each in inventory.absent_nodes)
+    absent = sum(absent.node.region == region.name for absent in inventory.absent_nodes)
     return min(region.node_count, max(present, region.node_count - absent))
 
 
@@ -254,12 +254,12 @@ def port_ingress(plan: Plan, port_plan: PortPlan, *, cross_region: bool) -> list
     required: dict[tuple[str, PortRole], FlowSet] = {}
     for source, target, role, port in sorted(
         {
-            (source, target, each.role, port)
-            for each in port_plan.connections
-            if not each.via_load_balancer
-            for source, target in each.region_pairs
+            (source, target, connection.role, port)
+            for connection in port_plan.connections
+            if not connection.via_load_balancer
+            for source, target in connection.region_pairs
             if (source != target) is cross_region
-            for port in each.ports
+            for port in connection.ports
         }
     ):
         needed = flows(plan.region(source).node_cidrs, TCP, (port, port))
