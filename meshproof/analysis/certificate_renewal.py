@@ -3,11 +3,14 @@
 from datetime import timedelta
 
 RENEWED_MARGIN, SHORT_LIVED_MARGIN = 0.01, 0.05
-"""Fractions of a lifetime. The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %."""
+"""The fractions of a certificate's lifetime that must remain.
+
+The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %.
+"""
 
 
 def min_leaf_validity(lifetime: timedelta, budget: timedelta, *, renewed: bool) -> timedelta:
-    """Return for how long a leaf must remain valid. `renewed` means that it may be renewed automatically."""
+    """Return how long a leaf certificate must remain valid. `renewed`: it may be renewed automatically."""
     if lifetime < budget:
         return lifetime * SHORT_LIVED_MARGIN
     return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget

@@ -75,7 +75,7 @@ def describe_health_age(federation: Federation) -> str:
 
 
 def unread_interfaces(components: Components) -> list[str]:
-    """Return the remark of a verdict that rests on the clusters' configuration, and not on the nodes' interfaces."""
+    """Return a remark if only the clusters' configuration was read, and not the nodes' interfaces."""
     if not components.configured_only:
         return []
     return ["only the configuration was examined: the nodes' interfaces need probes.host_network"]

@@ -56,11 +56,11 @@ class FlowVerdict:
 
     @property
     def observed(self) -> str:
-        """The layer, if any, and the evidence."""
+        """The failing layer, if any, and the evidence, as text for a finding."""
         return f"{self.layer.value}: {self.evidence}" if self.layer else self.evidence
 
     def with_trace(self, trace: Trace) -> "FlowVerdict":
-        """Return the verdict with the layer "route" if a trace of `probe` shows that, unless policy denies the flow."""
+        """Return the verdict with the layer "route" if a trace shows a routing fault, unless policy denies the flow."""
         loss = analyse_trace(trace).loss
         if self.layer not in (None, FlowLayer.POLICY) and loss and loss.layer is Layer.FIB:
             return replace(self, layer=FlowLayer.ROUTE)
@@ -264,7 +264,7 @@ class FlowEvaluator:
         return any(other.trial.outcome is ProbeOutcome.OPEN for other in same_port)
 
     def _broken_path(self, attempt: FlowAttempt) -> str:
-        """Describe the failure of the probe pods between the same two nodes; "" if there is none."""
+        """Describe the failure of the probe pods between an attempt's two nodes; "" if there is none."""
         path = None if attempt.path is None else self._trials[attempt.path]
         if path is None or path.result is not FlowResult.BLOCKED or self._policy.denies(path):
             return ""
@@ -288,7 +288,7 @@ class FlowEvaluator:
         return ""
 
     def _is_predictable(self, probe: ObservedFlow) -> bool:
-        """Policy applies to the backends of a Service, and not to its ClusterIP."""
+        """Return whether a probe's target is no ClusterIP. Policy applies only to the backends of a Service."""
         return not any(probe.target.address in region.service_cidr for region in self._plan.regions)
 
     def _prediction(self, probe: ObservedFlow) -> str:

@@ -22,7 +22,7 @@ class ProbedAddresses:
     failed: set[IPv4Address] = field(default_factory=set)
 
     def add(self, address: IPv4Address, *, passed: bool) -> None:
-        """Record one probe."""
+        """Record whether a probe of a remote pod address passed."""
         (self.reached if passed else self.failed).add(address)
 
 

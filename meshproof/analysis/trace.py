@@ -42,7 +42,7 @@ class Hop(str, Enum):
 
 
 ROUND_TRIP: tuple[Hop, ...] = (*Hop, *reversed(list(Hop)[:-1]))
-"""Capture point N follows hop N."""
+"""The hops of a request and its reply, in order. Capture point N follows hop N."""
 
 FIRST_REPLY = ROUND_TRIP.index(Hop.TARGET_POD)
 """The number of the point at which the reply leaves the target."""
@@ -160,13 +160,13 @@ def _analyse_without_capture(trace: Trace, probes: TtlProbes, path: "_Path") -> 
 
 
 def _without_probe_pods(hops: tuple[Hop, ...], probes: TtlProbes) -> tuple[Hop, ...]:
-    """A probe pod has no filter and no route of its own that could drop a packet."""
+    """Return the hops without the probe pods, which have no filter or route that could drop a packet."""
     is_probe_pod = {Hop.SOURCE_POD: probes.from_probe_pod, Hop.TARGET_POD: probes.arrived is not None}
     return tuple(hop for hop in hops if not is_probe_pod.get(hop))
 
 
 def _without_healthy_node(hops: tuple[Hop, ...], trace: Trace) -> tuple[Hop, ...]:
-    """A node that reaches others is not the suspect, if the other end's node can be at fault and reaches none."""
+    """Return the hops without a node that reaches others, if the other end's node is among them and reaches none."""
     paths = {Hop.SOURCE_NODE: trace.source_paths, Hop.TARGET_NODE: trace.target_paths}
     if not any(_is_cut_off(counts) for hop, counts in paths.items() if hop in hops):
         return hops
@@ -293,7 +293,7 @@ class _Path:
                     yield FieldChange(name, old, new, self.hops(start + 1, end), later.reply)
 
     def _changes_in_pods(self, captured: dict[int, TracedPacket]) -> Iterator[FieldChange]:
-        """A request must leave its pod for the target, and the reply must come from where the request went."""
+        """Yield the addresses and ports that a pod rewrote: the request's destination, or the reply's source."""
         flow = self._trace.flow
 
         def field_at(number: int, name: str) -> str | None:
@@ -322,7 +322,7 @@ class _Path:
         return min(FIRST_REPLY, max((number for number in numbers if number <= FIRST_REPLY), default=-1) + 1)
 
     def _bypassed(self) -> set[int]:
-        """Return the points that an attempt passed without being captured, whatever the controls show."""
+        """Return the capture points that an attempt passed without being captured, whatever the controls show."""
         attempts = self._trace.attempts
         return {
             number for attempt in attempts for number in range(self._progress(attempt)) - self.captured(attempt).keys()

@@ -99,7 +99,7 @@ def _ends_half_open_connection(reply: Segment) -> bool:
 
 
 def usable_probes(probes: Sequence[TtlProbe]) -> tuple[TtlProbe, ...]:
-    """Return one direction's probes with a TTL, or for a hop that answered none of them, its probes with the option."""
+    """Return one direction's TTL probes; for a hop that answered none of them, its probes with the IP option."""
     by_ttl = [probe for probe in probes if not probe.by_option]
     by_option = [probe for probe in probes if probe.by_option]
     if not _are_treated_alike(by_ttl, by_option):
@@ -114,7 +114,7 @@ def _answering_hops(probes: Sequence[TtlProbe]) -> set[int]:
 
 
 def _are_treated_alike(plain: Sequence[TtlProbe], by_option: Sequence[TtlProbe]) -> bool:
-    """Return whether the option neither avoids the flow's loss nor causes one of its own.
+    """Return whether probes with the IP option are lost like plain ones, neither less nor more.
 
     It moves the ports within the packet, so a filter that reads them at a fixed offset misses these probes.
     """
@@ -168,7 +168,7 @@ class _Direction:
         self._flow, self._controls, self._peer = (self._of(role) for role in ProbeRole)
 
     def locate(self) -> Segment:
-        """Return the smallest segment that the probes allow."""
+        """Return the smallest segment of the path that the probes show to lose the packets."""
         if segment := self._misrouting() or self._rejection():
             return segment
         ttl, first = self._furthest_answer()
@@ -368,5 +368,5 @@ def _is_rejected(probe: TtlProbe) -> bool:
 
 
 def _is_stopped(probe: TtlProbe) -> bool:
-    """A probe that should have expired was dropped, or reset by a filter."""
+    """Return whether a probe that should have expired was dropped, or reset by a filter."""
     return probe.outcome in (ProbeOutcome.DROPPED, ProbeOutcome.REFUSED)

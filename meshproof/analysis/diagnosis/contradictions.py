@@ -215,7 +215,7 @@ def _add_bgp_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshF
 
 
 def _add_kvstore_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshFacts, state: _ControlState) -> None:
-    """Only direct agent connections count: cluster-level and KVStoreMesh cache connections do not imply forwarding."""
+    """Add to `state` whether the agents reach a remote kvstore. Other connections to it do not imply forwarding."""
     links = [
         remote.connected and remote.ready
         for remote in observed.federation.remotes

@@ -56,7 +56,7 @@ class InferredStep:
 
 
 def with_inferred_step(requirement: str, located: LocatedFinding, steps: Iterable[InferredStep]) -> LocatedFinding:
-    """Return a finding with the first of the steps that accounts for it. What an object shows is not replaced."""
+    """Return the finding with the first missing step that explains it, unless an object already shows its cause."""
     finding, location = located.finding, located.location
     if finding.setting or finding.state or isinstance(finding.advice, Fix):
         return located
@@ -130,7 +130,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.MESH_FIREWALL, _pairs(closed), (_PORTS,), cause, check)
 
     def _tunnel_firewall(self) -> InferredStep:
-        """Replies use the tunnel too, so a rule that is missing at one end cuts both directions."""
+        """Infer where a firewall drops the tunnel. Replies use it too, so one missing rule cuts both directions."""
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut & self._connected))
         within = sorted(region for region in self._without_local_traffic if any(region in pair for pair in pairs))
         traffic = tunnel_traffic(self.plan)
@@ -140,7 +140,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.TUNNEL_FIREWALL, pairs, (_PODS, _LOCAL_PODS), cause, check)
 
     def _pod_routes(self) -> InferredStep:
-        """A route that is missing at one end also loses the replies, unlike a stateful firewall."""
+        """Infer where pod routes are missing. Unlike a stateful firewall, one missing route also loses replies."""
         pairs = frozenset(filter(self._may_be_lost_in_the_network, self._cut))
         rules = check_rules(self.plan, ALL_TRAFFIC, self._directions(pairs), cidrs="pod_cidrs")
         cause = "no pod of these regions reaches the other: a peering or a route is missing, or both firewalls drop it"
@@ -154,7 +154,7 @@ class RegionTraffic:
         return InferredStep(SetupStep.POD_FIREWALL, _pairs(blocked), (_PODS,), cause, check)
 
     def _connect(self, pairs: Collection[Pair], cidrs: str) -> str:
-        """Return the next check for networks that are not connected. `cidrs` names an attribute of a region."""
+        """Return advice to check the peering and routes of region pairs. `cidrs` names an attribute of a region."""
         links = [(a, b) for a, b in combinations(self.plan.regions, 2) if {a.name, b.name} in pairs]
         regions = dict.fromkeys(region for link in links for region in link)
         peerings = format_list(f"{a.name} with {b.name}" for a, b in links)
@@ -167,7 +167,10 @@ class RegionTraffic:
         return [(a.name, b.name) for a, b in self.plan.ordered_pairs() if {a.name, b.name} in pairs]
 
     def _may_be_lost_in_the_network(self, pair: Pair) -> bool:
-        """A CNI that no longer sets up new pods also cuts them off within their cluster. Only a trace rules it out."""
+        """Return whether two regions' pod traffic may be lost between the nodes, rather than on one of them.
+
+        A CNI that no longer sets up new pods also cuts them off within their cluster. Only a trace rules it out.
+        """
         losses = [
             traced.loss for traced in self.losses if {traced.flow.source.region, traced.flow.target.region} <= pair
         ]
@@ -208,13 +211,13 @@ class RegionTraffic:
 
     @cached_property
     def _without_bgp(self) -> frozenset[Pair]:
-        """The pairs in which both ends try to open their sessions, and none gets an answer."""
+        """The region pairs in which both ends try to open their sessions, and none gets an answer."""
         silent = {direction for direction, sessions in self._sessions.items() if all(map(is_unanswered, sessions))}
         return _pairs(direction for direction in silent if direction[::-1] in silent)
 
     @cached_property
     def _without_ports(self) -> frozenset[Pair]:
-        """The pairs without pod traffic in which connections to nodes fail in both directions."""
+        """The region pairs without pod traffic in which connections to nodes fail in both directions."""
         failed = {_direction(probe) for probe in self._port_probes if probe.outcome not in UNFILTERED}
         return _pairs(direction for direction in failed if direction[::-1] in failed) & self._cut
 
@@ -232,7 +235,7 @@ class RegionTraffic:
 
     @cached_property
     def _connected(self) -> frozenset[Pair]:
-        """The pairs between whose networks some packet was answered.
+        """The region pairs between whose networks some packet was answered.
 
         A BGP session stays Established until its hold timer expires, so failed connections outweigh it.
         """

@@ -24,13 +24,13 @@ class End:
     nodes: frozenset[str] = frozenset()
 
     def overlaps(self, other: "End") -> bool:
-        """Return whether the two can have a node in common."""
+        """Return whether both ends can have a node in common."""
         if self.nodes and other.nodes:
             return self.shares_node(other)
         return self.region == other.region
 
     def shares_node(self, other: "End") -> bool:
-        """Return whether both name the same node."""
+        """Return whether both ends name the same node."""
         return self.region == other.region and not self.nodes.isdisjoint(other.nodes)
 
 
@@ -59,26 +59,26 @@ class Extent:
 
     @property
     def regions(self) -> set[str]:
-        """The regions of its ends."""
+        """The regions of the extent's ends."""
         return {end.region for end in self.ends}
 
     @property
     def is_remote_path(self) -> bool:
-        """Whether it is a path between two regions."""
+        """Whether the extent is a path between two regions."""
         return len(self.ends) == 2 and self.ends[0].region != self.ends[1].region
 
     @property
     def is_local_path(self) -> bool:
-        """Whether it is a path within one region."""
+        """Whether the extent is a path within one region."""
         return len(self.ends) == 2 and not self.is_remote_path
 
     def shares_traffic(self, other: "Extent") -> bool:
-        """Return whether both can concern one protocol and port."""
+        """Return whether both extents can concern one protocol and port."""
         pairs = list(product(self.traffic, other.traffic))
         return not pairs or any(own.overlaps(theirs) for own, theirs in pairs)
 
     def shares_path(self, other: "Extent") -> bool:
-        """Return whether both can concern one node, or one pair of nodes.
+        """Return whether both extents can concern one node, or one pair of nodes.
 
         Probes are sampled, so two paths between the same regions also overlap if only one node is the same.
         """
@@ -196,7 +196,7 @@ class Topology:
             yield Extent(ends, location.traffic, is_link=location.is_link, unaffected=unaffected)
 
     def _unaffected(self, ends: tuple[End, ...], prefixes: list[IPv4Network]) -> Iterator[Pods]:
-        """Yield the pods whose traffic does not pass between `ends`, or does not go to `prefixes`."""
+        """Yield the kinds of pods whose traffic does not pass between `ends`, or does not go to `prefixes`."""
         if len(ends) == 2 and not any(map(self._may_host_database, ends)):
             yield Pods.DATABASE
         if not prefixes or not self.own_addresses:
@@ -229,7 +229,7 @@ def _combine_ends(near: list[End], far: list[End]) -> list[tuple[End, ...]]:
 
 
 def _node_of_each_pod(inventory: Inventory) -> dict[tuple[str, str], str]:
-    """A `Place` has no namespace, so a pod name that occurs twice in a region is left out."""
+    """Map (region, pod name) to the node. A `Place` has no namespace, so a name that occurs twice is left out."""
     nodes_by_pod = grouped(((pod.region, pod.name), pod.node or "") for pod in inventory.pods)
     return {pod: nodes[0] for pod, nodes in nodes_by_pod.items() if len(nodes) == 1}
 

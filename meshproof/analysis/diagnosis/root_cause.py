@@ -96,22 +96,22 @@ class Violation:
 
     @property
     def regions(self) -> set[str]:
-        """The regions that its findings name."""
+        """The regions that the violation's findings name."""
         return {region for extent in self.extents for region in extent.regions}
 
     @property
     def is_down(self) -> bool:
-        """Whether it says that a region, a node or a workload is down, and not because of the network."""
+        """Whether the violation is of a region, node or workload that is down, and not because of the network."""
         return self.layer is Layer.AVAILABILITY
 
     @property
     def is_advisory(self) -> bool:
-        """Whether none of its findings fails the default gate."""
+        """Whether none of the violation's findings fails the default gate."""
         return bool(self.findings) and all(located.finding.status.is_advisory for located in self.findings)
 
     @property
     def layer_index(self) -> int:
-        """The index of its layer, lowest first."""
+        """The index of the violation's layer, lowest first."""
         return _LAYER_INDEX[self.layer or self.requirement.layer]
 
     @property
@@ -121,12 +121,12 @@ class Violation:
             return self.layer
         if not self.requirement.end_to_end:
             return self.requirement.layer
-        traced = {traced.loss.layer for traced in self.losses}
+        traced = {flow.loss.layer for flow in self.losses}
         return traced.pop() if len(traced) == 1 else None
 
     @property
     def objects(self) -> set[tuple[str, str]]:
-        """The kind and name of each object that a setting of its findings names."""
+        """The kind and name of each object that a setting of the violation's findings names."""
         settings = (located.finding.setting for located in self.findings)
         return {(setting.kind, setting.name) for setting in settings if setting}
 
@@ -270,7 +270,7 @@ def _is_independent(fault: Violation, pod: Violation) -> bool:
 
 
 def _grouping_key(part: Violation) -> Hashable:
-    """Return what the parts of one violation must have in common.
+    """Return the key by which the findings of a requirement are grouped into one violation.
 
     A probe check reports a whole node only if no failed path explains that node's failures. A finding about a node and
     a finding about a path can therefore be different faults.
@@ -283,7 +283,7 @@ def _grouping_key(part: Violation) -> Hashable:
 def locate_violation(
     requirement: Requirement, layer: Layer | None, locations: Sequence[Location], topology: Topology
 ) -> Violation:
-    """Build an undivided Violation from the locations of its findings."""
+    """Return one violation for a whole requirement, with the regions, nodes and paths of these locations."""
     extents: list[Extent] = []
     for location in locations or [Location()]:
         extents += topology.extents(location, data_path=requirement.per_path)
@@ -293,7 +293,7 @@ def locate_violation(
 def _parts(
     requirement: Requirement, located: LocatedFinding, topology: Topology, losses: Sequence[TracedLoss]
 ) -> Iterator[Violation]:
-    """Yield a violation for each extent of a finding."""
+    """Yield a violation for each region or pair of regions that a finding concerns."""
     finding = located.finding
     root = finding.setting if finding.setting and finding.setting.is_root else None
     correction = finding.correction
@@ -429,7 +429,7 @@ def _have_different_settings(one: Violation, other: Violation) -> bool:
 
 
 def _is_beyond_objects(named: Violation, other: Violation) -> bool:
-    """Return whether `other` has a path with no end in the clusters of the objects that `named` names."""
+    """Return whether `other` has a path with no end in the clusters of the objects that are the settings of `named`."""
     regions = {located.finding.setting.region for located in named.findings if located.finding.setting}
     if not regions or named.setting:
         return False
@@ -472,7 +472,7 @@ def _link(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
-    """Return the link between the paths of an isolated node and a failure between regions; None for other pairs."""
+    """Decide whether `cause` explains `effect` if either is about an isolated node; None if that does not decide."""
     if effect.isolated and effect.isolated not in cause.nodes and len(cause.regions) > 1 and not cause.is_read:
         return Link(False, "a fault between regions does not cut a node off from its own cluster")
     if not (cause.isolated and cause.isolates_mesh_api and effect.step) or effect.isolated:
@@ -483,7 +483,7 @@ def _link_of_isolated_node(cause: Violation, effect: Violation) -> Link | None:
 
 
 def _link_on_path(cause: Violation, effect: Violation) -> Link:
-    """Return the link between two violations of which neither is down."""
+    """Decide whether `cause` explains `effect`, where neither is about something that is down."""
     if not _may_affect(cause, effect):
         return Link(False, "they concern other paths or traffic, or the cause's finding rules the effect out")
     if cause.requirement is effect.requirement:
@@ -500,7 +500,7 @@ def _link_on_path(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
-    """Return the link to a violation whose findings name the only requirement that they can follow from."""
+    """Decide whether `cause` explains an effect whose findings name the only requirement that they follow from."""
     if effect.symptom_of not in _broken_by(cause.requirement):
         return Link(False, f"the effect can follow only from {effect.symptom_of}")
     if _is_elsewhere(cause, effect):
@@ -509,7 +509,7 @@ def _link_to_symptom(cause: Violation, effect: Violation) -> Link:
 
 
 def _link_in_catalogue(cause: Violation, effect: Violation) -> Link:
-    """Return the link between two violations on the same path, by a direct link or else by their layers."""
+    """Decide whether `cause` explains `effect` on the same path, by a link in the catalogue or by their layers."""
     if _directly_linked(effect, cause) or cause.symptom_of == effect.requirement.id:
         return Link(False, "the catalogue or a finding links them the other way")
     if _directly_linked(cause, effect):
@@ -538,7 +538,7 @@ def _may_miss_updates(effect: Violation) -> bool:
 
 
 def _shared_node(remote: Violation, other: Violation) -> Place | None:
-    """Return the node of all findings of both, if those of `remote` are failed paths between clusters.
+    """Return the node that all findings of two violations share, if `remote` is of paths between clusters.
 
     Such paths are the cause, because they single out the node even in a cluster of two.
     """
@@ -549,12 +549,12 @@ def _shared_node(remote: Violation, other: Violation) -> Place | None:
 
 
 def _supplies_values(cause: Violation, step: Violation) -> bool:
-    """The objects of a step are judged by the address plan, so they can look wrong if that is."""
+    """Return whether `cause` is in the address plan and `step` is not. A wrong plan makes objects look wrong."""
     return cause.requirement.layer is Layer.ADDRESSING and step.requirement.layer is not Layer.ADDRESSING
 
 
 def _link_to_down(cause: Violation, effect: Violation) -> Link:
-    """Return the link to something that is down, which only a node, the CNI's agent or a missing IP pool explains."""
+    """Decide whether `cause` explains why `effect` is down. Only a node, the CNI's agent or an IP pool can."""
     if not cause.is_down:
         return Link(False, "no network fault explains what is down")
     if effect.state is None or cause.effects is not None or cause.regions.isdisjoint(effect.regions):
@@ -570,7 +570,7 @@ def _link_to_down(cause: Violation, effect: Violation) -> Link:
 
 
 def _lacks_agent(effect: Violation, cause: Violation) -> bool:
-    """Return whether `cause` is the CNI's agent on a node where `effect` needs it."""
+    """Return whether `cause` is a CNI agent that is down, on a node where `effect` needs it."""
     # The CNI's other components use a network themselves.
     is_agent = cause.requirement.component is Component.CNI and not cause.symptom_of
     if not is_agent or cause == effect:
@@ -580,7 +580,7 @@ def _lacks_agent(effect: Violation, cause: Violation) -> bool:
 
 
 def _link_from_down(down: Violation, effect: Violation) -> Link:
-    """Return the link from something that is down to a violation that is not."""
+    """Decide whether something that is down explains a violation of another kind."""
     if effect.requirement is down.requirement:
         if effect.effects != () and effect.state is None and _overlaps(down, effect):
             return Link(True, "the same requirement finds something down in the same place")

@@ -101,7 +101,7 @@ def rewrite_query(block: ServerBlock, name: str) -> tuple[str, int | None]:
 
 
 def _absolute(name: str) -> str:
-    """CoreDNS appends the dot to prefixes and substrings too, so they match only up to the end of a label."""
+    """Return a name in lower case with a trailing dot, which CoreDNS appends to prefixes and substrings too."""
     return f"{name.lower().removesuffix('.')}."
 
 

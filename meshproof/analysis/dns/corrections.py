@@ -49,7 +49,7 @@ def upstreams_of(plan: Plan, dns: Dns, owner: str) -> list[str]:
 
 
 def check_node_port(plan: Plan, owner: str, port: int) -> str:
-    """Name the firewall rule that admits the other clusters' queries, which leave with their nodes' addresses."""
+    """Return advice to check that firewalls admit DNS queries from the other clusters' nodes to a NodePort."""
     directions = ((other.name, owner) for other in plan.others(owner))
     return check_rules(plan, f"UDP and TCP {port}", directions)
 
@@ -95,7 +95,7 @@ def _create_service(plan: Plan, dns: Dns, owner: str) -> Kubectl:
 
 
 def _zone_to_forward(plan: Plan, dns: Dns, client: str, owner: str) -> str:
-    """Return "" if the owner lacks the database's namespace, or nothing shows which other one it is to share."""
+    """Return the zone that `client` must forward to `owner`; "" if the facts do not show which one is right."""
     zone = remote_zone(plan, dns, client, owner)
     holders = [region for region, names in dns.namespaces if zone_namespace(plan, zone) in names]
     hides_local_names = client in holders and not domain_owner(plan, zone)
@@ -132,7 +132,7 @@ def _count_zones(plan: Plan, dns: Dns, client: str, forward: Forward) -> int:
 
 
 def _mistyped_zone(plan: Plan, dns: Dns, client: str, owner: str, zone: str) -> ZoneForward | None:
-    """Return a forward to the owner of a zone that resembles the right one, and whose namespace exists nowhere."""
+    """Return a `forward` to the owner whose zone looks like a typo of `zone`, in a namespace that exists nowhere."""
     existing = {name for _, names in dns.namespaces for name in names}
     for rule in zone_forwards(server_corefiles(dns)[client]):
         is_unused = zone_namespace(plan, rule.zone) not in existing and rule.zone == rule.address.zone
@@ -160,7 +160,7 @@ def _add_block(files: Files, config: DnsConfiguration, zone: str, block: str) ->
 
 
 def _can_be_edited(config: DnsConfiguration, changed: Files) -> bool:
-    """A controller reverts the ConfigMaps that it owns. Without its version, a patch could undo a later change."""
+    """Return whether the changed ConfigMaps can be patched safely: no controller owns them, and a version is known."""
     main = config.files[0][0].partition("/")[0] if config.files else ""
     config_maps = {name.partition("/")[0] for name in changed}
     if not dict(config.resource_versions).get(main):
@@ -185,6 +185,6 @@ def _write_files(plan: Plan, config: DnsConfiguration, changed: Files) -> Iterat
 
 
 def _restart_servers(plan: Plan, region: str) -> Iterator[Kubectl]:
-    """Even with `reload`, the new file takes minutes to arrive, and cached denials outlast that."""
+    """Yield the commands that restart the DNS servers. `reload` takes minutes, and keeps cached denials."""
     for verb in ("restart", "status"):
         yield Kubectl(region, ("rollout", verb, f"deployment/{plan.dns.deployment}"), plan.dns.namespace)

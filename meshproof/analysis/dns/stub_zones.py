@@ -6,7 +6,7 @@ from typing import Any
 
 LABELS = {"k8s-app": "kube-dns"}
 NODE_PORT = 30053
-"""Fixed, because other clusters' Corefiles name it."""
+"""The NodePort of the DNS Service for other clusters. It is fixed, because their Corefiles name it."""
 
 CACHE_SECONDS = 10
 CUSTOM_CONFIG_MAP = "coredns-custom"

@@ -65,6 +65,6 @@ def describe_dns_response(response: DnsResponse) -> str:
 
 
 def zone_ref(plan: Plan, region: str, zone: str) -> Subject:
-    """Refer to what one cluster does with a zone, and to the regions that own the zone."""
-    owners = (RegionRef(region.name) for region in plan.regions if zone_of(plan, region.name) == zone)
+    """Return a finding's subject for a DNS zone in one cluster. It also concerns the regions that own the zone."""
+    owners = (RegionRef(owner.name) for owner in plan.regions if zone_of(plan, owner.name) == zone)
     return ClusterRef(region) + Subject(f": zone {zone}", *owners)

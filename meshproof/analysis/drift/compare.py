@@ -19,7 +19,7 @@ ABSENT = "absent"
 DECIDED = (Outcome.MET, Outcome.WAIVED, Outcome.VIOLATED)
 
 RTT_NOISE_S, RTT_NOISE_RATIO = 0.002, 0.2
-"""A median RTT has changed if the difference exceeds both this time and this share of the lower value."""
+"""The noise of a median RTT: a change must exceed both these seconds and this share of the lower value."""
 
 SHOWN_VALUES = 4
 
@@ -153,7 +153,7 @@ def _differences(
 
 
 def _are_comparable(family: str, earlier: Any, later: Any) -> bool:
-    """Whether both runs gathered the family's facts in the same way."""
+    """Return whether both runs gathered the family's facts in the same way."""
     if family == "routing":
         is_sampled = earlier.unsampled or later.unsampled  # each run draws another sample
         return bool(earlier.from_node_status == later.from_node_status) and not is_sampled

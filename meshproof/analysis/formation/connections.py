@@ -34,7 +34,7 @@ def declared_open_ports(plan: Plan, source: tuple[str, str], target: tuple[str, 
 
 
 def may_log_in(fleet: Fleet, source: str, target: str) -> bool:
-    """Like `may_connect`, for an SQL session. One through `database.access.addresses` comes from no client pod."""
+    """Return whether a client in `source` may open an SQL session in `target`, by policy or a direct address."""
     direct = {region for region, _, _ in fleet.database.addresses} if fleet.database else set()
     return {source, target} <= direct or may_connect(fleet.plan, source, target, database_of(fleet.plan).sql_port)
 
@@ -67,7 +67,7 @@ def may_fail_over(plan: Plan, source: str) -> bool:
 
 
 def stand_in_remark(plan: Plan) -> str:
-    """Return what the stand-in's sessions do not show if clients may not reach every region, or ""."""
+    """Return a remark if the stand-in database had to connect clients from another region than their own; or ""."""
     database = database_of(plan)
     pairs = plan.ordered_pairs()
     if database.engine == COCKROACHDB or all(may_connect(plan, a.name, b.name, database.sql_port) for a, b in pairs):
@@ -86,5 +86,5 @@ def needs_port(port: int) -> str:
 
 
 def closed_port_gap(subject: str, port: int) -> Finding:
-    """Return the gap that a closed port leaves. Without other findings, the requirement is not tested."""
+    """Return the gap for a port that policy closes. Without other findings, the requirement is not tested."""
     return Finding(subject, "to be observed", needs_port(port), reason=GapReason.UNSUPPORTED)

@@ -57,7 +57,10 @@ def with_setup_step(plan: Plan, workloads: Workloads, down: Down, finding: Findi
 
 
 def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
-    """`init` reads no Secret, so the file may not have its name."""
+    """Mark a pod's finding as a missing certificate Secret, if it is one. Only the planned Secret gets a fix.
+
+    `meshproof init` reads no Secret, so the environment file may not have its name.
+    """
     match = MISSING_SECRET.search(down.problem.message)
     if match is None or not _SECRET_NAME.fullmatch(match["secret"]):
         return finding
@@ -75,7 +78,7 @@ def _with_missing_secret(plan: Plan, down: Down, finding: Finding) -> Finding:
 
 
 def _with_init(plan: Plan, pod: DatabasePod, finding: Finding) -> Finding:
-    """Add a next check: pods that have lost their stores wait in the same way, and `init` would hide that loss."""
+    """Advise checking whether `cockroach init` is due. Pods that lost their stores wait alike; it would hide that."""
     database = database_of(plan)
     host = f"--host={database.pod_fqdn(pod.region, pod.name)}:{database.rpc_port}"
     init = (PROGRAM, "init", host, *_init_flags(pod, database.certificate_folder))

@@ -128,7 +128,7 @@ def describe_database_node(plan: Plan, node: DatabaseNode) -> str:
 
 
 def current_nodes(plan: Plan, database: Database) -> tuple[DatabaseNode, ...]:
-    """Return all nodes except those that were replaced without being decommissioned.
+    """Return all database nodes except those that were replaced without being decommissioned.
 
     A dead node counts as replaced if its region (every region, if unknown) has the planned number of live nodes.
     """

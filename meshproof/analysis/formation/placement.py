@@ -30,7 +30,7 @@ from meshproof.model.plan import Plan
 from meshproof.model.verdict import Finding, Findings, Verdict, conclude
 
 MIN_REGIONS = 3
-"""Each unit needs replicas in this many regions, or in all if there are fewer."""
+"""The fewest regions in which a range needs replicas, or all regions if there are fewer."""
 
 _PATRONI = NextCheck("Check Patroni's `synchronous_mode` and `synchronous_mode_strict`, and its standbys' regions.")
 ZONE = "zone"
@@ -45,7 +45,7 @@ DEFAULT_NUM_REPLICAS = "3"
 
 @dataclass(frozen=True)
 class ReplicaLayout:
-    """The distribution of a unit's replicas over regions. Units with the same layout share one finding.
+    """The distribution of a range's replicas over regions. Ranges with the same layout share one finding.
 
     Attributes:
         voters: (region, number of voters), sorted.
@@ -68,7 +68,7 @@ class ReplicaLayout:
 
 
 def replica_layout(placement: Placement) -> ReplicaLayout:
-    """Return the replica layout of a unit."""
+    """Return the replica layout of a group of ranges."""
     voters: defaultdict[str, int] = defaultdict(int)
     for replica in placement.replicas:
         if replica.voter:
@@ -80,7 +80,7 @@ def replica_layout(placement: Placement) -> ReplicaLayout:
 def loses_quorum(
     plan: Plan, database: Database, unit: Placement, regions: Collection[str], spared: Collection[str] | None = None
 ) -> bool:
-    """Return whether a unit is unavailable without these regions. Every prediction and verdict rests on this.
+    """Return whether a group of ranges loses its quorum without these regions. All predictions rest on this.
 
     Voters of unknown region count as lost. With `spared`, each region loses only one node, which is none of those.
     """
@@ -97,18 +97,18 @@ def loses_quorum(
 
 
 def critical_regions(plan: Plan, database: Database, unit: Placement) -> tuple[str, ...]:
-    """Return the regions, among those with a replica, whose loss makes a unit unavailable."""
+    """Return the regions, among those with a replica, whose loss makes a group of ranges unavailable."""
     regions = sorted(replica_layout(unit).regions) or [""]
     return tuple(region for region in regions if loses_quorum(plan, database, unit, {region} - {""}))
 
 
 def is_shared(unit: Placement) -> bool:
-    """Return whether every database may depend on a unit: it holds system data, or is known only by its start key."""
+    """Return whether every database may depend on these ranges: they hold system data, or have no known owner."""
     return unit.system or unit.owner.startswith("/")
 
 
 def by_actual_region(plan: Plan, database: Database) -> Database:
-    """Locate replicas by their pods where possible: an outage hits a pod whatever its locality says."""
+    """Return the facts with each replica in its pod's region: an outage hits a pod whatever its locality says."""
     regions = {node.name: "" if node.live is False else region_of_node(plan, node) for node in database.nodes}
     with_tier = {node.name for node in database.nodes if node.region}
 
@@ -162,7 +162,7 @@ def survival_table(plan: Plan, database: Database) -> list[Survival]:
 def _survival(
     plan: Plan, database: Database, goal: SurvivalGoal, region: str, units: Sequence[Placement], gaps: Sequence[Finding]
 ) -> Survival:
-    """Decide one cell from the `units` that lose quorum with the region."""
+    """Return whether a database survives the loss of a region, given the `units` that lose quorum with it."""
     name, setting = goal.database, f"survival goal {goal.goal}" if goal.goal else "no survival goal"
     lost = [unit for unit in units if is_shared(unit) or unit.dropped is None or name in unit.databases]
     if stable := [unit for unit in lost if not unit.moving and unit.dropped is False]:
@@ -186,7 +186,7 @@ def _survival(
 
 
 def is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
-    """Return whether `database.single_region` covers all data of a unit, or all that belongs to the database `only`."""
+    """Return whether `database.single_region` exempts all data of these ranges, or all of the database `only`."""
     declared = set(database_of(plan).single_region)
     owners = [(name, f"{name}.{table}") for name, table in map(split_owner, unit.owners) if only in ("", name)]
     return not is_shared(unit) and all(map(declared.intersection, owners))
@@ -259,7 +259,7 @@ def _own_units(database: Database, name: str) -> list[Placement]:
 
 
 def _needs_region_goal(plan: Plan, database: Database, goal: SurvivalGoal) -> bool:
-    """Return whether the goal is "zone", and neither the database nor each of its tables is exempt.
+    """Return whether the survival goal is "zone", and neither the database nor each of its tables is exempt.
 
     The system ranges are evaluated only by their placement.
     """
@@ -270,7 +270,7 @@ def _needs_region_goal(plan: Plan, database: Database, goal: SurvivalGoal) -> bo
 
 
 def _units_at_risk(plan: Plan, database: Database) -> Iterator[Placement]:
-    """Yield the units that must survive, but lose their quorum with some region."""
+    """Yield the groups of ranges that must survive, but lose their quorum with some region."""
     for unit in database.placement:
         if unit.dropped or is_declared(plan, unit):
             continue
@@ -279,7 +279,7 @@ def _units_at_risk(plan: Plan, database: Database) -> Iterator[Placement]:
 
 
 def _undecided_ranges(plan: Plan, database: Database) -> Iterator[Finding]:
-    """Yield a gap for each unit at risk that `survival_table` cannot hold against a database."""
+    """Yield a gap for ranges that depend on one region, but are moving or belong to no visible database."""
     visible = {goal.database for goal in database.goals}
     for unit in _units_at_risk(plan, database):
         if unit.moving:
@@ -334,7 +334,7 @@ def _configuration_advice(plan: Plan, database: Database) -> Advice | None:
 
 
 def _exemptions(plan: Plan, database: Database, goal: SurvivalGoal) -> list[str]:
-    """Return the database or, if its goal covers a region, only its tables that are at risk."""
+    """Return the `single_region` entries that would exempt a database: its name, or else its tables at risk."""
     if goal.goal in (None, ZONE):
         return [goal.database]
     owners = (split_owner(owner) for unit in _units_at_risk(plan, database) for owner in unit.owners)
@@ -342,7 +342,7 @@ def _exemptions(plan: Plan, database: Database, goal: SurvivalGoal) -> list[str]
 
 
 def _describe_change(plan: Plan, goal: SurvivalGoal) -> str:
-    """The goal "region" needs a database with three regions ("ALTER DATABASE" in CockroachDB's manual)."""
+    """Return the SQL that sets the survival goal "region", which needs three regions (see "ALTER DATABASE")."""
     name = quote(goal.database)
     clauses = []
     regions = list(goal.regions)

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 THROTTLED = "concurrently open transactions"
-"""Distinguishes licence throttling from an unlicensed feature, which has the same SQLSTATE."""
+"""The text in an error that tells licence throttling from an unlicensed feature, which has the same SQLSTATE."""
 
 _GUARDRAIL = "a guardrail or limit of the server refused it: raise that for the user of database.access"
 _REASONS = {
@@ -13,7 +13,7 @@ _REASONS = {
     "XXC": "the cluster lacks a licence for this",
     **dict.fromkeys(("53300", "53400", "54", "P0003"), _GUARDRAIL),
 }
-"""By SQLSTATE or its first characters (PostgreSQL manual, appendix A; CockroachDB adds class XXC)."""
+"""The reason for a refusal by SQLSTATE or its prefix (PostgreSQL manual, appendix A; CockroachDB adds XXC)."""
 
 MISMATCHES = ("42", "22", "0A", "3D", "3F")
 """The SQLSTATE classes of a statement whose syntax, values or names the server does not know."""
@@ -34,7 +34,10 @@ def explain_refusal(message: str, code: str) -> str:
 
 
 def explain_rejection(message: str, code: str) -> str:
-    """Like `explain_refusal`, but also for a mismatch. A statement that worked before an outage is no mismatch."""
+    """Return an error with its reason if the server refused the statement or does not know its syntax; else "".
+
+    A statement that worked before an outage is no such mismatch.
+    """
     if (refusal := explain_refusal(message, code)) or not code.startswith(MISMATCHES):
         return refusal
     return f"meshproof's statement does not match this server (see `meshproof doctor`): {with_sqlstate(message, code)}"

@@ -132,7 +132,7 @@ def _linearize(
 
 
 def check_register(key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> list[Anomaly]:
-    """Return at most one anomaly, the first, in the operations and final reads of one register."""
+    """Check one register's operations and final reads for linearizability. Return at most the first anomaly."""
     relevant = sorted(filter(_is_relevant, [*operations, *finals]), key=attrgetter("invoked"))
     try:
         invalid = first_nonlinearizable(relevant)

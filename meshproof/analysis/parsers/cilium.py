@@ -21,7 +21,7 @@ NAMESPACE_LABEL = "k8s:io.kubernetes.pod.namespace"
 CLUSTER_LABEL = "k8s:io.cilium.k8s.policy.cluster"
 
 IDENTITY_BITS = 16
-"""An identity is `cluster_id << IDENTITY_BITS | local_id`. With max-connected-clusters=511, the shift is 15."""
+"""The bits below the cluster id in a Cilium identity. With max-connected-clusters=511, they are 15."""
 
 RESERVED_IDENTITIES = 256
 """Identities below this value, such as `init` and `health`, are reserved and identical in all clusters."""
@@ -183,12 +183,12 @@ class KvstoreEntries:
 
 
 def parse_status(output: str) -> AgentStatus:
-    """Parse `cilium-dbg status -o json`."""
+    """Parse `cilium-dbg status -o json`. Raises CiliumParseError."""
     return _parse("status", output, _status_json)
 
 
 def parse_remotes(output: str) -> tuple[RemoteStatus, ...]:
-    """Parse `kvstoremesh-dbg status -o json`."""
+    """Parse `kvstoremesh-dbg status -o json`. Raises CiliumParseError."""
     return _parse("status", output, lambda remotes: tuple(map(_remote, remotes or ())))
 
 
@@ -214,7 +214,7 @@ def parse_map_pressure(output: str) -> dict[str, float]:
 
 
 def parse_duration_setting(output: str) -> timedelta:
-    """Parse `cilium-dbg config get` for a duration, which it prints in nanoseconds."""
+    """Parse `cilium-dbg config get` for a duration, which it prints in nanoseconds. Raises CiliumParseError."""
     return _parse("config get", output, lambda nanoseconds: timedelta(seconds=nanoseconds / 1e9))
 
 
@@ -297,7 +297,7 @@ def _version_of(message: str) -> str:
 
 
 def parse_nodes(output: str) -> tuple[ListedNode, ...]:
-    """Parse `cilium-dbg node list -o json`."""
+    """Parse `cilium-dbg node list -o json`. Raises CiliumParseError."""
     return _parse("node list", output, lambda nodes: tuple(map(_listed_node, nodes or ())))
 
 
@@ -321,12 +321,12 @@ def parse_tunnels(output: str) -> dict[IPv4Address, IPv4Address]:
 
 
 def _tunnel(key: str, value: str) -> tuple[IPv4Address, IPv4Address]:
-    """Strip ":0" or a prefix length from the key, and a port or encryption key from the value."""
+    """Parse an entry of Cilium's tunnel map into (network address, tunnel endpoint)."""
     return IPv4Address(re.split(r"[:/]", key)[0]), IPv4Address(value.split()[0].split(":")[0])
 
 
 def parse_ipcache(output: str) -> tuple[IpcacheEntry, ...]:
-    """Parse the IPv4 entries of `cilium-dbg bpf ipcache list`."""
+    """Parse the IPv4 entries of `cilium-dbg bpf ipcache list`. Raises CiliumParseError."""
 
     def read_text(text: str) -> tuple[IpcacheEntry, ...]:
         header, *rows = (line.split() for line in text.splitlines() if line.strip())
@@ -351,7 +351,7 @@ def _ipcache_entry(key: str, value: str) -> IpcacheEntry | None:
 
 
 def parse_identities(output: str) -> tuple[ListedIdentity, ...]:
-    """Parse `cilium-dbg identity list -o json`."""
+    """Parse `cilium-dbg identity list -o json`. Raises CiliumParseError."""
 
     def read_json(identities: Any) -> tuple[ListedIdentity, ...]:
         return tuple(
@@ -376,7 +376,7 @@ def _label_value(labels: Iterable[str], name: str) -> str | None:
 
 
 def parse_health(output: str) -> HealthReport:
-    """Parse `cilium-health status -o json`.
+    """Parse `cilium-health status -o json`. Raises CiliumParseError.
 
     As in Cilium, a node is reachable if all its host and health endpoint addresses respond to both ICMP and HTTP.
     Versions without `lastProbed` and `probeInterval` probe all nodes together, once a minute, at `timestamp`.
@@ -432,7 +432,7 @@ def _probed_node(node: Mapping[str, Any], timestamp: str | None) -> ProbedNode:
 
 
 def parse_services(output: str) -> tuple[ListedService, ...]:
-    """Parse `cilium-dbg service list -o json`."""
+    """Parse `cilium-dbg service list -o json`. Raises CiliumParseError."""
 
     def read_json(services: Any) -> tuple[ListedService, ...]:
         parsed = []
@@ -474,7 +474,7 @@ def _count(pairs: Iterable[tuple[str, str]], bits: int) -> tuple[KvstoreEntries,
 
 
 def _owner(key: list[str], value: str, bits: int) -> tuple[str, str | None, int | None, bool] | None:
-    """Return (kind, cluster name, cluster id, cached), or None if the entry identifies no cluster."""
+    """Return (kind, cluster name, cluster id, cached) of a kvstore entry; None if it identifies no cluster."""
     match key:
         case ["cilium", "cluster-config", cluster]:
             return "cluster-config", cluster, None, bool((_json_of(value).get("capabilities") or {}).get("cached"))

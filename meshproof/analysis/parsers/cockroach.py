@@ -214,7 +214,7 @@ def join_references(command: Sequence[str], environment: Mapping[str, str]) -> s
 
 
 def try_parse_start(command: Sequence[str]) -> StartCommand | None:
-    """Like `parse_start_command`, but return None for a malformed script too."""
+    """Parse a container's `cockroach start` command; None if there is none, or if its script is malformed."""
     try:
         return parse_start_command(command)
     except ValueError:
@@ -222,7 +222,7 @@ def try_parse_start(command: Sequence[str]) -> StartCommand | None:
 
 
 def expanded_start(command: Sequence[str], variables: Mapping[str, str]) -> StartCommand | None:
-    """Like `parse_start_command`, with the variables substituted."""
+    """Parse a container's `cockroach start` command and substitute the variables; None if there is none."""
     start, shell = parse_start_command(command), split_commands(command) != [list(command)]
     if start is None:
         return None

@@ -64,7 +64,7 @@ class PortMatch:
     name: str = ""
 
     def covers(self, flow: Flow) -> bool:
-        """Return whether the flow's protocol and destination port match."""
+        """Return whether the flow's protocol and destination port are in this range, or are this named port."""
         if flow.protocol is not self.protocol:
             return False
         if self.name:

@@ -71,7 +71,7 @@ _CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE
 _PEER_PREFIXES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _UNRESOLVED = ("Nodes", "Groups", "FQDNs")
 _ABSENT_IF_EMPTY = ("FQDNs", "Services", "Groups")
-"""Cilium does not tell these empty lists from missing ones, so the rule's ports are open to every peer."""
+"""The peer lists that Cilium treats as missing if empty, so that the rule's ports are open to every peer."""
 
 _ICMP_TYPES = {
     "EchoReply": 0,
@@ -391,7 +391,7 @@ def policies_denying_health(snapshot: PolicySnapshot) -> list[str]:
 
 
 def _selects_health(spec: Mapping[str, Any]) -> bool:
-    """`ParsedSpec.subject` selects only pods."""
+    """Return whether a spec selects Cilium's health endpoint, which `ParsedSpec.subject` does not cover."""
     selector = spec.get("endpointSelector")
     return selector is not None and matches(parse_cilium_selector(selector), {f"{RESERVED}health": ""})
 

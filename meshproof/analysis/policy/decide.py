@@ -95,7 +95,7 @@ def subject_may_select(spec: Mapping[str, Any], snapshot: PolicySnapshot, pod: E
 
 
 def _ignored(value: Any, path: FieldPath) -> Iterator[FieldPath]:
-    """Find Cilium's `fromRequires` and `toRequires`."""
+    """Yield the paths of Cilium's `fromRequires` and `toRequires`, which the evaluator ignores."""
     match path:
         case (_, _, "fromRequires" | "toRequires") if value:
             yield path

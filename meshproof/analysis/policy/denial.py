@@ -29,7 +29,7 @@ _LABEL_PARTS = ("endpoints", "namespaces", "accounts")
 _RULE_PARTS = ("objects", "services", "settings")
 _RUN_TIME_KEYS = frozenset({flows.UNRESOLVED.key, flows.NAME})
 _ACCOUNT_LABEL_KEYS = ('"serviceAccounts"', '"serviceAccountSelector"', "pcsa.")
-"""How a Calico policy refers to the labels of a ServiceAccount. No other engine can."""
+"""The strings by which a Calico policy refers to the labels of a ServiceAccount. No other engine can."""
 
 
 def relevant_gaps(policies: Policies, parts: Sequence[str] = (*_LABEL_PARTS, *_RULE_PARTS)) -> list[Gap]:
@@ -79,7 +79,7 @@ class DenialFinder:
         return None
 
     def find_for_all(self, peers: Selector, example: Flow, direction: Direction) -> Denial | None:
-        """Return the denial of an example, if its protocol and port are also denied with every one of some peers."""
+        """Return the denial of `example`, if its protocol and port are also denied for all of `peers`; or None."""
         pod = example.subject(direction)
         chains = self._exact_chains(pod, direction)
         decision = self._evaluator.decide_direction(example, direction)
@@ -122,12 +122,12 @@ class DenialFinder:
         return any(gap.region in (cluster, "") for gap in relevant_gaps(self._policies, parts))
 
     def _knows_identity(self, pod: Endpoint, peer: Endpoint) -> bool:
-        """Otherwise the engine has only the peer's address, which a DNS name or a Service may also stand for."""
+        """Return whether the engine knows a peer as a pod, and not just by an address that a name may resolve to."""
         is_cluster_mesh = self._snapshot.engine is Engine.CILIUM and self._snapshot.options.meshed
         return peer.kind is EndpointKind.POD and (peer.cluster == pod.cluster or is_cluster_mesh)
 
     def _has_unlisted_backends(self, cluster: str, flow: Flow) -> bool:
-        """A rule can refer to a Service without a selector, whose EndpointSlices are not read."""
+        """Return whether a Service without a selector has the flow's port. Its EndpointSlices are not read."""
         for service in self._snapshot.services:
             ports = {port for _, _, port in service.backends}
             if service.cluster == cluster and service.selector is None and flow.port in ports:
@@ -135,7 +135,7 @@ class DenialFinder:
         return False
 
     def _admits_after_snat(self, flow: Flow) -> bool:
-        """Native CNIs masquerade traffic to other VPCs by default, and a policy may be written for that."""
+        """Return whether ingress is allowed after SNAT to the source's node, the default of native CNIs across VPCs."""
         source = flow.source
         if self._snapshot.options.meshed or source.kind is not EndpointKind.POD:
             return False

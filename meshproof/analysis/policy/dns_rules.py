@@ -40,7 +40,7 @@ def _allows_any(ports: Mapping[str, Any], names: Collection[str]) -> bool:
 
 
 def _matches(pattern: str, name: str) -> bool:
-    """A `*` stays within one label, unless it is the whole pattern. `**` may cross labels."""
+    """Return whether a DNS name matches a pattern. `*` stays within a label, unless it is alone; `**` does not."""
     pattern = pattern.strip().lower().removesuffix(".")
     expression = re.escape(pattern).replace(r"\*\*", ".*").replace(r"\*", "[^.]*")
     return pattern == "*" or re.fullmatch(expression, name) is not None

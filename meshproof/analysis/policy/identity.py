@@ -41,7 +41,7 @@ _REMOTE_NODE_LABELS = {REMOTE_NODE: ""}
 _WORLD_LABELS = {family: {WORLD: "", f"{WORLD}-ipv{family}": ""} for family in (4, 6)}
 
 TOPOLOGY_LABELS = "topology.kubernetes.io"
-"""A prefix that is excluded from 1.19, and in late patch releases of earlier versions."""
+"""A label prefix that Cilium omits from identities since 1.19, and in late patch releases of earlier versions."""
 
 _INCLUDED = (
     *("io.kubernetes.pod.namespace", "io.cilium.k8s.namespace.labels", "app.kubernetes.io"),

@@ -128,7 +128,7 @@ class Endpoint:
 
     @property
     def addresses(self) -> tuple[IpAddress, ...]:
-        """Its address in each IP family."""
+        """The endpoint's address in each IP family."""
         return (self.address, self.ipv6_address) if self.ipv6_address else (self.address,)
 
 
@@ -153,7 +153,7 @@ class Policy:
 
     @property
     def path(self) -> str:
-        """The identifier that prefixes its rule paths: "gnp/deny-all", "np/web/allow-front"."""
+        """The identifier that prefixes the policy's rule paths: "gnp/deny-all", "np/web/allow-front"."""
         return "/".join(filter(None, (self.kind.value, self.namespace, self.name)))
 
 

@@ -36,7 +36,7 @@ def _not_before(own: CalicoPolicy, ordered: list[CalicoPolicy]) -> list[CalicoPo
 
 
 def _may_overlap(deny: CalicoRule, allow: CalicoRule) -> bool:
-    """Selectors are ignored: what they match can change at any time."""
+    """Return whether two rules share a protocol, address and port. Selectors are ignored: their matches change."""
     addresses = deny.peer.nets & allow.peer.nets or deny.peer.nets_v6 & allow.peer.nets_v6
     named_ports = deny.destination.ports and deny.destination.ports.names
     ports = named_ports or deny.destination.port_numbers & allow.destination.port_numbers

@@ -132,7 +132,7 @@ class ApiObject:
 
 
 def _as_mapping(value: Any) -> Mapping[str, Any]:
-    """Return {} for a non-mapping, since manifests are not validated yet."""
+    """Return the value if it is a mapping, and otherwise {}, since manifests are not validated yet."""
     return value if isinstance(value, Mapping) else {}
 
 
@@ -381,7 +381,7 @@ def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, 
 
 
 def _options(policies: Policies, plan: Plan) -> EngineOptions:
-    """Return the mesh-wide settings."""
+    """Return the policy engine's settings that apply to the whole mesh."""
     return EngineOptions(
         federation=any(remote.source == "federation" for remote in policies.remotes),
         meshed=plan.cni is not Cni.NATIVE,

@@ -126,7 +126,7 @@ def _test_namespaces(fleet: Fleet) -> set[str]:
 
 
 def _planned_subjects(fleet: Fleet) -> Iterator[Endpoint]:
-    """Yield the subjects that need not exist at this moment: test pods, DNS servers, and a pod of each role."""
+    """Yield the pods that policies may select later: test pods, DNS servers, and a pod of each role."""
     plan = fleet.plan
     added = dict(fleet.pod_settings.labels)
     timers = [fleet.outage_namespace] if Capability.DISRUPTION in fleet.capabilities else []
@@ -293,7 +293,7 @@ def _scopes(read: Policies, kept: Policies, namespaces: set[tuple[str, str]]) ->
 
 
 def _widened_gaps(policies: Policies, scopes: Iterable[PolicyScope]) -> Iterator[Gap]:
-    """If the subjects are not all known, an omitted policy may select one."""
+    """Yield the gaps, extended to policy objects where an omitted policy may select a pod that was not read."""
     regions = {scope.region for scope in scopes if scope.omitted_objects}
     unread = set(policies.gaps_in("endpoints", "namespaces", "accounts", "services")) - set(policies.gaps_in("objects"))
     for gap in policies.gaps:

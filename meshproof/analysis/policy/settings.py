@@ -36,7 +36,10 @@ CILIUM_SWITCHES = {
 """The setting that turns each kind on. Only the last is off by default."""
 
 NON_DEFAULT_DENY = "enable-non-default-deny-policies"
-"""If false, Cilium 1.19.4 ignores `enableDefaultDeny`. Earlier releases may also isolate a direction without rules."""
+"""A Cilium setting. If it is false, 1.19.4 ignores `enableDefaultDeny`.
+
+Earlier releases may also isolate a direction without rules.
+"""
 
 CILIUM_SETTINGS = (
     *("enable-policy", "policy-audit-mode", "policy-default-local-cluster", "policy-cidr-match-mode"),
@@ -157,7 +160,7 @@ def describe_unknown_settings(snapshot: PolicySnapshot, pod: Endpoint) -> Iterat
 
 
 def _normalize(value: str) -> str:
-    """Both engines ignore case, and accept several spellings of a boolean."""
+    """Return a setting in lower case, with one spelling per boolean. Calico and Cilium accept several."""
     text = value.strip().lower()
     return _BOOLEANS.get(text, text)
 

@@ -14,7 +14,7 @@ from meshproof.model.verdict import Finding
 
 MAX_WINDOW_FIELD = 65_535
 TIMESTAMP_BYTES = 12
-"""An end subtracts them from its MSS only if it uses timestamps."""
+"""The bytes of the TCP timestamp option, which an end subtracts from its MSS only if it uses timestamps."""
 
 
 class Rewrite(str, Enum):
@@ -56,15 +56,15 @@ def window_limit(sample: ThroughputSample) -> float:
 
 
 def rewrite_remarks(samples: Sequence[ThroughputSample]) -> Iterator[str]:
-    """Name the places that rewrite the handshakes of transfers which were fast enough."""
+    """Yield a remark for each node or link that rewrites the TCP handshakes of transfers which were fast enough."""
     found = {sample.pair: rewrites(sample) for sample in samples}
     for rewrite in Rewrite:
-        for place in localize({pair: (rewrite in rewrites, 1) for pair, rewrites in found.items()}):
+        for place in localize({pair: (rewrite in seen, 1) for pair, seen in found.items()}):
             yield f"{place.name}: the path {rewrite.value}; throughput is within its limits"
 
 
 def corrupting_places(comparisons: Sequence[PayloadComparison]) -> Iterator[Finding]:
-    """Name the places that change the payload between pods."""
+    """Yield a finding for each node or link that corrupts the payload between pods."""
     cells = {comparison.pair: (min(1, comparison.changed), 1) for comparison in comparisons}
     by_pair = {comparison.pair: comparison for comparison in comparisons}
     for place in localize({pair: cell for pair, cell in cells.items() if not pair.on_host}):
@@ -77,7 +77,7 @@ def corrupting_places(comparisons: Sequence[PayloadComparison]) -> Iterator[Find
 
 
 def corruption_finding(subject: str, *, changed: int, compared: int, layer: Layer | None = None) -> Finding:
-    """Describe changed bytes. One is enough: neither load nor loss changes what TCP delivers."""
+    """Return the finding for corrupted bytes. One is enough: neither load nor loss changes what TCP delivers."""
     return Finding(
         subject,
         "the bytes that were sent",

@@ -105,7 +105,7 @@ def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
 
 
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:
-    """Yield the names of the places that a pair crosses, or "". They come in twos, the most specific first."""
+    """Yield names for the nodes, links and directions that a pair crosses, or "": in twos, the most specific first."""
     source, target = qualify_name(pair.source), qualify_name(pair.target)
     here, there = map(RegionRef, pair.regions)
     remote = here != there

@@ -333,7 +333,7 @@ class MatrixView:
         return reached
 
     def _hint(self, pairs: Sequence[Pair], tallies: Sequence[Tally]) -> _Hint:
-        """Return what the probes that work say about those that fail."""
+        """Return the likely cause of failed pairs and what to check, judging by the probes that work."""
         if working := [tally.protocol for tally in tallies if tally.probes.open_pairs.issuperset(pairs)]:
             names = format_list(other.value.upper() for other in working)
             return _Hint(

@@ -23,10 +23,10 @@ MAX_PEERS = 4
 """Peers of a node in each other region. Regions of up to this size are probed as a full mesh."""
 
 MAX_FAN_IN = 64
-"""Each peer costs a node over 100 entries of its connection table."""
+"""The limit on peers that probe one node. Each costs it over 100 entries of its connection table."""
 
 RTT_SPREAD_RATIO = 0.25
-"""Paths between distant regions differ by more than a fixed budget."""
+"""The share by which a path's RTT may exceed its peers'. Long paths differ by more than a fixed budget."""
 
 
 def plan_pairs(nodes: Iterable[NodeKey], peers: int = MAX_PEERS) -> list[NodePair]:
@@ -83,7 +83,7 @@ def in_underlay(place: Place, cells: Cells, limit: float) -> bool:
 
 
 def path_layer(underlay: bool) -> Layer | None:
-    """Return the underlay if a fault also affects the nodes' own traffic. Otherwise any layer can have it."""
+    """Return `Layer.UNDERLAY` if a fault also affects the nodes' own traffic; otherwise None, for any layer."""
     return Layer.UNDERLAY if underlay else None
 
 
@@ -103,7 +103,7 @@ def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> 
 
 
 def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePair]:
-    """Return the pairs with round trips over a latency or jitter limit, those with the most first."""
+    """Return the node pairs with round trips over a latency or jitter limit, those with the most first."""
     samples = [sample for sample in samples if sample.microseconds]
     limits, counts = rtt_limits(budgets, samples), Counter[NodePair]()
     for sample in samples:
@@ -128,7 +128,7 @@ def delayed_exchanges(budgets: Budgets, limits: Mapping[PayloadExchange, float])
 
 
 def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:
-    """Return the limit in microseconds by (source, target) region, relative to the lower quartile of the medians."""
+    """Return the RTT limit in microseconds by (source, target) region, from the lower quartile of the medians."""
     medians = grouped((sample.pair.regions, median(sample.microseconds)) for sample in samples)
     references = {regions: percentile(values, 25) for regions, values in medians.items()}
     spread = to_microseconds(budgets.rtt_spread)

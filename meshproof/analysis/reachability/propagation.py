@@ -21,11 +21,11 @@ _CHECK_SERVER = NextCheck("Read the pod's log, and check its access to the API s
 _CHECK_CLUSTER = NextCheck("Read the log of one of them, and that of kube-controller-manager.")
 
 _STALE_RECORDS = ("NET-DNS-006", "NET-DNS-007", "NET-DNS-009", "NET-DNS-011")
-"""A stale server still responds, so it can explain only wrong records."""
+"""The requirements that a stale DNS server can violate. It still responds, so it explains only wrong records."""
 
 
 def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[Finding]:
-    """Return a finding for each node or DNS pod that passed only its control, or one for their common cause."""
+    """Return a finding for each node or DNS pod that did not learn a new Service, or one for their common cause."""
     expected = f"to learn a new Service within {plan.budgets.convergence.total_seconds():g} s"
     findings = []
     for region, regional in grouped((result.region, result) for result in results).items():
@@ -50,7 +50,7 @@ def stale_followers(plan: Plan, results: Sequence[ServicePropagation]) -> list[F
 
 
 def undecided_followers(results: Sequence[ServicePropagation]) -> list[Finding]:
-    """Return a gap for each node or DNS pod whose control failed too."""
+    """Return a gap for each node or DNS pod that did not learn a new Service, but failed its control too."""
     return [
         Finding(_subject(result), "a positive control for a new Service", result.control_failure)
         for result in results
@@ -59,7 +59,7 @@ def undecided_followers(results: Sequence[ServicePropagation]) -> list[Finding]:
 
 
 def describe_propagation(results: Sequence[ServicePropagation], what: str) -> str:
-    """Return a suffix for `measured`. `what` is a plural noun."""
+    """Return a suffix for `measured`, with the seconds until `what`, a plural noun, knew a new Service."""
     seconds = [result.seconds for result in results if not result.failure]
     if not seconds:
         return f"; not tested whether {what} learn a new Service"

@@ -22,7 +22,7 @@ Spec = dict[str, object]
 
 REFLECTOR_ANNOTATION = "projectcalico.org/RouteReflectorClusterID"
 RECOMMENDED_REFLECTORS = 2
-"""Per cluster. The loss of a sole reflector would withdraw all inter-region routes (NET-ROUTE-004)."""
+"""The route reflectors per cluster. The loss of a sole one would withdraw all inter-region routes (NET-ROUTE-004)."""
 
 _FIRST_CLUSTER_ID = IPv4Address("244.0.0.1")
 _HOSTNAME = "kubernetes.io/hostname"

@@ -176,7 +176,7 @@ def check_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
 
 
 def _node_of(observer: str) -> str:
-    """A probe pod has another name in every run, so neither a waiver nor a comparison of runs could match it."""
+    """Return the node of a probe pod. The pod's name differs in every run, so no waiver could match it."""
     return next((NodeRef(place.region, place.node) for place in locate(observer).places if place.node), observer)
 
 

@@ -26,12 +26,12 @@ MAX_ENDPOINTS = 3
 
 _CERTGEN = f"{KVSTORE}-generate-certs"
 _CA_AS_VALUES = '{"tls": {"ca": {"cert": "{{index .data "ca.crt"}}", "key": "{{index .data "ca.key"}}"}}}'
-"""A Go template. The chart prefers these values to the Secret, so a copy of the Secret would not last."""
+"""A Go template that prints the CA's Secret as Helm values. The chart would overwrite a copy of the Secret."""
 
 
 @dataclass(frozen=True)
 class MeshFixes:
-    """The objects of a mesh. A fix has no commands if no Cilium agent of its cluster is among them."""
+    """Builds fixes for a Cluster Mesh. A fix has no commands if the inventory has no Cilium agent of its cluster."""
 
     plan: Plan
     inventory: Inventory

@@ -47,7 +47,7 @@ class MeshUpdates:
 
     @cached_property
     def working(self) -> frozenset[Pair]:
-        """The pairs in which some node uses the other cluster's backends of a new global Service."""
+        """The region pairs in which some node uses the other cluster's backends of a new global Service."""
         trials = self.federation.balance
         return frozenset(
             (trial.region, name) for trial in trials for name, _ in trial.served_by if name != trial.region
@@ -82,7 +82,7 @@ class MeshUpdates:
         return None
 
     def _authorities_differ(self, local: str, remote: str) -> Explanation | None:
-        """Different CAs work if each cluster trusts the other's. A connection in either direction shows that."""
+        """Explain missing updates by different CAs; None if they are the same, or either direction works."""
         issuers = {cert.region: (cert.issuer, cert.issuer_key) for cert in self.federation.certificates}
         if len({issuers[region] for region in (local, remote) if region in issuers}) < 2:
             return None
@@ -102,7 +102,7 @@ class MeshUpdates:
         return Explanation(cause, self._fixes.use_ca_of(source, region), SetupStep.MESH_CA)
 
     def _failed_probes(self, local: str, remote: str) -> list[DatastoreProbe]:
-        """Return the connections to a kvstore, unless one of them may have succeeded."""
+        """Return the failed TCP probes of a remote kvstore; none if one of them may have succeeded."""
         name = mesh_name(self.fleet.plan.region(remote))
         probes = [probe for probe in self.federation.connects if (probe.region, probe.remote) == (local, name)]
         return probes if all(probe.outcome in OUTCOME_TEXT for probe in probes) else []
@@ -135,7 +135,7 @@ class MeshUpdates:
         return Explanation(cause, NextCheck(rule), SetupStep.MESH_FIREWALL, Layer.UNDERLAY)
 
     def _address_is_missing(self, local: str, remote: str) -> Explanation | None:
-        """A cluster can also be given a DNS name, so this rests on the other clusters or on the Service's type."""
+        """Explain missing updates by a missing hostAlias; None if the cluster may use a DNS name instead."""
         aliases, name = dict(self.federation.aliases), mesh_name(self.fleet.plan.region(remote))
         if local not in aliases or name in aliases[local]:
             return None
@@ -152,7 +152,7 @@ class MeshUpdates:
         return MeshFixes(self.fleet.plan, self.inventory)
 
     def _side_at_fault(self, local: str, remote: str) -> Explanation:
-        """Use the pairs of clusters that do exchange updates."""
+        """Explain missing updates by the end that is likely at fault, judging by the cluster pairs that work."""
         if (local, remote) in self.working:
             return Explanation(
                 f"other nodes of {local} receive them, so the agents on these nodes are disconnected or stuck"

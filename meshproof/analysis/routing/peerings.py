@@ -169,7 +169,7 @@ class Peerings:
         ]
 
     def _password(self, region: RegionPlan, remote: RegionPlan) -> Spec:
-        """If the other end has a TCP MD5 password, refer to the Secret that this cluster's other BGPPeers use."""
+        """Return the BGPPeer field for a TCP MD5 password if the other end has one, with an existing Secret's name."""
         addresses = {node.internal_ip for node in self.speakers(region)}
         opposite = [peering for peering in self._of(remote) if peering.peer_ip in addresses and peering.authenticated]
         if not opposite:

@@ -83,7 +83,7 @@ def unadvertised_services(region: RegionPlan) -> Setting:
 
 
 def not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], reached: set[str]) -> str:
-    """Guess where routes are lost. `reached` are the regions that have them, which shows that they are advertised."""
+    """Return the likely reason why nodes lack routes. `reached` are the regions that have learned them."""
     regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
     if len(nodes) == 1:
         return "only this node is affected: a route filter on it rejects the route, or its agent missed the update"

@@ -8,24 +8,24 @@ from dataclasses import dataclass
 from meshproof.model.facts import BgpSession
 
 STARTUP = 120
-"""A session may come and go for this long after the start of a daemon. It is BIRD's graceful restart time."""
+"""The seconds after a daemon's start in which a session may come and go. It is BIRD's graceful restart time."""
 
 READING_INTERVAL = 3
 STABLE_AGE = 40
 RECONNECT_TIME = 10
-"""A session that has been down for longer is not merely restarting."""
+"""The seconds after which a session that is down is not merely restarting."""
 
 RECENT = 600
-"""A restart within this time is worth a remark. It covers two of BIRD's default hold times."""
+"""The seconds within which a restart is worth a remark. They cover two of BIRD's default hold times."""
 
 FLAPPING_RESTARTS = 2
-"""The restarts, after the one that made it young, from which a session is flapping."""
+"""The number of restarts, after the latest one at the first reading, from which a BGP session is flapping."""
 
 _ROUNDING = 2
 
 
 def changed_within(session: BgpSession, seconds: float) -> bool:
-    """Return whether the session came up or went down that recently, other than by the start of a daemon."""
+    """Return whether a BGP session came up or went down in the last `seconds`, other than by a daemon's start."""
     if session.age is None or session.daemon_age is None or session.peer_daemon_age is None:
         return False
     return session.age < seconds and min(session.daemon_age, session.peer_daemon_age) - session.age > STARTUP
@@ -41,14 +41,14 @@ class SessionWatch:
 
     @property
     def undecided(self) -> bool:
-        """Whether another reading is needed."""
+        """Whether another reading is needed to tell whether the session is flapping."""
         limit = STABLE_AGE if self.latest.established else RECONNECT_TIME
         # Each failed attempt to connect can reset the age of a session that is down.
         stays_down = self.readings_down * READING_INTERVAL >= RECONNECT_TIME
         return self.restarts < FLAPPING_RESTARTS and not stays_down and changed_within(self.latest, limit)
 
     def add(self, reading: BgpSession) -> None:
-        """Take the next reading."""
+        """Record the next reading of the session, and count a restart if it shows one."""
         has_changed = not reading.established or _changed_at(reading) > _changed_at(self.latest) + _ROUNDING
         if self.latest.established and has_changed and changed_within(reading, RECENT):
             self.restarts += 1
@@ -57,5 +57,5 @@ class SessionWatch:
 
 
 def _changed_at(session: BgpSession) -> float:
-    """Count from the daemon's start, so that neither a slow request nor a step of the clock matters."""
+    """Return the seconds from the daemon's start to the session's last change, which no delay or clock step alters."""
     return (session.daemon_age or 0) - (session.age or 0)

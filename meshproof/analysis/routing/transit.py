@@ -14,7 +14,7 @@ RegionPair = tuple[str, str]
 
 
 def refuted_questions(plan: Plan, pair: RegionPair, disconnected: Collection[RegionPair]) -> tuple[str, ...]:
-    """Return `Finding.refutes` for a fault between two regions, given all pairs that exchange no routes directly."""
+    """Return the questions ("routes", "survival") that two regions refute by exchanging no routes directly."""
     if pair not in disconnected:
         return ()
     regions = {region.name for region in plan.regions}

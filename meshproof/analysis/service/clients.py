@@ -15,10 +15,10 @@ from meshproof.model.plan import Plan
 from meshproof.model.subjects import RegionRef
 
 MIN_EXTRA_LATENCY_S = 1.0
-"""A busy runner can add this much to a statement."""
+"""The seconds that a busy runner can add to a statement."""
 
 FINAL_EXTRA_LATENCY_S = 0.25
-"""What a busy runner, or a lease that has moved, may add to the median at the end of a change."""
+"""The seconds that a busy runner, or a lease that has moved, may add to the median at the end of a change."""
 
 
 def measure_clients(

@@ -33,7 +33,7 @@ def describe_harm(plan: Plan, outage: Outage, earlier: Sequence[Outage]) -> str:
 
 
 def only_appends(outage: Outage) -> Outage:
-    """Reduce a checked history to what later outages read again, so that checking a series stays cheap."""
+    """Return the outage with only its ledger appends, which later outages read again. That keeps a series cheap."""
     appends = tuple(op for op in outage.operations if op.op_type is OperationType.APPEND)
     return replace(outage, operations=appends, finals=(), rereads=())
 

@@ -36,7 +36,7 @@ CONNECTION_CLASSES = 4
 """A CockroachDB node has up to this many connections to each peer: default, system, rangefeed and Raft."""
 
 LEADER_SKEW = 0.01
-"""Nodes refresh at different times, so the sum misses up to this share of leaders while they move."""
+"""The share of Raft leaders that the gauges can miss while leaders move, as nodes refresh at different times."""
 
 
 @dataclass(frozen=True)
@@ -69,7 +69,7 @@ STALLS = (
 UNDER_REPLICATED = Symptom(
     "underreplicated", "ranges_underreplicated", "under-replicated ranges", "a node is dead or out of disk"
 )
-"""Such ranges still serve, as in every rolling restart."""
+"""The gauge of ranges that lack a replica. Such ranges still serve, as in every rolling restart."""
 
 BROKEN_LINKS = Symptom(
     "broken_links", "rpc_connection_unhealthy", "broken connections between nodes", "traffic between them is blocked"
@@ -83,7 +83,7 @@ def missing_nodes(plan: Plan, database: Database) -> Iterator[Finding]:
         return
     nodes = grouped(((region_of_node(plan, node), node.live), node) for node in database.nodes)
     unlocated = len(nodes["", True])  # they may be in any region
-    for region in (region.name for region in plan.regions):
+    for region in (planned.name for planned in plan.regions):
         planned = database_of(plan).replicas_in(region)
         live = len(nodes[region, True])
         has_unknown_liveness = nodes[region, None] or nodes["", None]
@@ -227,7 +227,7 @@ def check_ranges(plan: Plan, database: Database) -> Findings:
 
 
 def _check_uncounted_ranges(database: Database, dead: Set[str]) -> Findings:
-    """Only a live replica counts a range, so one without any is in no gauge (CockroachDB issues 19644 and 91165)."""
+    """Report the ranges without a live replica, which no gauge counts (CockroachDB issues 19644 and 91165)."""
     found = Findings(gaps=gap_findings(database.gaps, "placement"))
     in_use = (unit for unit in database.placement if not unit.dropped)
     lost = grouped((unit.owner, unit) for unit in in_use if all(replica.node in dead for replica in unit.replicas))
@@ -238,7 +238,7 @@ def _check_uncounted_ranges(database: Database, dead: Set[str]) -> Findings:
 
 
 def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
-    """Without liveness records, the nodes that report no gauges may be dead."""
+    """Yield a gap for ranges whose nodes all lack a liveness record and gauges, and so may be dead."""
     unknown = {node.name for node in database.nodes if node.live is None} - {count.node for count in database.counts}
     for unit in database.placement if unknown else ():
         if not unit.dropped and unknown.issuperset(replica.node for replica in unit.replicas):
@@ -246,7 +246,7 @@ def _possibly_uncounted_ranges(database: Database) -> Iterator[Finding]:
 
 
 def _as_only_symptom(breaker: Finding) -> Finding:
-    """The breaker of a replica that awaits removal trips although its range serves (CockroachDB issue 104567)."""
+    """Make a tripped circuit breaker an advisory: a replica that awaits removal trips it (CockroachDB issue 104567)."""
     return replace(
         breaker,
         cause="a replica awaits removal, or cannot reach the other replicas of its range",

@@ -32,7 +32,7 @@ class Window:
     polled: bool = False
 
     def seconds(self, intervals: Sequence[Interval], excused: Sequence[Interval] = ()) -> float:
-        """Return how much of the window the intervals cover and `excused` does not."""
+        """Return the seconds of the window that the intervals cover and `excused` does not."""
         whole = (self.since, self.until)
         return max(0.0, overlap(whole, [*intervals, *excused]) - overlap(whole, excused)) if intervals else 0.0
 
@@ -74,7 +74,7 @@ class Indicator:
     slower: str = ""
 
     def describe(self) -> str:
-        """Return the symptom and its extent."""
+        """Return the symptom with its total duration in seconds, or with the number of crashes."""
         if self.kind is Kind.CRASHES:
             return f"{pluralize(self.crashes, 'unplanned restart')} ({self.symptom})"
         return f"{self.symptom} for {self.seconds + self.doubtful:.1f} s in total"

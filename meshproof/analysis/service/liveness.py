@@ -60,12 +60,12 @@ class Member:
 
     @property
     def is_live(self) -> bool:
-        """Whether it is known to be live."""
+        """Whether the member is known to be live."""
         return self.liveness <= Liveness.UNREADY
 
 
 class Sign(NamedTuple):
-    """What one source shows of a member. See `Member` for the fields."""
+    """The liveness of a database member according to one source. See `Member` for the fields."""
 
     liveness: Liveness
     reason: str = ""
@@ -127,7 +127,7 @@ class _Sources:
         return Member(name, region, node, liveness, worst.reason, worst.detail)
 
     def possibly_in(self, member: Member, pod: PlannedMember) -> Member:
-        """Give a member whose pod is unknown the state of a pod that may be its own, if that is less hopeful."""
+        """Give a member whose pod is unknown the state of a pod that may be its own, if that state is worse."""
         signs = (*self._of_pod(pod), *self._of_replies(pod)) if member.region in ("", pod.region) else ()
         for sign in signs:
             if sign.liveness > member.liveness:
@@ -141,7 +141,7 @@ class _Sources:
             yield Sign(Liveness.UNKNOWN, "unreachable, and may be lost")
 
     def _of_liveness(self, pod: PlannedMember | None, live: bool | None) -> Iterator[Sign]:
-        """Without a liveness record, the member's own reply shows that it is live, or else the status of its pod."""
+        """Yield the state in a member's liveness record. Without one, its reply or pod can show that it is live."""
         if live is False:
             yield Sign(Liveness.DEAD, "down")
         elif live is None and not (pod and self._is_vouched_for(pod)):
@@ -182,7 +182,7 @@ class _Sources:
 
 
 def pod_sign(pod: DatabasePod) -> Sign | None:
-    """Return the most that a member in this pod can be, with the reason; None if the pod is Ready and stays."""
+    """Return the best liveness that a member in this pod can have, and why; None if the pod is Ready and stays."""
     if pod.node_state is State.NODE_NOT_READY:
         return Sign(Liveness.UNKNOWN, "on a node that is not Ready")
     if pod.phase != "Running" or not pod.started:  # the Ready condition lags behind a crash

@@ -16,7 +16,7 @@ from meshproof.model.verdict import Finding, Findings
 NO_CANARY = "your tables are not measured without database.canaries"
 
 _CONFIRMATIONS = {Kind.AVAILABILITY: 2, Kind.LATENCY: 3}
-"""The operations that show that a symptom persists. One may be a reconnection."""
+"""The number of bad operations in a row that shows that a symptom persists. One may be a reconnection."""
 
 
 @dataclass(frozen=True)
@@ -29,12 +29,12 @@ class Samples:
 
     @classmethod
     def of(cls, outage: Outage) -> "Samples":
-        """Return those of an outage, or of one window of a watch."""
+        """Return the samples of an outage, or of one window of a watch."""
         ranges = outage.ranges if outage.engine == COCKROACHDB else None
         return cls((*outage.operations, *outage.canaries), ranges, outage.pods)
 
     def between(self, since: float, until: float) -> "Samples":
-        """Return those that were completed in an interval (s, monotonic)."""
+        """Return the samples that were completed in an interval (s, monotonic)."""
         operations = [op for op in self.operations if since <= op.completed <= until]
         ranges, pods = self.ranges, self.pods
         if ranges:
@@ -44,7 +44,7 @@ class Samples:
         return Samples(operations, ranges, pods)
 
     def __add__(self, other: "Samples") -> "Samples":
-        """Return the observations of both."""
+        """Return the observations of both sets of samples."""
         ranges = [*(self.ranges or ()), *(other.ranges or ())]
         pods = [*(self.pods or ()), *(other.pods or ())]
         return Samples([*self.operations, *other.operations], ranges, pods)

@@ -20,10 +20,10 @@ Levels: TypeAlias = list[tuple[float, int | None]]
 """(time, a count above what is expected) in order. None is unknown."""
 
 MAX_AGE_S = 30.0
-"""A sample stands for this long, and may lag by as much. Nodes refresh their gauges every 10 s."""
+"""The seconds for which a sample is valid, and by which it may lag. Nodes refresh their gauges every 10 s."""
 
 RESTARTING = 1
-"""The nodes that are down in a rolling restart."""
+"""The number of database nodes that are down in a rolling restart."""
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,7 @@ def measure_ranges(
 
 
 def _by_node(samples: Sequence[RangeSample]) -> list[RangeSample]:
-    """Over SQL, several regions report the same node."""
+    """Return the latest sample of each node. Over SQL, several regions report the same node."""
     return list({sample.node: sample for sample in sorted(samples, key=lambda sample: sample.at)}.values())
 
 
@@ -93,7 +93,7 @@ def _live_nodes(samples: Sequence[RangeSample]) -> int | None:
 
 
 def _majority(snapshot: _Snapshot[RangeSample]) -> list[RangeSample]:
-    """Return the nodes that are live for the survivors, or none if one is missing. A lost region may be rejoining."""
+    """Return a sample of each node that the survivors see as live; none if one is missing. A region may rejoin."""
     live = _live_nodes(snapshot.surviving)
     if live is None:
         return _by_node(snapshot.surviving) if snapshot.is_complete else []
@@ -135,7 +135,7 @@ def _measure_liveness(plan: Plan, snapshots: Sequence[_Snapshot[RangeSample]], w
 def measure_pods(
     plan: Plan, baseline: Sequence[PodSample], samples: Sequence[PodSample], window: Window
 ) -> Iterator[Indicator]:
-    """Yield the loss of pods that are planned and have been Ready, and the crashes."""
+    """Yield two indicators: planned database pods that were Ready and no longer are, and container crashes."""
     levels: Levels = []
     due: Counter[str] = Counter()
     short: list[PodSample] = []
@@ -175,7 +175,7 @@ def _count_crashes(baseline: Sequence[PodSample], samples: Sequence[PodSample], 
 
 
 def _indicator(kind: Kind, subject: str, what: str, levels: Levels, window: Window) -> Indicator:
-    """A symptom lasts from the first to the last of consecutive polls that show it, so one poll counts for nothing."""
+    """Return a symptom's indicator. It lasts from the first to the last of consecutive polls, so one counts for 0 s."""
     allowed = RESTARTING if kind is Kind.REDUNDANCY else 0
 
     def is_bad(point: tuple[float, int]) -> bool:

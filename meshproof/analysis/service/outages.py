@@ -12,7 +12,7 @@ from meshproof.model.verdict import Finding, Findings
 
 
 def check_during_fault(plan: Plan, outage: Outage) -> Findings:
-    """Check the surviving regions, from the injection until healing starts."""
+    """Check the database's service in the surviving regions, from the injection until healing starts."""
     since, until = outage.times(Milestone.INJECTING, Milestone.HEALING)
     window = Window(since, until, lost=dict.fromkeys(outage.regions, (since, until)))
     return check_service(plan, _measure(plan, outage, window), outage.about)
@@ -44,7 +44,7 @@ def check_all_regions(plan: Plan, outage: Outage) -> Findings:
 
 
 def _not_returned(plan: Plan, outage: Outage) -> list[Finding]:
-    """The runner ends an outage within the rejoin budget only after it has seen all nodes and pods return."""
+    """Report the nodes and pods that are not back after the rejoin budget. An outage ends earlier only if all are."""
     healed, ended = outage.times(Milestone.HEALED, Milestone.ENDED)
     if ended - healed < plan.budgets.rejoin.total_seconds():
         return []

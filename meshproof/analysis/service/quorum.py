@@ -76,7 +76,7 @@ class QuorumCount:
 
     @cached_property
     def unavailable(self) -> list[Placement]:
-        """The data that is known to have no quorum."""
+        """The ranges that are known to have no quorum."""
         return self._select(voters for voters in self._units if not self._serves(self._possible, voters))
 
     @cached_property
@@ -93,7 +93,7 @@ class QuorumCount:
 
     @cached_property
     def needs_unready(self) -> list[Placement]:
-        """The data that may have a quorum now, but has none without the members that are not ready."""
+        """The ranges that may have a quorum now, but have none without the members that are not ready."""
         serving = (voters for voters in self._units if self._serves(self._possible, voters))
         return self._select(voters for voters in serving if not self._serves(self._may_stay, voters))
 
@@ -105,7 +105,7 @@ class QuorumCount:
 
     @cached_property
     def losses(self) -> list[Loss]:
-        """Each loss of one ready member, and then of one region, that stops data."""
+        """Each loss of one ready member, and then of one region, that costs some ranges their quorum."""
         ready = [member for member in self._members.values() if member.liveness is Liveness.READY]
         by_region = grouped((member.region, member.node) for member in ready)
         serving: defaultdict[str, list[Nodes]] = defaultdict(list)
@@ -145,7 +145,7 @@ class QuorumCount:
 
 
 def has_system_range(units: Iterable[Placement]) -> bool:
-    """Return whether every table may need some of this data. A system table can be listed by its key alone."""
+    """Return whether some of these ranges hold system data, which every table may need."""
     return any(unit.system or (is_shared(unit) and unit.dropped is False) for unit in units)
 
 

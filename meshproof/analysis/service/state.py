@@ -90,7 +90,7 @@ class DatabaseState:
 
     @cached_property
     def quorum(self) -> Quorum:
-        """The present quorum. The placement and the gauges must both show it, and either can refute it."""
+        """Whether all data has a quorum now. The placement and the gauges must both show it; either can refute it."""
         if self.database is None:
             return Quorum(None)
         if has_primary(self.database):
@@ -107,7 +107,7 @@ class DatabaseState:
 
     @cached_property
     def quorum_by_gauges(self) -> Quorum:
-        """What CockroachDB's live nodes report. No gauge counts a range that has no live replica."""
+        """The quorum by the gauges of CockroachDB's live nodes. None counts a range without a live replica."""
         reported = self.database.counts if self.database else ()
         dead = {member.node for member in self._all_members if member.liveness is Liveness.DEAD}
         # An isolated node takes all its ranges for unavailable.
@@ -136,22 +136,22 @@ class DatabaseState:
 
     @property
     def needs_unready(self) -> Sequence[Placement]:
-        """The data that stops when the members that are not ready do."""
+        """The ranges that lose their quorum if the members that are not ready stop."""
         return self._count.needs_unready
 
     @property
     def losses(self) -> Sequence[Loss]:
-        """Each loss of one more member or region that stops data. The members that are not ready count as lost."""
+        """Each loss of one more member or region that costs ranges their quorum. Unready members count as lost."""
         return self._count.losses
 
     @property
     def is_next_loss_known(self) -> bool:
-        """Whether no other loss than `losses` stops data."""
+        """Whether `losses` is known to be complete, so that no other single loss costs a quorum."""
         return self._has_placement and self._count.is_next_loss_known
 
     @property
     def tolerates_loss(self) -> bool:
-        """Whether it is healthy, and all its data keeps a quorum without any one region."""
+        """Whether the database is healthy, and all its data keeps a quorum without any one region."""
         return bool(self.quorum.holds) and not self.problem and self.is_next_loss_known and not self.losses
 
     @cached_property
@@ -272,7 +272,7 @@ def _describe(finding: Finding) -> str:
 
 
 def decide_writes(earlier: DatabaseCondition, state: DatabaseState) -> DatabaseCondition:
-    """Return the condition for a first write, given the run's earlier decision and the state that was just read."""
+    """Return the condition that decides the run's first write: degraded if `earlier` or the new state says so."""
     if earlier.degraded or not state.fault:
         return earlier
     return DatabaseCondition(state.fault, degraded=True)

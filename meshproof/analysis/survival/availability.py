@@ -30,7 +30,7 @@ HITLESS_MODES = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
 """The modes to which `budgets.stall` applies instead of `budgets.rto`."""
 
 MAX_SILENCE_S = 10.0
-"""A region's monitor reports about every second, whether or not its probes succeed."""
+"""The seconds for which a region's monitor may be silent. It reports about every second, even if probes fail."""
 
 _ACCESS_LOSS_MODES = (OutageMode.POWER, OutageMode.ISOLATION, OutageMode.ONE_WAY, OutageMode.CONTROL_PLANE)
 """The modes in which the runner is not expected to reach the target regions."""
@@ -196,7 +196,7 @@ def _blocked(operations: Iterable[Operation], pause: Availability | Interruption
 def _measure_client(
     outage: Outage, operations: Sequence[Operation], region: str, work: AccessType, until: Milestone
 ) -> Availability | None:
-    """Like `_measure`, for one table or canary: downtime lasts from its first interruption to the end of its last."""
+    """Measure the downtime of one table or canary, from its first interruption to the end of its last."""
     longest = _measure(outage, operations, region, work, until)
     if longest is None:
         return None
@@ -212,7 +212,7 @@ def _measure_client(
 def _measure(
     outage: Outage, operations: Sequence[Operation], region: str, work: AccessType, until: Milestone
 ) -> Availability | None:
-    """Measure operations that are sorted by completion.
+    """Measure the downtime of a region's reads or writes, from operations that are sorted by completion.
 
     Downtime is the longest interval between acknowledgements, not the first, because nodes that the fault has not
     reached yet may still respond.
@@ -249,7 +249,7 @@ def _measure(
 
 
 def measure_regions(outage: Outage, regions: Iterable[str], until: Milestone = Milestone.HEALING) -> list[Availability]:
-    """Measure reads and writes in each region."""
+    """Measure the availability of reads and of writes in each region, from the injection to `until`."""
     measurements = (measure_availability(outage, region, work, until) for region in regions for work in AccessType)
     return [availability for availability in measurements if availability]
 

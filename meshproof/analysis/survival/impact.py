@@ -31,7 +31,7 @@ SYSTEM, UNKNOWN, ALL = "system", "unknown", "all"
 """Stand for the system ranges, for tables that the SQL user cannot see, and for any loss, in --accept-quorum-loss."""
 
 SINGLE_POD_MODES = (OutageMode.POD_EACH, OutageMode.SHUTDOWN)
-"""These take the first pod of each target region, by name."""
+"""The outage modes that take only the first pod of each target region, by name."""
 
 
 def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Sequence[str]) -> Impact:
@@ -138,7 +138,7 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
 
 
 def _check_accepted_loss(outage: Outage, impact: Impact, found: UserDataFindings) -> None:
-    """--accept-quorum-loss permits an outage. Only `database.single_region` exempts data from surviving it."""
+    """Add a gap or a warning for an accepted loss of quorum. Only `database.single_region` exempts data."""
     observed = f"accepted, and not evaluated: {describe_impact(impact)}"
     if impact.unknown or impact.databases != impact.exempt:
         found.gaps.append(Finding(outage.about(), "all data outside database.single_region to keep quorum", observed))

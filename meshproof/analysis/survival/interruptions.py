@@ -32,7 +32,7 @@ class Interruption:
 
     @property
     def seconds(self) -> float:
-        """The length, including the short periods of service within it."""
+        """The length in seconds, including the short periods of service within the interruption."""
         return self.until - self.since
 
 

@@ -29,13 +29,13 @@ REQUIRED_MILESTONES = (
     Milestone.HEALED,
     Milestone.ENDED,
 )
-"""A missing RECOVERED is not a gap in the record: it can be a violation."""
+"""The milestones that a complete record has. A missing RECOVERED is no gap: it can be a violation."""
 
 _PROBE_MARGIN_S = 2.0
-"""A probe's time is known only to within its timeout and the latency of the exec stream."""
+"""The uncertainty of a probe's time in seconds: its timeout, and the latency of the exec stream."""
 
 _HELD_CONTROL_S = 10.0
-"""A connection that carried data this shortly before a fault was open when it began."""
+"""The seconds before a fault within which a connection must have carried data to count as open."""
 
 _RESTORED = "a controller restored it during the outage; set database.operator, and suspend GitOps reconciliation"
 

@@ -48,7 +48,7 @@ def scope_to_nodes(plan: Plan, inventory: Inventory, networks: CloudNetworks) ->
 
 
 def _expand(group: SecurityGroup, region: RegionPlan, nodes: list[Instance]) -> SecurityGroup:
-    """A group that all nodes have also covers future nodes, and pods with addresses of the nodes' interfaces."""
+    """Add the cluster's CIDRs to the rules whose source is a group of all nodes. It covers future nodes and pods."""
     cluster = region.node_cidrs + (region.pod_cidrs if region.allocates_per_pod else ())
     rules = (
         replace(rule, sources=tuple(dict.fromkeys(cluster + rule.sources)))
@@ -258,7 +258,10 @@ def _inactive(attachment: TransitAttachment) -> PathProblem:
 def _trace_transit(
     networks: CloudNetworks, path: tuple[TransitAttachment, ...], cidr: IPv4Network, destination: str
 ) -> Iterator[PathProblem]:
-    """A transit gateway uses the route table of the attachment that a packet arrives on: the last of `path`."""
+    """Yield the problems on the way of `cidr` through transit gateways, from the last attachment of `path` on.
+
+    A transit gateway uses the route table of the attachment that a packet arrives on.
+    """
     ingress = path[-1]
     gateway = f"transit gateway {ingress.gateway} in {ingress.region}"
     if ingress.state not in FORWARDING_STATES:

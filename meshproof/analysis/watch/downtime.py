@@ -132,8 +132,8 @@ class Totals:
 
 
 def series_of(plan: Plan, record: Outage) -> Iterator[Series]:
-    """Yield every series that has an attempt."""
-    for region in (region.name for region in plan.regions):
+    """Yield the SQL, TCP and DNS attempts of a record, as one series per region and target."""
+    for region in (planned.name for planned in plan.regions):
         tables = availability.by_data((*record.operations, *record.canaries), region)
         for name, work in product(tables, availability.AccessType):
             if operations := availability.select_operations(tables[name], region, work):
@@ -152,7 +152,7 @@ def _network_series(service: Service, attempts: Iterable[tuple[tuple[str, str], 
 
 
 def _dns_attempts(plan: Plan, record: Outage) -> Iterator[tuple[tuple[str, str], Attempt]]:
-    """An answer without addresses is right if the database's own region has none either, allowing for caches."""
+    """Yield each DNS query by region pair. An empty answer is right if the database's own region has no pod."""
     margin = plan.budgets.dns_change.total_seconds()
     empty = {region.name: _times_without_pods(record, region.name, margin) for region in plan.regions}
     for sample in record.names:

@@ -57,7 +57,7 @@ def find_loss(record: Outage, region: str, replacements: Sequence[Interval]) -> 
 
 
 def with_loss(record: Outage, loss: Loss, recovered: float | None) -> Outage:
-    """Return the record as that of an outage. Without the region's return, its timeline is incomplete."""
+    """Return a watch's record as that of a region outage. Without the region's return, its timeline is incomplete."""
     steady, end = record.times(Milestone.STEADY, Milestone.ENDED)
     times = {
         Milestone.STEADY: steady,
@@ -91,7 +91,7 @@ def database_answers(record: Outage, region: str) -> list[float]:
 
 
 def _unready_times(record: Outage, region: str) -> list[float]:
-    """The control of a readiness probe is a sample, within about a second, from the monitor in the same region."""
+    """Return the times at which a region's database was unready, and its monitor was sampling within about 1 s."""
     observed = {int(path.at) + step for path in record.paths if path.source == region for step in (-1, 0, 1)}
     return [
         sample.at
@@ -101,7 +101,7 @@ def _unready_times(record: Outage, region: str) -> list[float]:
 
 
 def _onset(record: Outage, region: str, last_answer: float, dropped: Sequence[float]) -> float:
-    """Nodes fail one by one, and a partitioned one stays ready for a while, so downtime can precede the last answer."""
+    """Return when a region's loss began (s). Nodes fail one by one, so that can precede its last answer."""
     (start,) = record.times(Milestone.INJECTING)
     errors = (op.invoked for op in record.operations if is_error(op))
     onset = last_answer

@@ -249,7 +249,7 @@ class ClusterView:
 
 
 def _selectable_resources(snapshot: PolicySnapshot, cluster: str) -> tuple[Selectable, ...]:
-    """Federation shares the endpoints of other clusters, but not their network sets."""
+    """Return what a cluster's policies can select. Federation adds remote endpoints, but not their network sets."""
     pods = list(filter(is_selectable, snapshot.endpoints))
     hosts = list(snapshot.host_endpoints)
     if not snapshot.options.federation:

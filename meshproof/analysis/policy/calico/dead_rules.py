@@ -58,7 +58,7 @@ from meshproof.model.formatting import format_list, grouped, pluralize
 _IMPLICIT_LABEL_CONFLICT = "conflicts with the labels that Calico sets automatically"
 
 MAX_SHADOWS = 64
-"""A rule that more rules than this would have to shadow together is assumed to be reachable."""
+"""The most rules that are considered to shadow a rule together. Beyond that, it is assumed to be reachable."""
 
 
 def find_dead_calico_rules(snapshot: PolicySnapshot) -> tuple[DeadRule, ...]:
@@ -271,7 +271,7 @@ class ShadowAnalysis:
                 yield f"tier/{tier.name}/end", And((Or(tuple(map(self._selected, policies))), *not_passed))
 
     def _selected(self, policy: CalicoPolicy) -> Selector:
-        """Match the selected endpoints by number, or by label if there is no pod inventory."""
+        """Return the condition for the endpoints that a policy selects: by number, or by label without an inventory."""
         if self._view.has_pods:
             return Within("endpoint", _members(self._view.selected(policy)))
         return _with_prefix("endpoint:", of_objects(policy.selector))
@@ -329,7 +329,7 @@ def _members(bits: int) -> IntervalSet:
 
 
 def explain_unmatched(view: ClusterView, snapshot: PolicySnapshot, selector: Selector, *, subjects: bool) -> str:
-    """Name the missing label, or the remote pods that would match.
+    """Explain why a selector matches no endpoint: name the missing label, or the remote pods that would match.
 
     Set `subjects` for a selector of the endpoints that a policy applies to, as opposed to a rule's peers.
     """

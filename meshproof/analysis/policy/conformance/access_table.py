@@ -51,7 +51,7 @@ class _Row:
 
     @property
     def differs(self) -> bool:
-        """Whether the known values of intended, predicted and observed disagree."""
+        """Whether the intended, predicted and observed ports, where known, disagree."""
         return len({self.intended, self.predicted, self.observed} - {""}) > 1
 
     def __str__(self) -> str:

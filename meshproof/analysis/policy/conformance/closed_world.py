@@ -125,7 +125,7 @@ def evaluate_remainder(
 
 
 def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:
-    """Permit rules for those of the database's own ports that are closed between all members, if only at one end."""
+    """Return the plan with those database ports declared that are closed between all members, if only at one end."""
     required, intent = required_connections(policies, plan), intent_of(plan)
     members = [pod for region in plan.regions for pod in required.database(region.name)]
     ports = tuple(port for port in database_of(plan).ports if required.is_closed(members, members, port))
@@ -136,7 +136,7 @@ def _with_closed_ports(plan: Plan, policies: Policies) -> Plan:
 
 
 def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforcement: Enforcement) -> bool:
-    """Return whether the clusters of both ends of the witness were read completely."""
+    """Return whether the policies of the clusters at both ends of an undeclared flow were read completely."""
     witness = excess.witness
     if enforcement.ipv6 and witness.address.version == 6 and not plan.dual_stack:  # the pod CIDRs are unknown
         return False

@@ -22,11 +22,11 @@ from meshproof.model.subjects import PathRef, Subject, Traffic
 from meshproof.model.verdict import Finding, Setting
 
 _IDENTITIES = "NET-POL-016"
-"""A denial can follow from this requirement or from one of its causes, such as a missing label."""
+"""The requirement on pod identities. A denial can follow from it or from a cause of it, such as a missing label."""
 
 
 def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedFlow]) -> list[DeniedConnection]:
-    """Omit the connections that a probe has made. A test pod does not count for a real one."""
+    """Return the denied connections that no probe has made anyway. A test pod does not count for a real one."""
     passed = grouped(
         (_probed_case(probe), probe) for probe in probes if probe.direct and probe.result is FlowResult.PASSED
     )
@@ -42,7 +42,7 @@ def not_overruled(denied: Iterable[DeniedConnection], probes: Iterable[ObservedF
 
 
 def not_reported(denied: Iterable[DeniedConnection], blocked: Iterable[ObservedFlow]) -> list[DeniedConnection]:
-    """Omit the connections whose roles, regions and port are those of a blocked probe, which has its own finding."""
+    """Return the denied connections that no blocked probe of the same roles, regions and port already reports."""
     reported = {(role_of(probe.source), role_of(probe.target), _probed_case(probe)) for probe in blocked}
     return [
         connection
@@ -112,7 +112,7 @@ def _setting(connection: DeniedConnection, ports: str, required: RequiredConnect
 
 
 def _may_lack_identity(connection: DeniedConnection, required: RequiredConnections) -> bool:
-    """Return whether the rules may be right, and a pod's labels or Calico's list of remote pods wrong."""
+    """Return whether a denial may be due to a pod's labels or Calico's list of remote pods, and not to the rules."""
     ends = connection.source, connection.target
     is_remote = len({end.region for end in ends if end.region}) > 1
     if is_remote and required.snapshot.engine is Engine.CALICO:

@@ -40,7 +40,7 @@ NEEDS_REAL_PODS = Verdict(
     opt_in=True,
     prerequisites=(Tier.NODE_ACCESS.prerequisite,),
 )
-"""The verdict on flows from database pods if nothing may send them."""
+"""The verdict on flows from database pods if neither test pods nor real pods may send them."""
 
 _PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
@@ -86,7 +86,7 @@ def check_allowed(
     what: str,
     denied: Iterable[DeniedConnection] = (),
 ) -> Verdict:
-    """Verify that all `flows` passed, and that one has overruled each connection that is `denied` by the objects.
+    """Verify that all `flows` passed, and that a probe made each connection that the policy objects deny.
 
     A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes, or if
     a default deny stops it at one of the run's own pods.
@@ -197,7 +197,7 @@ def _with_next_step(verdict: Verdict) -> Verdict:
 
 
 def _needs_real_pods(plan: Plan, enforcement: Enforcement) -> bool:
-    """Return whether nothing may send the database's flows.
+    """Return whether neither test pods nor real pods could send the database's flows.
 
     Test pods that are unusable in only some regions indicate that the regions' policies differ. That is inconclusive.
     """

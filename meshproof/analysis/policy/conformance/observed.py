@@ -28,10 +28,10 @@ class FlowResult(Enum):
     """The result of a probed flow."""
 
     PASSED = "passed"
-    """It reached the target, even if the port was closed."""
+    """The probe reached the target, even if the port was closed."""
 
     BLOCKED = "blocked"
-    """It did not reach the target."""
+    """The probe did not reach the target."""
 
     UNDECIDED = "undecided"
     """The probe itself failed."""
@@ -39,7 +39,7 @@ class FlowResult(Enum):
 
 @dataclass(frozen=True)
 class ObservedFlow:
-    """A trial with its source and target resolved."""
+    """The result of one policy probe, with its source and target as participants instead of indexes."""
 
     source: Participant
     target: Participant
@@ -47,7 +47,7 @@ class ObservedFlow:
 
     @cached_property
     def result(self) -> FlowResult:
-        """The result. A refusal on a port without a listener comes from the target, so the flow passed."""
+        """Whether the flow passed. A refusal on a port without a listener comes from the target, and counts."""
         trial = self.trial
         if trial.outcome is ProbeOutcome.OPEN or trial.received:
             return FlowResult.PASSED
@@ -87,7 +87,7 @@ class ObservedFlow:
 
     @property
     def direct(self) -> bool:
-        """Whether it was an ordinary new connection."""
+        """Whether the probe was an ordinary new connection."""
         return self.trial.mode is ProbeMode.DIRECT
 
     def between(self, source: str, target: str) -> bool:
@@ -96,7 +96,7 @@ class ObservedFlow:
 
     @property
     def cross_region(self) -> bool:
-        """Whether its ends are in different regions."""
+        """Whether the flow's ends are in different regions."""
         return self.source.region != self.target.region
 
 
@@ -106,7 +106,7 @@ def format_protocol_port(protocol: str, port: int) -> str:
 
 
 def resolve_trials(participants: tuple[Participant, ...], trials: tuple[FlowTrial, ...]) -> list[ObservedFlow]:
-    """Resolve the source and target indexes of each trial."""
+    """Return each policy probe with its source and target, which the trials give as indexes."""
     return [ObservedFlow(participants[trial.source], participants[trial.target], trial) for trial in trials]
 
 

@@ -57,7 +57,7 @@ _KINDS = {
     PeerKind.API_SERVER: EndpointKind.NODE,
     PeerKind.OUTSIDE: EndpointKind.EXTERNAL,
 }
-"""All other participants are pods."""
+"""The endpoint kind of each participant that is no pod."""
 
 USE_REAL_PODS = "set probes.workload_access to probe from the real pods"
 
@@ -176,7 +176,7 @@ class PolicyPredictor:
         return PolicyPredictor(self.plan, self._policies, self._participants, probes_listed=False)
 
     def _unlisted(self, flow: ObservedFlow) -> bool:
-        """Return whether only a network set that lacks a test pod explains the result."""
+        """Return whether a probe's result is explained only by a network set that does not list the test pod."""
         if not self._observed.network_sets and self._snapshot.policies == self._observed.policies:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
@@ -200,13 +200,13 @@ class PolicyPredictor:
         return None if is_denied and self._lacks_backend(flow.target) else decision
 
     def _lacks_backend(self, target: Participant) -> bool:
-        """Policy applies after DNAT, so no rule for the DNS pods can match while their Service has none."""
+        """Return whether the target is a DNS Service without a pod. Policy applies after DNAT, so none matches."""
         if target.kind is not PeerKind.DNS or target.region in self._dns:
             return False
         return target.address in self.plan.region(target.region).service_cidr
 
     def _is_out_of_scope(self, end: Participant) -> bool:
-        """Return whether the policies of a real pod may have been omitted, as for one that started later."""
+        """Return whether a real pod's policies may be missing from the facts, as for a pod that started later."""
         return end.kind is PeerKind.MEMBER and any(
             scope.region == end.region and scope.omitted_objects and end.namespace not in scope.namespaces
             for scope in self._policies.scopes
@@ -239,7 +239,7 @@ class PolicyPredictor:
         return decisions[0] if agreed else None
 
     def describe(self, flow: ObservedFlow) -> str:
-        """Describe the prediction; "" if there is none."""
+        """Describe the predicted decision for a flow; "" if there is none."""
         decision = self.decide(flow)
         if decision is None:
             return ""
@@ -247,7 +247,7 @@ class PolicyPredictor:
         return f"policy {'allows' if decision.allowed else 'denies'} it ({reasons})"
 
     def explain(self, flow: ObservedFlow) -> str:
-        """Describe the prediction and any conflict with the observed result; "" without a prediction."""
+        """Describe a flow's predicted decision and any conflict with its probe; "" without a prediction."""
         decision, passed = self.decide(flow), flow.result is FlowResult.PASSED
         if decision is None or decision.allowed == passed:
             return self.describe(flow)
@@ -310,7 +310,7 @@ class PolicyPredictor:
         return True
 
     def denial_at_probe(self, flow: ObservedFlow) -> DirectionDecision | None:
-        """Return the denial of a blocked flow at one of the run's own pods that does not stand for the database."""
+        """Return the decision that denies a blocked flow at a test pod without the database's role; or None."""
         decision = self.decide(flow) if flow.result is FlowResult.BLOCKED else None
         if decision is None:
             return None
@@ -357,12 +357,12 @@ class PolicyPredictor:
         return list(workloads.values())
 
     def disagrees(self, flow: ObservedFlow) -> bool:
-        """Return whether the observed result contradicts the prediction."""
+        """Return whether a probe's result contradicts what the policy objects predict."""
         decision = self.decide(flow)
         return decision is not None and decision.allowed is not (flow.result is FlowResult.PASSED)
 
     def unrepresentative_reason(self, flow: ObservedFlow) -> str:
-        """Return the reason why the result does not apply to the real database pods; "" if it does.
+        """Return the reason why a probe's result does not apply to the real database pods; "" if it does.
 
         Test pods have the role's labels but run in another namespace, so policies may treat them differently.
         """
@@ -385,7 +385,7 @@ class PolicyPredictor:
         return ""
 
     def _listing_advice(self, flow: ObservedFlow) -> str:
-        """A controller that lists pods may know only the pod CIDR that the cluster had at first."""
+        """Return advice for a list of pod addresses. Its controller may know only a cluster's first pod CIDR."""
         further = [cidr for region in self.plan.regions for cidr in region.pod_cidrs[1:]]
         for cidr, end in product(further, (flow.source, flow.target)):
             if end.kind is PeerKind.ROLE and end.address in cidr:
@@ -400,7 +400,7 @@ class PolicyPredictor:
         if (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
             return ""
         own = self._participants.index(participant)
-        peers = (i for i, participant in enumerate(self._participants) if i != own and participant.namespace)
+        peers = (i for i, other in enumerate(self._participants) if i != own and other.namespace)
         for peer, port in product(peers, database_of(self.plan).ports):
             for source, target in ((peer, own), (own, peer)):
                 trial = FlowTrial(source, target, "TCP", port, ProbeOutcome.INCONCLUSIVE)
@@ -420,7 +420,7 @@ class PolicyPredictor:
         )
 
     def _admitting_namespace(self, flow: ObservedFlow) -> str:
-        """Return a namespace from which a declared flow would be allowed, if only that of its test pod prevents it."""
+        """Return a namespace from which a declared flow is allowed, if only its test pod's prevents it; or ""."""
         source, intent = flow.source, intent_of(self.plan)
         if source.kind is not PeerKind.ROLE or source.role == DATABASE or intent.role(source.role).namespaces:
             return ""

@@ -48,7 +48,7 @@ class Peers:
     role: str = ""
 
     def includes(self, end: Participant) -> bool:
-        """Return whether the source or the target of a probe is one of them."""
+        """Return whether the source or the target of a probe is among these peers."""
         if end.kind is not self.kind:
             return False
         if self.kind in (PeerKind.ROLE, PeerKind.DNS):
@@ -91,7 +91,7 @@ class RequiredConnections:
         self._finder = DenialFinder(plan, policies, self.snapshot)
 
     def denied_from_database(self) -> Iterator[DeniedConnection]:
-        """Yield those to peers, on the declared ports and always on the RPC port, and those to dependencies."""
+        """Yield the denied connections of database pods: to peers (declared ports and RPC) and to dependencies."""
         for a, b in product(self._regions, repeat=2):
             ports = {database_of(self.plan).rpc_port, *self._intent.ports((DATABASE, a), (DATABASE, b))}
             yield from self._denied(self.database(a), self.database(b), ports)
@@ -101,7 +101,7 @@ class RequiredConnections:
         yield from self._denied_external(Direction.EGRESS)
 
     def denied_to_database(self) -> Iterator[DeniedConnection]:
-        """Yield those from the other roles."""
+        """Yield the denied connections that other roles and external hosts need to the database pods."""
         for role, a, b in product(self._other_roles(), self._regions, self._regions):
             sources = self._workloads(role, a)
             if role.name == CLIENT and not sources and not self.lists_each_pod(a, b):
@@ -110,7 +110,7 @@ class RequiredConnections:
         yield from self._denied_external(Direction.INGRESS)
 
     def denied_to_dns(self) -> Iterator[DeniedConnection]:
-        """Yield the queries of database pods that can reach none of their cluster's resolvers."""
+        """Yield the denied DNS queries of database pods that can reach none of their cluster's resolvers."""
         for region in self._regions:
             yield from list(self._denied_queries(region)) or self._refused_queries(region)
 
@@ -136,7 +136,7 @@ class RequiredConnections:
                 yield replace(query, is_probed=False)
 
     def denied_of_flow(self, flow: DeclaredFlow, region: str) -> Iterator[DeniedConnection]:
-        """Yield those of an entry of `flows` from the real pods of a region to a role, a Service or an address."""
+        """Yield the denied connections of a declared flow from a region's pods to a role, Service or address."""
         role = self.plan.source_role(flow)
         sources = self._workloads(role, region) if role else []
         for target, port in self._flow_targets(flow, region):
@@ -145,7 +145,7 @@ class RequiredConnections:
     def denial(
         self, source: Peers, target: Peers, port: int, protocol: Protocol = Protocol.TCP, family: int = 4
     ) -> Denial | None:
-        """Return the first denial if every pair of endpoints has one. The policies of a possible pod do not count."""
+        """Return the first denial if policy denies every pair of endpoints. Hypothetical pods' policies are ignored."""
         ends = {Direction.EGRESS: source, Direction.INGRESS: target}
         directions = [direction for direction, end in ends.items() if end.kind is not PeerKind.ROLE]
         first = None
@@ -182,7 +182,7 @@ class RequiredConnections:
         return replace(_pods_of(CLIENT, region, self._new_clients[region]), kind=PeerKind.ROLE)
 
     def new_pod(self, region: str) -> Peers:
-        """Return a pod without labels, to which other clusters can apply only rules for a whole CIDR."""
+        """Return a hypothetical pod without labels, which other clusters can match only by a rule for a whole CIDR."""
         address = next(self._free_addresses(region), _ANY_HOST)
         pod = Endpoint("new pod", EndpointKind.EXTERNAL, address)
         return Peers("pods of " + RegionRef(region), PeerKind.ROLE, (pod,), region)
@@ -212,7 +212,7 @@ class RequiredConnections:
                     yield from self._denied_for_all_hosts(flow, pod, port)
 
     def _denied_for_all_hosts(self, flow: ExternalFlow, pod: Peers, port: int) -> Iterator[DeniedConnection]:
-        """A rule may be narrower than the declared hosts, and a DNS name can have any address."""
+        """Yield an external flow's connection if it is denied for all its hosts. A DNS name can have any address."""
         address = flow.cidrs[0][0] if flow.cidrs else _ANY_HOST
         hosts = Peers(format_list([*flow.cidrs, *flow.dns_names]), PeerKind.OUTSIDE, (_host(address),))
         source, target = (hosts, pod) if flow.ingress else (pod, hosts)
@@ -269,14 +269,14 @@ class RequiredConnections:
         return backends
 
     def _dns_denial(self, source: Peers, resolvers: Peers, port: int, protocol: Protocol) -> Denial | None:
-        """A resolver that is no known pod, such as Cloud DNS, is denied only if its port is closed to every peer."""
+        """Return the denial of a DNS query. For an unknown resolver, such as Cloud DNS, all peers must be denied."""
         if resolvers.endpoints:
             return self.denial(source, resolvers, port, protocol)
         example = Flow(source.endpoints[0], _host(self.plan.region(source.region).dns_address), protocol, port)
         return self._finder.find_for_all(flows.ALL_FLOWS, example, Direction.EGRESS)
 
     def _dns_ports(self, region: str, protocol: Protocol) -> list[int]:
-        """OpenShift's servers listen on another port than their Service."""
+        """Return port 53 and the target ports of a region's DNS Service, which differ on OpenShift."""
         ports = {DNS_PORT}
         for service in self._policies.services:
             if (service.region, service.address) == (region, self.plan.region(region).dns_address):
@@ -284,11 +284,11 @@ class RequiredConnections:
         return sorted(ports)
 
     def _resolvers(self, pod: Endpoint) -> tuple[Endpoint, ...]:
-        """Return all that policy may see as the target of a pod's queries; nothing if no server is known."""
+        """Return the endpoints that policy may see as the target of a pod's DNS queries; none without a server."""
         region, namespace = self.plan.region(pod.cluster), self.plan.dns.namespace
         labels = dns_labels(self.snapshot, region.name, namespace).items()
         local = (endpoint for endpoint in self.snapshot.endpoints if endpoint.cluster == region.name)
-        servers = [pod for pod in local if labels <= pod.labels.items()]
+        servers = [server for server in local if labels <= server.labels.items()]
         caches = dns_caches(self.snapshot, region.name, namespace).values()
         if caches or region.node_local_dns:
             address = region.node_local_dns or NODE_LOCAL_DNS
@@ -317,7 +317,7 @@ class RequiredConnections:
             )
 
     def _free_addresses(self, region: str) -> Iterator[IPv4Address]:
-        """Yield those next to a database pod, because an estimated pod CIDR can be wider than the real one."""
+        """Yield unused addresses, nearest to a database pod first: an estimated pod CIDR can be too wide."""
         cidrs = self.plan.region(region).pod_cidrs
         start = next((pods.endpoints[0].address for pods in self.database(region)), cidrs[0][0])
         taken = {*self._policies.transient, *(pod.address for pod in self._policies.endpoints)}
@@ -326,7 +326,7 @@ class RequiredConnections:
                 yield address
 
     def _with_new_clients(self, snapshot: PolicySnapshot) -> PolicySnapshot:
-        """Also add all but the database's pods to the lists of their role, whose controller lags behind new pods."""
+        """Add hypothetical clients, and put non-database pods on their role's address lists, which can lag."""
         new = [self.new_clients(region) for region in self._regions]
         groups = list(new)
         for role, region in product(self._other_roles(), self._regions):
@@ -358,7 +358,7 @@ def _pods_of(role: str, region: str, pods: Iterable[Endpoint]) -> Peers:
 
 
 def _replica_of(peers: Peers) -> Peers:
-    """Policy does not apply to a pod's connections to itself, and a region may have no second pod yet."""
+    """Return copies of the pods without a node, to stand for a second pod: policy ignores a pod's own traffic."""
     return replace(peers, endpoints=tuple(replace(pod, node="") for pod in peers.endpoints))
 
 

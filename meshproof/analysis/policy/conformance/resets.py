@@ -40,7 +40,7 @@ class Resets:
         self.refusing = {target for target in refused if self._participants[target].role == DATABASE}
 
     def interpret(self, trial: FlowTrial) -> FlowTrial:
-        """Return a trial that counts as passed only if its reset shows that the target was reached."""
+        """Return the trial with a TCP reset reclassified, so that it passes only if the target itself sent it."""
         if (trial.protocol, trial.outcome) != ("TCP", ProbeOutcome.REFUSED):
             return trial
         if self._is_declared(trial):
@@ -66,7 +66,7 @@ class Resets:
         return replace(trial, received=False) if serving_regions and is_only_pod else _undecided(trial)
 
     def _is_declared(self, trial: FlowTrial) -> bool:
-        """Only an undeclared flow is given positive controls."""
+        """Return whether a trial is of a declared flow: from a role, and without a positive control."""
         return trial.control is None and bool(self._participants[trial.source].role)
 
     def _is_refused_by_real_pod(self, trial: FlowTrial) -> bool:

@@ -27,7 +27,7 @@ _MAX_LISTED_PORTS = 8
 
 @dataclass(frozen=True)
 class Scan:
-    """A sweep with its ends resolved.
+    """A port scan, with its source and target as participants instead of indexes.
 
     Attributes:
         filter_resets: a filter sends the target's TCP resets.

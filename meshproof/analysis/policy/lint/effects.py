@@ -89,7 +89,7 @@ class _PolicySummary:
     final_deny: frozenset[Direction] = frozenset()
 
     def may_overlap(self, other: _PolicySummary) -> bool:
-        """Return whether both may select the same pod. Selectors of different engines are assumed to overlap."""
+        """Return whether two policies may select the same pod. Selectors of different engines may always overlap."""
         if self is other or self.policy.cluster != other.policy.cluster:
             return self is other
         if isinstance(self.subject, CalicoSelector) and isinstance(other.subject, CalicoSelector):

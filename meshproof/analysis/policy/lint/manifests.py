@@ -18,7 +18,7 @@ from meshproof.analysis.policy.read import ApiObject
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _CALICOCTL = "projectcalico.org/v3"
-"""calicoctl accepts a bare YAML list of such objects; kubectl does not."""
+"""The API version for which calicoctl accepts a bare YAML list of objects; kubectl does not."""
 
 _TEMPLATE = re.compile(r"{{.*}}")
 _YAML_REMEDIES = {

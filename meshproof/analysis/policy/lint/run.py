@@ -120,7 +120,7 @@ def lint(parsed: Iterable[PolicyManifest | LintFinding], inventory: PodInventory
 
 
 def _prevents_analysis(manifest: PolicyManifest, check: str) -> bool:
-    """Later checks rely on valid types. The tiered kinds consist of one-of fields, so they need known names too."""
+    """Return whether a finding stops an object's analysis: an invalid value, or an unknown field of a tiered kind."""
     return check == "invalid" or (check == "unknown-field" and manifest.object.policy_kind in TIERED_KINDS)
 
 

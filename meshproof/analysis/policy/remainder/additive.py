@@ -67,7 +67,7 @@ def cilium_chains(
 
 @dataclass(frozen=True)
 class _Translator:
-    """`by_cidr` is the set of peers that a CIDR can match, and `external` that of the peers without an identity."""
+    """Translates a pod's rules to flow sets. A CIDR can match the peers `by_cidr`; `external` ones have no identity."""
 
     snapshot: PolicySnapshot
     pod: Endpoint

@@ -66,7 +66,7 @@ def _in_any_order(policies: list[list[RuleMatch]]) -> list[RuleMatch]:
     by_action: dict[CalicoAction, list[RuleMatch]] = {action: [] for action in CalicoAction}
     for rules in policies:
         for index, match in enumerate(rules):
-            earlier = (earlier.flows for earlier in rules[:index] if earlier.action is not match.action)
+            earlier = (other.flows for other in rules[:index] if other.action is not match.action)
             by_action[match.action].append(replace(match, flows=all_of(match.flows, none_of(*earlier))))
     denying, passing = by_action[CalicoAction.DENY], by_action[CalicoAction.PASS]
     strict = (replace(match, flows=all_of(match.flows, none_of(flows.TIE))) for match in (*denying, *passing))

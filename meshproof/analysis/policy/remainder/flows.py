@@ -88,19 +88,19 @@ def allowed_by_rule(chains: Iterable[RuleChain]) -> dict[str, Selector]:
 
 
 def all_of(*sets: Selector) -> Selector:
-    """Return the intersection."""
+    """Return the intersection of sets of flows."""
     terms = [term for term in _flat(sets, And) if term != ALL_FLOWS]
     return NO_FLOWS if NO_FLOWS in terms else conjoin(*terms)
 
 
 def any_of(*sets: Selector) -> Selector:
-    """Return the union."""
+    """Return the union of sets of flows."""
     terms = tuple(_flat(sets, Or))
     return ALL_FLOWS if ALL_FLOWS in terms else terms[0] if len(terms) == 1 else Or(terms)
 
 
 def none_of(*sets: Selector) -> Selector:
-    """Return the complement of the union."""
+    """Return the flows that are in none of the sets."""
     union = any_of(*sets)
     return constant(union == NO_FLOWS) if union in (NO_FLOWS, ALL_FLOWS) else Not(union)
 

@@ -43,7 +43,7 @@ NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
 """The customary address of NodeLocal DNSCache."""
 
 _NAMED_PORT = Has(flows.PORT_NAME[PORT])
-"""Named ports of declared peers are evaluated on the pods that exist: a future pod could give a name any number."""
+"""The flows that need a future pod to name a port. It could name any, so only existing peers are evaluated."""
 
 _SENDABLE = all_of(
     flows.IPV4,
@@ -138,7 +138,7 @@ class _Search:
         self.unknown: list[RemainderGap] = []
 
     def examine(self, pod: Endpoint, direction: Direction, rule: str, flows: Selector) -> None:
-        """Record a witness of a rule's undeclared flows, if it has any."""
+        """Record an example of the undeclared flows that a rule allows, if there are any."""
         key = pod.cluster, direction, rule
         if (*key, flows) in self._examined:  # replicas mostly share their rules
             return
@@ -165,7 +165,7 @@ class _Search:
             )
 
     def _witnesses(self, pod: Endpoint, flows: Selector) -> Iterator[tuple[bool, Selector, Witness]]:
-        """Yield at most one witness with a non-database peer and one with a database peer."""
+        """Yield at most two example flows of the set: one with a database peer, and one with another peer."""
         if not solve(flows, PACKETS):
             return
         outside, inside = all_of(none_of(self._role), flows), all_of(self._role, flows)
@@ -221,7 +221,7 @@ def _pods(role: PolicyRole) -> Selector:
 
 
 def external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
-    """Yield the conditions, one of which holds for each of a flow's hosts."""
+    """Yield alternative conditions that together match the hosts of an external flow, by CIDR or DNS name."""
     outside = Equal(flows.KIND, flows.WORLD)
     yield flows.within(ADDRESS, ipv4_set(flow.cidrs))
     if any(cidr.prefixlen == 0 for cidr in flow.cidrs):  # any host, in either IP family
@@ -293,7 +293,7 @@ def choose_probe_flow(
 def labels_to_probe(
     plan: Plan, snapshot: PolicySnapshot, excess: ExcessFlows, namespace: str
 ) -> tuple[str, dict[str, str]] | None:
-    """Return the region and labels that make a new pod (default service account) a peer of the excess, or None."""
+    """Return the region and labels with which a new pod (default service account) can probe `excess`; or None."""
     keys = selector_keys(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]

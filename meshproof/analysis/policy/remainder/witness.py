@@ -74,7 +74,7 @@ class PeerClasses:
         self._ipv6_pods = dual_stack_set(region.ipv6_pod_cidr for region in plan.regions if region.ipv6_pod_cidr)
 
     def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
-        """Yield all classes. Existing and local peers come first, since they make better witnesses."""
+        """Yield all classes of peers. Existing and local peers come first, since they make better witnesses."""
         yield from self.existing(sorted(self.pods, key=lambda pod: pod.cluster != local_region), keys)
         regions = sorted(self._plan.regions, key=lambda region: region.name != local_region)
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)

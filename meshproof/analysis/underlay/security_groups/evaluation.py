@@ -170,7 +170,7 @@ def expected_instances(region: RegionPlan, inventory: Inventory) -> int:
     present = sum(node.region == region.name for node in inventory.running_nodes)
     if present and not region.max_node_count:  # the cluster may have shrunk
         return min(region.node_count, present)
-    absent = sum(absent.node.region == region.name for absent in inventory.absent_nodes)
+    absent = sum(excluded.node.region == region.name for excluded in inventory.absent_nodes)
     return min(region.node_count, max(present, region.node_count - absent))
 
 

@@ -47,7 +47,7 @@ class FlowBox:
         return self.sources, self.protocols, self.details
 
     def intersection(self, other: FlowBox) -> FlowBox | None:
-        """Return the intersection, or None if it is empty."""
+        """Return the intersection of two boxes, or None if it is empty."""
         intervals = [(max(a[0], b[0]), min(a[1], b[1])) for a, b in zip(self.intervals, other.intervals, strict=True)]
         return None if any(first > last for first, last in intervals) else FlowBox(*intervals)
 
@@ -78,18 +78,18 @@ class FlowSet:
         return bool(self.boxes)
 
     def __sub__(self, other: FlowSet) -> FlowSet:
-        """Return the difference."""
+        """Return the flows that are in this set but not in the other."""
         remaining = self.boxes
         for other_box in other.boxes:
             remaining = tuple(rest for box in remaining for rest in box.difference(other_box))
         return FlowSet(remaining)
 
     def __or__(self, other: FlowSet) -> FlowSet:
-        """Return the union."""
+        """Return the flows that are in either set."""
         return FlowSet((*self.boxes, *(other - self).boxes))
 
     def __and__(self, other: FlowSet) -> FlowSet:
-        """Return the intersection."""
+        """Return the flows that are in both sets."""
         return FlowSet(
             tuple(
                 overlap for box in self.boxes for other_box in other.boxes if (overlap := box.intersection(other_box))
