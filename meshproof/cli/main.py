@@ -176,5 +176,5 @@ def _report_crash(error: Exception) -> None:
 
 
 def _own_arguments(arguments: list[str]) -> list[str]:
-    """Omit what follows `watch`: the user's command can hold credentials in any form, and `--` is optional."""
+    """Return the arguments up to `watch`. The user's command after it can hold credentials, and `--` is optional."""
     return arguments[: arguments.index("watch") + 1] if "watch" in arguments else arguments

@@ -32,7 +32,7 @@ class StatusLine:
         self._replace("")
 
     def stage(self, text: str) -> None:
-        """Replace the previous stage."""
+        """Show a new stage on the status line, in place of the previous one."""
         self._replace(f"{self.title}: {text} …")
 
     def _replace(self, line: str) -> None:

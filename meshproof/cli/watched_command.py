@@ -48,7 +48,7 @@ class WatchedCommand:
         return self._process.poll() is not None if self._process else self.interrupted
 
     def wait(self) -> int:
-        """Return the exit code, or 0. A failure of the watch is no reason to abort a change halfway."""
+        """Wait for the command and return its exit code; 0 without one. A failed watch must not abort a change."""
         return self._process.wait() if self._process else 0
 
     def _handle(self, number: int, _frame: object) -> None:
@@ -63,7 +63,7 @@ class WatchedCommand:
 
 
 def _is_in_foreground() -> bool:
-    """A terminal sends SIGINT to the whole foreground process group, which includes the command."""
+    """Return whether this process is in the terminal's foreground group, so that SIGINT reaches the command too."""
     with suppress(OSError):
         return os.tcgetpgrp(0) == os.getpgrp()
     return False

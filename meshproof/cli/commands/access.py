@@ -58,12 +58,12 @@ _NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
 HEADER = b"# Written by `meshproof kubeconfig`. Run that command again to renew the tokens.\n"
 DISRUPTOR_HEADER = b"# Written by `meshproof kubeconfig --disruption`. Revoke its account after the outage.\n"
 MIN_LIFETIME, MAX_LIFETIME = timedelta(minutes=10), timedelta(days=30)
-"""The API server issues no token for less than the minimum."""
+"""The limits of a token's lifetime. The API server issues no token for less than the minimum."""
 
 
 @contextmanager
 def administrator(handle: ClusterHandle) -> Iterator[Cluster]:
-    """Yield a client. Its errors leave the block as ProvisionError."""
+    """Yield an API client for an administrator's command. Raises ProvisionError for API errors, such as a 403."""
     with connected(handle) as cluster:
         try:
             yield cluster
@@ -216,7 +216,10 @@ def _lacks_admission_policies(handle: ClusterHandle) -> bool:
 
 
 def _refuse_old_clusters(regions: Sequence[str]) -> None:
-    """Without --region, --no-admission-policy would also delete the policy from the clusters that can have one."""
+    """Raise ProvisionError for regions without ValidatingAdmissionPolicy. The remedy names only those regions.
+
+    Without --region, --no-admission-policy would also delete the policy from the clusters that can have one.
+    """
     if regions:
         options = ", and then with ".join(f"`--region {region} --no-admission-policy`" for region in regions)
         raise ProvisionError(
@@ -249,7 +252,7 @@ class _ActiveOutageError(ProvisionError):
 
 
 def _require_no_outage(handles: Sequence[ClusterHandle]) -> None:
-    """Any change of a role or policy could be one that a rollback depends on. A Lease that is unread raises, too."""
+    """Raise if an outage's Lease is in use or unreadable: its rollback may need the present roles and policies."""
     for handle in handles:
         with administrator(handle) as cluster:
             if observed := lease_in_use(cluster):
@@ -355,7 +358,7 @@ def _api_servers(cluster: Cluster) -> Iterator[Destination]:
 
 
 def _require_distinct_contexts(handles: Sequence[ClusterHandle]) -> None:
-    """Regions with their own kubeconfigs may use one context name. In a single file, it names only one cluster."""
+    """Raise ProvisionError if regions share a context name. In one kubeconfig, it can name only one cluster."""
     if len({handle.context for handle in handles}) < len(handles):
         raise ProvisionError(
             "several regions have the same context name, so one kubeconfig cannot serve them",
@@ -365,7 +368,7 @@ def _require_distinct_contexts(handles: Sequence[ClusterHandle]) -> None:
 
 
 def _require_own_namespace(cluster: Cluster, name: str) -> None:
-    """A stricter Pod Security level would keep other workloads from restarting, and a weaker one would exempt them."""
+    """Raise ProvisionError if the namespace has other teams' pods, whose Pod Security level would be changed."""
     pods = cluster.items(f"/api/v1/namespaces/{name}/pods", labelSelector=f"!{OWNED}")
     if pods and OWNED not in (cluster.get(f"/api/v1/namespaces/{name}")["metadata"].get("labels") or {}):
         raise ProvisionError(

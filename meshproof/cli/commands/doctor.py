@@ -155,7 +155,7 @@ def _can_query(fleet: Fleet) -> bool:
 
 
 def connect_reachable(environment: Environment, *, may_create_pods: bool = True) -> Fleet:
-    """Like `connect_existing`, but go on without attached clusters that do not respond, and name them on stderr."""
+    """Return the fleet without the attached clusters that do not respond, and name those on stderr."""
     if environment.provider.kind != "attach":
         return connect_existing(environment)
     say = partial(click.echo, err=True)
@@ -246,7 +246,7 @@ def _check_file(environment: Environment, fleet: Fleet, gate: Gate) -> Iterator[
 
 
 def _prediction(row: RequirementResult) -> tuple[str, str]:
-    """Return a key of `_HEADINGS` and the reason."""
+    """Return whether a run would test a requirement, as a key of `_HEADINGS`, and the reason."""
     if row.verdict is Outcome.MET:
         return "conditional" if row.remarks else "tested", "; ".join(row.remarks)
     return "not-applicable" if row.verdict is Outcome.NOT_APPLICABLE else "not-tested", row.reason

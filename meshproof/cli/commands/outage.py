@@ -74,7 +74,7 @@ _ROLLBACKS = {
     OutageMode.CONTROL_PLANE: "the API server is made reachable",
     **dict.fromkeys(PARTITION_MODES, "the packet filter is removed, or the peerings are restored"),
 }
-"""The other modes delete pods, which their controllers recreate."""
+"""How each outage mode is rolled back. The other modes delete pods, which their controllers recreate."""
 
 _SIDE_EFFECTS = {
     OutageMode.POWER: "EVERY workload on the region's nodes stops",
@@ -110,7 +110,7 @@ def plan(
     read the replica placement. Exits with 1 if an outage could be refused.
     """
     selection = OutageSelection(outages == "all", outage, region)
-    selected = {selected.id for selected in load_catalogue().select(requirement)}
+    selected = {entry.id for entry in load_catalogue().select(requirement)}
     with StatusLine(str(file)) as status, TemporaryDirectory(prefix="meshproof-plan-") as reports:
         status.stage("verifying the prerequisites")
         environment = load_environment(file)

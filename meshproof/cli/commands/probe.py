@@ -107,7 +107,7 @@ def _probe_and_print(clusters: Clusters, cleanup: ExitStack, *, labels: Mapping[
 
 
 def _is_traced(clusters: Clusters, verdict: FlowVerdict) -> bool:
-    """A capture also shows the path of a flow that works. Without one, only a loss is worth the probes."""
+    """Return whether to trace a flow: always if packets can be captured, and otherwise only if they are lost."""
     if verdict.probe is None:
         return False
     is_blocked = verdict.layer is not None and verdict.probe.result is FlowResult.BLOCKED

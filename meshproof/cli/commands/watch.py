@@ -55,7 +55,7 @@ from meshproof.storage.run_log import log_to_run, read_events
 from meshproof.suites.survival.watch import watch_catalogue, watch_verdicts
 
 MAX_DURATION = timedelta(hours=20)
-"""Other runs drop a temporary database that is a day old."""
+"""The longest watch. Other runs drop a temporary database that is a day old."""
 
 
 def _duration(_context: click.Context, _option: click.Parameter, text: str | None) -> timedelta | None:

@@ -25,7 +25,7 @@ def relate_bgp(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_as_numbers(speakers: Sequence[_Speaker]) -> None:
-    """Clusters may share an ASN, even the default, if their BGPPeers agree with it."""
+    """Assume an ASN where it is unset or other clusters expect another. A shared ASN stays if BGPPeers agree."""
     unnumbered = []
     for survey, configuration in speakers:
         own, named = survey.region["as_number"].value, list(_named_by_peers(survey, speakers))
@@ -61,7 +61,7 @@ def _assume_as_number(survey: Survey, number: int, source: str) -> None:
 
 
 def _complete_reflectors(surveys: Sequence[Survey]) -> None:
-    """A design has one topology, and a full mesh is what Calico starts with."""
+    """Assume route reflectors in all clusters if one has them. A full mesh is only what Calico starts with."""
     if not any("route_reflectors" in survey.region for survey in surveys):
         return
     for survey in surveys:
@@ -71,7 +71,7 @@ def _complete_reflectors(surveys: Sequence[Survey]) -> None:
 
 
 def _complete_service_routes(speakers: Sequence[_Speaker]) -> None:
-    """Services are meant to be routed once half of the clusters advertise their CIDR, or one relies on another's."""
+    """Assume routed Service CIDRs if half of the clusters advertise theirs, or one relies on another's."""
     surveys = [survey for survey, _ in speakers]
     pairs = [(one.used.get(SERVICES, ()), other.used.get(SERVICES, ())) for one, other in combinations(surveys, 2)]
     if any(overlaps(one, *other) for one, other in pairs):

@@ -18,7 +18,7 @@ from meshproof.probes.runtime.deploy import ipv4_of, ipv6_of
 
 NODES, PODS, SERVICES, IPV6_PODS = "node_cidr", "pod_cidr", "service_cidr", "ipv6_pod_cidr"
 PREFIX_LENGTHS = range(16, 29)
-"""The sizes of an estimate, widest first: those that AWS allows for a VPC or subnet."""
+"""The prefix lengths of an estimated CIDR, widest first: those that AWS allows for a VPC or subnet."""
 
 USUAL_SUBNET = 24
 """Nodes with a common prefix of this length are taken to be in one subnet."""
@@ -179,7 +179,10 @@ def _share_node_subnet(survey: Survey, other: Survey) -> bool:
 
 
 def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> bool:
-    """Estimates avoid each other, so they would hide that VPCs have the same CIDR, as eksctl's do by default."""
+    """Return whether another cluster's address lies between two of `own`, as when VPCs have the same CIDR.
+
+    Estimates avoid each other, so they would hide that. It is eksctl's default.
+    """
     return any(
         low[-1] < other[0] < high[0]
         for low, high in pairwise(own)
@@ -189,7 +192,7 @@ def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> b
 
 
 def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Network]:
-    """Return what the CIDR must not overlap. Clusters may share service and node CIDRs, and pods the nodes' subnets."""
+    """Return the networks that a cluster's estimated CIDR must not overlap, leaving out those it may share."""
     own = {NODES, PODS} if _allocates_per_pod(survey) and key != SERVICES else {key}
     return [
         cidr
@@ -214,7 +217,7 @@ def _widen(used: Iterable[IPv4Network], foreign: Sequence[IPv4Network]) -> list[
 
 
 def _service_cidr(used: Sequence[IPv4Network], foreign: Sequence[IPv4Network]) -> IPv4Network:
-    """The lowest ClusterIP, that of the Service `kubernetes`, is the first host of the CIDR."""
+    """Estimate the service CIDR. The lowest ClusterIP, that of the Service `kubernetes`, is its first host."""
     cidr = used[0].supernet(new_prefix=PREFIX_LENGTHS[-1])
     while not used[-1].subnet_of(cidr):
         cidr = cidr.supernet()

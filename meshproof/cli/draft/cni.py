@@ -133,13 +133,13 @@ def _felix(survey: Survey) -> KubeObject:
 
 
 def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> None:
-    """Zero selects the CNI's default."""
+    """Record the tunnel's UDP port, unless there is no tunnel or the port is 0, which selects the CNI's default."""
     if survey.cni["encapsulation"].value != "none" and (number := int(port or 0)):
         survey.cni["tunnel_port"] = observed(number, f"{source} in {survey.context}")
 
 
 def _read_federation(survey: Survey) -> None:
-    """Without federation, Calico's WireGuard ends at the cluster, so it is not `cni.encryption`."""
+    """Record Calico's federation and, with it, WireGuard. Without federation, WireGuard ends at the cluster."""
     if not (remotes := _calico_objects(survey, "remoteclusterconfigurations")):
         return
     survey.remotes["RemoteClusterConfigurations"] = {remote["metadata"]["name"] for remote in remotes}

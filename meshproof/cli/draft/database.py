@@ -91,7 +91,10 @@ def _mapped_region(survey: Survey) -> str:
 
 
 def _locality_mappings(pod: KubeObject) -> list[KubeObject]:
-    """Source: manifests/crdb_node.go in https://github.com/cockroachdb/cockroachdb-operator."""
+    """Return the `-locality-mappings` of a pod's init containers.
+
+    Source: manifests/crdb_node.go in https://github.com/cockroachdb/cockroachdb-operator.
+    """
     containers = pod["spec"].get("initContainers") or ()
     words = [word for container in containers for word in command_of(container)]
     arguments = [text for flag, text in pairwise(words) if flag == "-locality-mappings"]
@@ -216,7 +219,7 @@ def _service_selector(survey: Survey) -> dict[str, str]:
 
 
 def _region_label(regions: Mapping[str, Survey]) -> str:
-    """One labelled pod suffices, so that a run reports the others. Kubernetes adds topology labels by itself."""
+    """Return the key of a label that has the region's name on any database pod, other than Kubernetes' own; or ""."""
     keys = (
         key
         for name, survey in regions.items()

@@ -87,13 +87,13 @@ def relate_dns(surveys: Sequence[Survey]) -> None:
 
 
 def _joined_domains(survey: Survey) -> list[str]:
-    """The join list shows the domains of the design, even before any cluster forwards them."""
+    """Return the custom cluster domains in the join list, which has them even before any cluster forwards them."""
     domains = re.findall(r"\.svc\.([a-z0-9.-]+)", start_flag(survey, "--join"))
     return sorted(set(map(normalize_dns_name, domains)) - {CLUSTER_DOMAIN})
 
 
 def _lacks_forwarding(survey: Survey) -> bool:
-    """A ClusterSet and Cloud DNS need none, and what was not read may have it."""
+    """Return whether a cluster is known to forward no zone, and uses neither a ClusterSet nor Cloud DNS."""
     corefile = survey.corefile
     if not corefile.blocks or corefile.unread or survey.region.keys() & {"clusterset_id", "node_local_dns"}:
         return False

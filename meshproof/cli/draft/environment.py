@@ -184,7 +184,7 @@ def dns_label(text: str) -> str:
 
 
 def _survey_all(clusters: Sequence[Cluster], databases: Sequence[str]) -> list[Survey]:
-    """Cilium without a tunnel looks like a cloud's data plane until Cluster Mesh is enabled, here or elsewhere."""
+    """Survey all clusters, and the native ones again if any has Cluster Mesh: untunnelled Cilium looks native."""
     surveys = [survey for _, survey in map_concurrently(partial(_survey, databases=databases), clusters)]
     kinds = [survey.cni.get("kind", MISSING).value for survey in surveys]
     if Cni.CILIUM_CLUSTERMESH.value not in kinds:
@@ -237,7 +237,7 @@ def _relate_ipv6(surveys: Sequence[Survey]) -> None:
 
 
 def _compare_localities(surveys: Sequence[Survey]) -> None:
-    """Regions are named after their localities, so a run would accept swapped ones."""
+    """Note each cluster whose --locality names another cluster's region. A run would accept swapped ones."""
     regions = {name for survey in surveys for name in survey.node_values(REGION_LABEL)}
     for survey in surveys:
         if (own := survey.node_values(REGION_LABEL)) and (locality := locality_region(survey)) in regions - own - {""}:
@@ -245,7 +245,7 @@ def _compare_localities(surveys: Sequence[Survey]) -> None:
 
 
 def _count_remotes(surveys: Sequence[Survey]) -> None:
-    """A run would not verify a meshed cluster that was left out, and would report its routes as unplanned."""
+    """Note a cluster that is meshed with more clusters than the file has. A run would not verify the others."""
     for survey in surveys:
         for kind, names in survey.remotes.items():
             if len(names) >= len(surveys):
@@ -257,7 +257,7 @@ def _count_remotes(surveys: Sequence[Survey]) -> None:
 
 
 def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
-    """Use the first source that has a distinct name for each cluster. DB-FORM-003 compares names with localities."""
+    """Name the regions by the first source with distinct names, localities first, as DB-FORM-003 compares them."""
     sources = (
         [observed(locality_region(survey), "the database's --locality") for survey in surveys],
         [observed(min(survey.node_values(REGION_LABEL), default=""), REGION_LABEL) for survey in surveys],

@@ -40,7 +40,7 @@ class PolicyDraft:
 
 
 def fit_flows(draft: PolicyDraft, fleet: Fleet, policies: Policies) -> PolicyDraft:
-    """Return the fitted section. `fleet` comes from a file that has `draft`."""
+    """Return the `policy` section, fitted to what the policies allow. `fleet` is from a file that has `draft`."""
     if unread := [gap for gap in policies.gaps if gap.parts != ("remotes",)]:
         reason = redact(f"cannot read the {unread[0].subject}: {unread[0].error}")
         return replace(draft, notes=[f"policy.allow may have flows that your policies deny: {reason}"])
@@ -59,7 +59,7 @@ def fit_flows(draft: PolicyDraft, fleet: Fleet, policies: Policies) -> PolicyDra
 
 
 def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlow, entry: Entry) -> None:
-    """Add what is open of a flow to the database."""
+    """Add a flow to the draft, limited to the ports and regions in which policy lets it reach the database."""
     regions = _regions(required)
     kept: list[tuple[tuple[tuple[str, ...], bool], int]] = []
     for port in flow.ports:
@@ -86,7 +86,7 @@ def _narrow(fitted: PolicyDraft, required: RequiredConnections, flow: AllowedFlo
 
 
 def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str, ...], port: int) -> Iterator[str]:
-    """`policy.allow` can limit the sources of a flow only to the same region."""
+    """Yield a note if a port is denied only from some regions, which `policy.allow` cannot state."""
     pairs = product(_regions(required), targets)
     if denied := [f"{a} to {b}" for a, b in pairs if _is_closed(required, role, [a], b, port)]:
         yield (
@@ -96,7 +96,7 @@ def _partly_closed(required: RequiredConnections, role: str, targets: tuple[str,
 
 
 def _is_closed(required: RequiredConnections, role: str, sources: list[str], target: str, port: int) -> bool:
-    """The port for connections between members stays in the design, so that a run reports its denial."""
+    """Return whether policy closes a database port to a role. RPC between members counts as open, for a run to test."""
     if role == CLIENT:
         if any(required.lists_each_pod(source, target) for source in sources):
             return False
@@ -139,11 +139,11 @@ def _admitted_namespaces(required: RequiredConnections, region: str) -> list[str
 
 
 def _add_remote_cidrs(fitted: PolicyDraft, required: RequiredConnections) -> None:
-    """Without a mesh, no label crosses clusters. Declare the remote pod CIDRs where policy admits them instead."""
+    """Declare the remote pod CIDRs that policy admits. Without a mesh, no label crosses clusters."""
     count = len(fitted.allow)
     for region in _regions(required):
         role = f"pods-outside-{region}"
-        if role in (role.name for role in intent_of(required.plan).all_roles):
+        if role in (known.name for known in intent_of(required.plan).all_roles):
             continue
         for flow in _remote_flows(required, region, role):
             cidrs = [str(cidr) for other in required.plan.others(region) for cidr in other.pod_cidrs]

@@ -26,7 +26,7 @@ _CILIUM_ENDPOINT = field_mask(status=field_mask("networking"))
 
 
 def _reduce_pod(pod: KubeObject) -> KubeObject:
-    """The drafts also read the variables and annotations of a database, and the volumes of a DNS cache."""
+    """Reduce a pod to what the drafts read. Database and DNS cache pods keep their variables and volumes."""
     if runs_database(pod) or find_node_cache([pod]):
         return trim(pod)
     return summarize(pod, _POD)
@@ -48,7 +48,7 @@ class CachingCluster:
     lists: dict[tuple[object, ...], list[KubeObject]] = field(default_factory=dict)
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """Like `Cluster.items`. Whoever selects objects gets them whole. A list that has failed is requested again."""
+        """Return a collection's items, listed once unless that failed. With a `query`, objects are kept whole."""
         key = (path, *query.items())
         if key not in self.lists:
             transform = trim if query else _REDUCTIONS.get(path, trim)

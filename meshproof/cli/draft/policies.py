@@ -28,7 +28,7 @@ _NAMESPACED = ("NetworkPolicy", "CiliumNetworkPolicy")
 _ENGINES = {STORED_GROUP: Engine.CALICO, SERVED_GROUP: Engine.CALICO, CILIUM_GROUP: Engine.CILIUM}
 
 _ANY_ADDRESS = IPv4Address("192.0.2.2")
-"""No policy selects by address, and a pending pod has none."""
+"""A placeholder for a pod's address. No policy selects by address, and a pending pod has none."""
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class ClusterPolicies:
 
     @property
     def directions(self) -> set[Direction]:
-        """The directions in which a database pod is selected."""
+        """The traffic directions in which a database pod is selected."""
         return {direction for match in self.matches for direction in _directions(*match)}
 
     def selects_by(self, key: str) -> bool:
@@ -111,7 +111,10 @@ def _list_policies(survey: Survey, namespace: str) -> Iterator[KubeObject]:
 
 
 def _list_kind(survey: Survey, version: str, plural: str, namespace: str) -> list[KubeObject]:
-    """Prefer the list of all namespaces, because `read_policies` needs it too. A cluster-wide kind has no namespace."""
+    """List the objects of a kind in a namespace, or "" for a cluster-wide kind.
+
+    The list of all namespaces is preferred, because `read_policies` needs it too.
+    """
     if not namespace:
         return survey.cluster.items(f"/apis/{version}/{plural}")
     with suppress_status(HTTPStatus.FORBIDDEN):

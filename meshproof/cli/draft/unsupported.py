@@ -24,7 +24,7 @@ EXTERNAL_DNS = "external-dns.alpha.kubernetes.io/"
 """The prefix of ExternalDNS's annotations. For a headless Service, it publishes POD.HOSTNAME with the pod's address."""
 
 STILL_VERIFIED = ("DB-FORM-001", "DB-FORM-010", "DB-FORM-011", "DB-FORM-013", "DB-FORM-014", "DB-SURV-012")
-"""These need only connections to the database from within each cluster."""
+"""The requirements that need only connections to the database from within each cluster."""
 
 
 def describe_unsupported(surveys: Iterable[Survey]) -> Iterator[str]:
@@ -54,7 +54,7 @@ def _designs(survey: Survey) -> Iterator[str]:
 
 
 def _advertises_host_port(pod: KubeObject) -> bool:
-    """A host port alone may serve only clients, and the node's address alone may be that of a monitoring agent."""
+    """Return whether a database pod has a host port and advertises its node's address. Neither alone proves that."""
     container = database_container(pod["spec"], DatabasePlan())
     ports = container.get("ports") or ()
     if not any(port.get("hostPort") for port in ports):
@@ -74,7 +74,7 @@ def _has_proxy(pod: KubeObject) -> bool:
 
 
 def _advertises_external_address(survey: Survey) -> bool:
-    """An address that is computed at the start counts if each pod is exposed, and the join list is external too."""
+    """Return whether the database advertises an external address, or exposes each pod and joins such addresses."""
     if _is_external(survey, start_flag(survey, "--advertise-host", "--advertise-addr")):
         return True
     by_locality = start_flag(survey, "--locality-advertise-addr").split(",")  # each is TIER=VALUE@ADDRESS
