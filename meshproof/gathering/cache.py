@@ -49,7 +49,7 @@ CLEANUP_TIMEOUT = timedelta(seconds=10)
 """How long cancelled observers may take to delete what they created."""
 
 DATABASE_TIMEOUT = timedelta(minutes=2)
-"""The database observer is not aborted: it needs the probe pods to drop its temporary SQL database."""
+"""The wait for the database observer. It is not aborted: it needs the probe pods to drop its SQL database."""
 
 _FINAL = "final-facts"
 """The name of the lock that is held for as long as a family may be gathered again."""
@@ -147,7 +147,7 @@ class FactCache:
                 pass
 
     def await_predecessors(self, family: str) -> None:
-        """Wait until the family may be gathered."""
+        """Wait for the fact families that must be gathered before this one, and for the database if it is next."""
         if family == "database":  # its condition is then known by the time that transfers and port scans need it
             with suppress(MeshproofError):  # `gather` reports it
                 self._source.settle(family, self._run, self._fleet)
@@ -348,7 +348,7 @@ class Prefetch:
             self._observations[family] = Observation(began, datetime.now(UTC), families()[family].depends_on)
 
     def write_timeline(self) -> None:
-        """Write `TIMELINE`. Raises OSError."""
+        """Write the start and end of each family's observation (s) to the run folder. Raises OSError."""
         timeline = {
             family: (round(start - self._start, 2), round(end - self._start, 2))
             for family, (start, end) in self._facts.periods.copy().items()

@@ -137,7 +137,7 @@ def _decide(clusters: Clusters, probe_set: ProbeSet, dead_paths: Callable[[], No
 
 
 def _wait(database: DatabaseAdapter, clusters: Clusters, probe_set: ProbeSet, is_cut_off: Callable[[], bool]) -> str:
-    """Ask Kubernetes first, since a request to a member that does not serve can only time out."""
+    """Wait for a replicated database; return what is missing, or "". Pods are read first: a down one times out."""
 
     def read_status() -> str:
         absences = _find_absences(clusters, probe_set)
@@ -180,7 +180,7 @@ def _find_absences(clusters: Clusters, probe_set: ProbeSet) -> list[_Absence]:
 
 
 def _absent_pods(clusters: Clusters, cluster: Cluster) -> Iterator[_Absence]:
-    """Yield what the assessment finds in a region's pods. Their objects show whether that can be a restart."""
+    """Yield why each of a region's database members does not serve, and whether that can be a restart."""
     plan, region = clusters.fleet.plan, cluster.region
     listed = read_pods_with_objects(cluster, database_of(plan))
     pods = {f"{region}/{pod.name}": (pod, item) for pod, item in listed}
@@ -212,7 +212,7 @@ def _may_be_restart(problem: Problem, run_start: datetime) -> bool:
 
 
 def _has_dead_path(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePaths) -> bool:
-    """Return whether one leads to a member's node, from another one or from a pod through which the run connects."""
+    """Return whether a dead path leads to a member's node, from another member or from the run's client pods."""
     if not dead_paths:
         return False
     plan = database_of(clusters.fleet.plan)
@@ -223,7 +223,7 @@ def _has_dead_path(clusters: Clusters, probe_set: ProbeSet, dead_paths: NodePath
 
 
 def _find_silent(clusters: Clusters, probe_set: ProbeSet, tunnels: Tunnels) -> frozenset[Endpoint]:
-    """The control is the tunnel: a timeout counts only if that still works."""
+    """Return the database endpoints that time out; none if the tunnel, which is the control, has failed too."""
     unprobed = factory.regions_without_client(clusters, probe_set)
     members = factory.member_cache(clusters, unprobed)
     with ignore_errors("listing the database pods", ProbeError):

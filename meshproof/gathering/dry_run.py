@@ -27,7 +27,7 @@ from meshproof.provision.outages.replicas import timer_template
 _RUN = "dry-run"
 
 MIN_CPU_LIMIT = Fraction(1)
-"""Cores. The agent is a Python process, so a limit of one core hardly throttles it."""
+"""The lowest CPU limit of a probe pod, in cores. One core hardly throttles the agent, a Python process."""
 
 
 @dataclass(frozen=True)
@@ -109,7 +109,7 @@ def _resources(pod: KubeObject, key: str) -> Mapping[str, str]:
 
 
 def _check_cpu_limit(planned: KubeObject, admitted: KubeObject) -> Iterator[Diagnostic]:
-    """A limit that the file sets is the user's decision."""
+    """Yield an error if admission lowered a pod's CPU limit too far. A limit that the file sets is accepted."""
     limit, chosen = (_resources(pod, "limits").get("cpu") for pod in (admitted, planned))
     if limit and parse_quantity(limit) < min(MIN_CPU_LIMIT, parse_quantity(chosen) if chosen else MIN_CPU_LIMIT):
         yield Diagnostic(
@@ -120,7 +120,7 @@ def _check_cpu_limit(planned: KubeObject, admitted: KubeObject) -> Iterator[Diag
 
 
 def _check_quotas(cluster: Cluster, namespace: str, pod: KubeObject, counts: Mapping[str, int]) -> Iterator[Diagnostic]:
-    """A dry run consumes no quota, so it shows only that one object fits."""
+    """Yield an error for each ResourceQuota that a whole run would exceed. A dry run tests only one object."""
     quotas = []
     with suppress_status(HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):  # the RBAC check reports the former
         quotas = cluster.items(f"{NAMESPACES}/{namespace}/resourcequotas")
@@ -138,7 +138,7 @@ def _check_quotas(cluster: Cluster, namespace: str, pod: KubeObject, counts: Map
 
 
 def _quota_advice(cluster: Cluster, namespace: str, quota: KubeObject) -> str:
-    """The API server charges a quota, but only the controller manager releases it."""
+    """Return the remedy for an exceeded quota. If it counts deleted pods, the controller manager may be down."""
     used = quota.get("status", {}).get("used", {})
     charged = parse_quantity(used.get("pods") or used.get("count/pods") or "0")
     with suppress_status(HTTPStatus.FORBIDDEN):

@@ -50,7 +50,10 @@ def resolve_probe_traffic(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
 
 
 def _verify_declared_firewall(clusters: Clusters, probe_set: ProbeSet) -> Fleet:
-    """Without this, clusters that have no route between them would pass, because no check would send anything."""
+    """Return the fleet, with probe traffic undecided again if a region reaches no other through the firewall.
+
+    Without this, clusters that have no route between them would pass, because no check would send anything.
+    """
     fleet, plan = clusters.fleet, clusters.fleet.plan
     if not probe_set.on_pods() or len(clusters.regions) < 2:
         return fleet
@@ -115,7 +118,7 @@ def _connect_to_database(clusters: Clusters, probe_set: ProbeSet, source: str, t
 
 
 def _is_database_healthy(clusters: Clusters, probe_set: ProbeSet) -> bool:
-    """If clients must stay in their region, only the database can show that its nodes are connected."""
+    """Return whether the database reports itself healthy, which shows that its nodes are connected."""
     if Capability.DATABASE not in clusters.fleet.effective_capabilities:
         return False
     with closing(open_database(clusters, probe_set)) as database:

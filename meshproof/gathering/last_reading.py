@@ -41,7 +41,7 @@ def latest_reading(run: Run, plan: Plan) -> DatabaseReading | None:
 
 
 def with_losses(reading: DatabaseReading, unreachable: tuple[UnreachableCluster, ...]) -> DatabaseReading:
-    """Add the unreachable clusters of a later time. A reading in which a lost region still answers is outdated."""
+    """Return the reading with the clusters that became unreachable later; as outdated if a lost one answered."""
     listing = replace(reading.listing, unreachable=unreachable)
     if reading.database is None:
         return replace(reading, listing=listing)
@@ -69,7 +69,7 @@ def _reading_of_checks(run: Run, plan: Plan) -> DatabaseReading | None:
 
 
 def _with_down_nodes(pods: Sequence[DatabasePod], inventory: Inventory | None) -> tuple[DatabasePod, ...]:
-    """The inventory may have been gathered after the pods."""
+    """Mark the pods whose nodes are down in the inventory, which may have been gathered later than the pods."""
     states = {}
     if inventory:
         states = {(absent.node.region, absent.node.name): State.KUBELET_SILENT for absent in inventory.absent_nodes}
@@ -79,7 +79,7 @@ def _with_down_nodes(pods: Sequence[DatabasePod], inventory: Inventory | None) -
 
 
 def _later_crash(crashes: Crashes, read_at: datetime | None) -> str:
-    """Return REGION/POD of a member that may have crashed after that time, or ""."""
+    """Return REGION/POD of a member that may have crashed after `read_at`, or ""."""
     for pod in crashes.pods:
         ends = (datetime.fromisoformat(crash.finished) for crash in pod.crashes if crash.during_run)
         if pod.purpose is PodPurpose.DATABASE and any(read_at is None or end >= read_at for end in ends):
@@ -110,7 +110,7 @@ class LastReader:
     def read(
         self, first: DatabaseReading, changes: Sequence[ClusterChange], *, has_failed: bool
     ) -> DatabaseReading | None:
-        """Return a new reading, or None if the first one stands.
+        """Return a new reading of the database, or None if the first one is still valid.
 
         Kubernetes does not show every loss, so a run that `has_failed` always gets a new one.
         """

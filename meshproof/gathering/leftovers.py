@@ -14,7 +14,7 @@ from meshproof.probes.runtime.clusters import Clusters
 from meshproof.provision.outages import lease
 
 DROP_ATTEMPTS = 3
-"""On a slow path, DROP DATABASE times out until the large rows before it have been replicated."""
+"""The attempts at DROP DATABASE, which on a slow path times out until earlier large rows are replicated."""
 
 
 def leftover_databases(events: Sequence[ResourceEvent]) -> Iterator[str]:
@@ -56,7 +56,7 @@ def leftover_objects(events: Sequence[ResourceEvent], clusters: Clusters) -> Ite
 
 
 def _remedy(resource: KubeResource) -> str:
-    """Deleting the Lease would lose the rollbacks that it records."""
+    """Return how to remove a leftover object. Deleting the Lease would lose the rollbacks that it records."""
     return "run `meshproof heal FILE`" if resource.path == lease.PATH else "use `kubectl delete`"
 
 
@@ -72,7 +72,7 @@ def _without_garbage(existing: Sequence[KubeResource], created: set[str]) -> lis
 
 
 def _existing(cluster: Cluster, resources: Sequence[KubeResource]) -> list[KubeResource]:
-    """Leave out what others have deleted. Raises ApiError, so that a failing server is not asked about each object."""
+    """Return the resources that may still exist. Raises a transient ApiError, to spare a failing server."""
     existing = []
     for resource in resources:
         try:

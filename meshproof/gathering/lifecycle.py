@@ -140,7 +140,7 @@ def pod_event(before: KubeObject | None, after: KubeObject | None) -> Event | No
 
 
 def node_event(before: KubeObject | None, after: KubeObject | None) -> Event | None:
-    """Like `pod_event`, for a node."""
+    """Return the change that begins with an update of a node, if any. None stands for a node that does not exist."""
     if after is None:
         return Event.DELETED
     if before is None:

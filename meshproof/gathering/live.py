@@ -162,7 +162,7 @@ class LiveSource:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
 
     def _provider_of_reachable(self, run: Run) -> Provider | AttachProvider:
-        """A provider that creates its clusters needs all of them."""
+        """Return the provider, without the attached clusters that are unreachable. Other providers need all."""
         if self._config.provider.kind != "attach":
             return self.provider
         for cluster in find_unreachable(planned_fleet(self._config), self.announce):
@@ -260,7 +260,7 @@ class LiveSource:
         return self.provider.failure(self._up) if self._up else None
 
     def cancel(self) -> None:
-        """Abort the observers. The teardown's deletions still work."""
+        """Abort the running observers. The teardown's deletions still work."""
         if self._clusters is not None:
             self._clusters.cancel()
 
@@ -284,7 +284,7 @@ class LiveSource:
         return database_readiness.settle(run, self.clusters(run, fleet), self.intact_probe_set(run, fleet), dead_paths)
 
     def prepare_repetition(self, names: Collection[str], run: Run, fleet: Fleet) -> None:
-        """Bring the probe pods up to date, decide which measurements stand, and have the database waited for again."""
+        """Prepare to gather these families again: replace probe pods, and discard what a change has outdated."""
         self.clusters(run, fleet).repetition += 1
         self._dead_paths = None if "reachability" in names else frozenset()  # a change may have ended the known ones
         (run.facts / database_readiness.SETTLED).unlink(missing_ok=True)
@@ -316,14 +316,14 @@ class LiveSource:
         return observe(family, clusters, probe_set)
 
     def _known_dead_paths(self, run: Run) -> NodePaths:
-        """Call it after `reachability` is gathered."""
+        """Return the node paths on which every probe was lost. Call this after `reachability` is gathered."""
         if self._dead_paths is None:
             matrix = _gathered(run, "reachability", ReachabilityMatrix)
             self._dead_paths = find_dead_paths(matrix) if matrix else frozenset()
         return self._dead_paths
 
     def _drop_databases(self, run: Run, fleet: Fleet) -> None:
-        """An observer cannot drop its database if it has lost its relay or the primary, or if replication lags."""
+        """Drop the temporary databases that observers left, as when they lost the primary or replication lagged."""
         clusters = self.clusters(run, fleet)
 
         def connect() -> DatabaseAdapter:
@@ -364,7 +364,7 @@ class LiveSource:
         return probe_set
 
     def intact_probe_set(self, run: Run, fleet: Fleet) -> ProbeSet:
-        """Like `probe_set`, but first replace the pods that were lost. All processes of the run share the result."""
+        """Return the probe pods, after replacing those that were lost. All processes of the run share the result."""
         self._flush_changes()
         with _lock_probe_set(run):
             checked = self.probe_set(run).checked or run.started

@@ -33,12 +33,12 @@ from meshproof.probes.runtime.probe_pods import ProbeSet
 from meshproof.storage.changes import ChangeLog
 
 POLL_INTERVAL = timedelta(milliseconds=250)
-"""A view that is current answers from memory."""
+"""The time between two reads of the cluster views. A view that is current answers from memory."""
 
 RECONNECT_INTERVAL = timedelta(seconds=2)
 
 RELIST_INTERVAL = timedelta(seconds=30)
-"""Without the permission to watch, changes show only between two lists of all pods."""
+"""The time between two lists of all pods, which show the changes if the permission to watch is missing."""
 
 
 class ChangeTracker:
@@ -78,11 +78,11 @@ class ChangeTracker:
 
     @property
     def changes(self) -> list[ClusterChange]:
-        """The changes so far."""
+        """The changes of pods and nodes so far."""
         return list(filter(None, [*map(self._discount_lost_node, self._changes), self._disconnection]))
 
     def _discount_lost_node(self, change: ClusterChange) -> ClusterChange | None:
-        """Do not wait for a node that was down before the first observation. If it is needed, no retry can pass."""
+        """Shorten the change of a node that was down from the start; None if it is needed, as no retry can pass."""
         if change.completed or change.node not in self.lost_in_setup or change.node in self._recovered:
             return change
         if self.lost_in_setup[change.node]:
@@ -138,7 +138,7 @@ class ChangeTracker:
         return False
 
     def update(self, kind: str, before: KubeObject | None, after: KubeObject | None, now: datetime) -> None:
-        """Note the change that an update begins or ends."""
+        """Record the change that an update of a pod or node begins or ends."""
         item = after or before
         assert item is not None
         if kind == PODS:
@@ -184,7 +184,7 @@ class ChangeTracker:
             self._changes[index] = replace(change, node=node, node_only=node_only, services_only=services_only)
 
     def _follow_blocks(self, pod: KubeObject, now: datetime) -> None:
-        """Whoever owns the pod, a new block changes the routes of every node, which are not all read at once."""
+        """Record a pod's new IPAM block as a change. It alters every node's routes, which are not read at once."""
         block = lifecycle.block_of(pod, self._plan, self._region)
         if block is None or block in self._blocks:
             return
@@ -240,7 +240,7 @@ class ChangeTracker:
         return event is Event.CREATED or self._log.is_own_deletion(path)
 
     def _is_crash(self, event: Event, pod: KubeObject) -> bool:
-        """A crash that the checks report must not excuse its own effects."""
+        """Return whether an event is a crash that the checks report, and that must not excuse its own effects."""
         return event is Event.RESTARTED and any(last_crashes(pod)) and bool(purpose_of(pod, self._plan, self._region))
 
     def _begin(self, subject: str, event: Event, dependency: Dependency, now: datetime, deadline: datetime) -> None:
@@ -297,7 +297,7 @@ class ChangeMonitor:
             self._lost_in_setup = lost
 
     def stop(self) -> None:
-        """Write nothing more."""
+        """Stop writing to the change log."""
         with self._lock:
             self._stopped.set()
 

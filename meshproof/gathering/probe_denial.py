@@ -11,10 +11,10 @@ from meshproof.probes.observers.policy.probe_traffic import ProbeTraffic
 from meshproof.probes.runtime.clusters import Clusters
 
 MAX_AGE = timedelta(seconds=3)
-"""Checks that fail together share one reading."""
+"""How long a reading of the policies is reused, so that checks that fail together share one."""
 
 RETRY_DELAY = timedelta(minutes=1)
-"""After an incomplete reading: an API server that is down must not delay every further check."""
+"""The wait after an incomplete reading of the policies, so that a down API server does not delay every check."""
 
 
 class ProbeDenial:

@@ -28,7 +28,7 @@ from meshproof.storage.changes import ChangeLog
 MAX_REPETITIONS = 6
 
 QUIET_PERIOD = timedelta(seconds=3)
-"""Longer than the pause between two steps of a rollout."""
+"""The time without changes before a repetition. It exceeds the pause between two steps of a rollout."""
 
 SETTLE_TIMEOUT = timedelta(minutes=3)
 """The longest wait before one repetition."""

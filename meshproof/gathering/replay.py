@@ -77,7 +77,7 @@ class Recording:
         return self._fleet
 
     def _omit_other_teams(self, path: Path) -> None:
-        """Give a recording that has every team's policies the verdicts of a live run."""
+        """Remove other teams' policies from recorded facts, so that the verdicts are those of a live run."""
         try:
             policies = read_facts(path, Policies)
         except (OSError, ValueError):
@@ -90,7 +90,7 @@ class Recording:
         """Do nothing: a recording holds no resources."""
 
     def left_behind(self) -> tuple[str, ...]:
-        """Return nothing."""
+        """Return no leftovers: a recording creates nothing."""
         return ()
 
     def failure(self) -> None:

@@ -54,4 +54,4 @@ class Source(Protocol):
         """Gather one fact family, bypassing the cache."""
 
     def observe_again(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Like `observe`, but keep no earlier measurement, wait for nothing, and write nothing to the database."""
+        """Gather a family's present state: without earlier measurements, waiting, or a write to the database."""

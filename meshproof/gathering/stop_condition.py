@@ -44,7 +44,7 @@ from meshproof.storage.safety import last_outage, stop_disruptions
 from meshproof.storage.unreachable import read_unreachable
 
 POLL_INTERVAL = timedelta(seconds=10)
-"""CockroachDB refreshes its metrics no faster."""
+"""The time between two polls of the database. CockroachDB refreshes its metrics no faster."""
 
 MIN_DURATION = timedelta(seconds=30)
 """A symptom must last this long even if the RTO is shorter, so that several polls confirm it."""
@@ -53,7 +53,7 @@ WINDOW = timedelta(minutes=10)
 """Symptoms add up over this time, so that rare errors do not stop a run of hours."""
 
 MAX_CRASHES = 1
-"""One crash may be a coincidence."""
+"""The number of crashes that is tolerated. One may be a coincidence."""
 
 
 @dataclass(frozen=True)

@@ -82,7 +82,7 @@ def responds(handle: ClusterHandle) -> bool:
 
 
 def find_unreachable(fleet: Fleet, say: Callable[[str], None]) -> tuple[UnreachableCluster, ...]:
-    """Return the clusters without which to start. `say` gets a line as soon as one is silent.
+    """Return the unreachable clusters, without which the run starts. `say` gets a line as soon as one is silent.
 
     Raises:
         ProvisionError: no cluster has responded within its request timeout.
@@ -122,7 +122,7 @@ def _stays_away(cluster: UnreachableCluster, contact: Contact, restart_time: tim
 
 
 def ask_from_new_pods(fleet: Fleet, regions: Collection[str]) -> list[UnreachableCluster]:
-    """Ask about regions from a temporary pod in each other one. Without pods, the results have no evidence."""
+    """Probe silent regions from a temporary pod in each other one. Without pods, the results have no evidence."""
     found = list(map(UnreachableCluster, regions))
     if Capability.PROBE_PODS not in fleet.effective_capabilities:
         return found
@@ -190,7 +190,7 @@ class ClusterWatch:
                 self._clusters.cluster(region).abort_streams()
 
     def _ask(self, region: str) -> UnreachableCluster:
-        """A region that has gone silent at the same time can neither ask nor serve as a control."""
+        """Probe a silent region from the other regions, except those that have gone silent too."""
         others = (handle for handle in self._clusters.fleet.clusters if handle.region != region)
         silent = [handle.region for handle, has_responded in map_concurrently(responds, others) if not has_responded]
         probe_set = self._probe_set()
