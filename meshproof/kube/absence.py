@@ -86,7 +86,7 @@ class ObservedCluster(Cluster):
         self.silent_nodes: Collection[str] = ()
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """Like `Cluster.items`. If the nodes cannot be listed, no pod is omitted."""
+        """Return a collection's items. All-pod lists have only `observed_pods`, if the nodes can be listed."""
         items = super().items(path, **query)
         if path == PODS and (hosts := set(filter(None, map(_node_of, items)))):
             with ignore_errors(f"listing the nodes of {self.region}", ApiError):
@@ -98,7 +98,7 @@ class ObservedCluster(Cluster):
         return items
 
     def text(self, path: str, **query: str) -> str:
-        """Like `Cluster.text`. A container that has crashed still has a log."""
+        """Read a container log, unless the pod's kubelet is known to be down. A crashed container still has one."""
         *_, namespace, _, pod, _ = path.split("/")
         self._require_kubelet(namespace, pod)
         return super().text(path, **query)
@@ -155,7 +155,7 @@ def _bound(pods: Iterable[KubeObject]) -> Iterator[KubeObject]:
 
 
 def _members(plan: Plan, region: str, pods: Iterable[KubeObject], available: set[str]) -> list[KubeObject]:
-    """Return the database's pods on other nodes than the available ones."""
+    """Return the database's pods whose nodes are not among the `available` ones."""
     stranded = (pod for pod in _bound(pods) if _node_of(pod) not in available)
     return [pod for pod in stranded if plan.database and may_be_member(pod, plan.database, region)]
 
@@ -193,7 +193,7 @@ def _describe_dns_endpoint(pod: KubeObject) -> str:
 
 
 def _name(pod: KubeObject) -> tuple[str, ...]:
-    """A pod of a StatefulSet can return with its name, on another node."""
+    """Return a pod's (namespace, name, node). A pod of a StatefulSet can return with its name on another node."""
     return pod["metadata"]["namespace"], pod["metadata"]["name"], _node_of(pod)
 
 

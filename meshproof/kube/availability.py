@@ -77,7 +77,7 @@ def _of_database(cluster: Cluster, plan: Plan, pods: list[KubeObject]) -> Iterat
 
 
 def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Down]:
-    """The planned Deployment is missing only if no other workload serves DNS in its place."""
+    """Return what is down of cluster DNS. Its Deployment counts as missing only if no other workload serves DNS."""
     namespace, name = plan.dns.namespace, plan.dns.deployment
     down = list(_of_workloads(cluster, pods, [namespace], {name: DEPLOYMENT}))
     names = [pod["metadata"]["name"] for pod in pods if pod["metadata"]["namespace"] == namespace]
@@ -92,7 +92,7 @@ def _of_dns(cluster: Cluster, plan: Plan, pods: Sequence[KubeObject]) -> list[Do
 def _of_workloads(
     cluster: Cluster, pods: Sequence[KubeObject], namespaces: Collection[str], kinds: dict[str, str]
 ) -> Iterator[Down]:
-    """`kinds` has the kind of each workload by its name. One that is not installed is not down."""
+    """Yield what is down of the installed workloads. `kinds` has the kind of each workload by its name."""
     own = [pod for pod in pods if pod["metadata"]["namespace"] in namespaces and workload_of(pod) in kinds]
     yield from _unready_pods(cluster, own)
     for name in sorted(kinds.keys() - set(map(workload_of, own))):
@@ -103,7 +103,7 @@ def _of_workloads(
 
 
 def _unready_pods(cluster: Cluster, pods: Sequence[KubeObject]) -> Iterator[Down]:
-    """A pod on a node that is not Ready is among them, whatever its own status says."""
+    """Yield each pod that is not Ready, or is on a node that is not, with the reason."""
     down = down_nodes(cluster, pods)
     unready = [
         pod for pod in pods if not is_ready(pod) or down.get(pod["spec"].get("nodeName")) is State.NODE_NOT_READY

@@ -51,7 +51,7 @@ PAGE_SIZE = 500
 """Objects per response, as in kubectl."""
 
 MAX_CONCURRENT_EXECS = 8
-"""Per cluster. More add no throughput; with 32, a real node completed only 2 per second.
+"""The limit on execs per cluster. More add no throughput; with 32, a real node completed only 2 per second.
 
 A persistent command counts only while it is being started.
 """
@@ -60,7 +60,7 @@ LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.M
 """The kubelet's line prefix with `timestamps=true`. It has a fixed width, so it sorts as text."""
 
 REVIEW_GROUPS = ("/apis/authentication.k8s.io/", "/apis/authorization.k8s.io/")
-"""A POST to these asks a question and stores nothing."""
+"""The API groups to which a POST asks a question and stores nothing."""
 
 SEVERAL_CONTAINERS = "a container name must be specified"
 
@@ -146,17 +146,17 @@ class Cluster:
             raise CancelledError
 
     def _require_kubelet(self, namespace: str, pod: str) -> None:
-        """A subclass that follows the nodes may raise NotRunning or KubeletUnreachable."""
+        """Do nothing. A subclass raises NotRunning or KubeletUnreachable if the pod's kubelet is down."""
 
     def _require_container(self, namespace: str, pod: str, container: str | None) -> None:
-        """A subclass that follows the pods may raise NotRunning."""
+        """Do nothing. A subclass raises NotRunning if the container is known to be down."""
 
     def ping(self) -> None:
         """Read one object, without retries. Unlike /version, that needs etcd. Raises ApiError."""
         self._send("GET", "/api/v1/namespaces/kube-system", {}, None)
 
     def ping_kubelet(self, namespace: str, pod: str, command: list[str], *, within: timedelta) -> None:
-        """Run a command that ends at once, without retries, and wait at most `within`. Raises as `ExecStream`."""
+        """Test a pod's kubelet with a short command, without retries, for at most `within`. Raises as `ExecStream`."""
         self.before_request()
         path, deadline = f"/api/v1/namespaces/{namespace}/pods/{pod}/exec", deadline_in(within)
         with (
@@ -166,7 +166,7 @@ class Cluster:
             stream.wait(deadline)
 
     def get(self, path: str, **query: str) -> KubeObject:
-        """Return the object at an API path."""
+        """Return the object at an API path. Raises ApiError."""
         return self._request("GET", path, query)
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
@@ -224,7 +224,7 @@ class Cluster:
         return poll(post, until=lambda _: True, within=QUOTA_TIMEOUT, wait=0.2, transient=awaits_quota)
 
     def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
-        """Replace the object at that path."""
+        """Replace the object at an API path, and return it as stored. Raises ApiError."""
         return self._request("PUT", path, query, body)
 
     def patch(self, path: str, changes: KubeObject) -> KubeObject:
@@ -482,7 +482,7 @@ class Cluster:
             return stream
 
     def _send_keepalives(self, stop: threading.Event) -> None:
-        """A new stream would cost an exec, an interpreter and another copy of the agent."""
+        """Keep the persistent exec streams open until `stop`. A new one would cost another copy of the agent."""
         while not stop.wait(KEEPALIVE_INTERVAL.total_seconds()):
             for stream in list(self._streams.values()):
                 stream.keep_alive()

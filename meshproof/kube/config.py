@@ -36,7 +36,7 @@ def _decoded(data: str) -> str:
 
 
 File = Annotated[str, AfterValidator(_resolved)]
-"""A relative path starts at the directory of the kubeconfig that holds it."""
+"""A path in a kubeconfig. A relative one starts at the directory of the file that holds it."""
 Pem = Annotated[str, AfterValidator(_decoded)]
 Secret = Annotated[str, AfterValidator(register)]
 

@@ -10,7 +10,7 @@ from meshproof.model.plan import DatabasePlan
 
 STATEFUL_SET = "StatefulSet"
 STATELESS_CONTROLLERS = ("Job", "ReplicaSet", "DaemonSet")
-"""Init jobs and clients often have the database's labels."""
+"""The controllers whose pods are no database nodes. Init jobs and clients often have the database's labels."""
 
 
 def list_database_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:

@@ -89,7 +89,10 @@ class ExecStream:
             self._call(deadline, self._socket.send_binary, bytes([STDIN]) + data[start : start + STDIN_CHUNK])
 
     def receive(self, deadline: float) -> bytes:
-        """Read one frame, and those that TLS has buffered, which a selector does not report. Return the new stdout."""
+        """Read a frame, and any that TLS has buffered; return the new stdout. Raises ExecFailed or DeadlineExceeded.
+
+        A selector does not report the buffered frames.
+        """
         channels, offset = {STDOUT: self.stdout, STDERR: self._stderr, STATUS: self._status}, len(self.stdout)
         while True:
             opcode, frame = self._call(deadline, self._socket.recv_data_frame, True)

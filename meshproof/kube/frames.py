@@ -16,7 +16,7 @@ _HEADER = re.compile(rb"\x1e(OPEN|DATA|END) (\d+) (\d+)\n")
 
 
 def frame(kind: bytes, channel: int, payload: bytes = b"") -> bytes:
-    """Encode one frame."""
+    """Encode a frame for the exec stream: a header with its kind, channel and length, and then the payload."""
     return b"\x1e%b %d %d\n%b" % (kind, channel, len(payload), payload)
 
 

@@ -2,7 +2,10 @@
 
 
 def _kernel_has(module: str, symbol: str) -> str:
-    """Built-in code without parameters has no folder in /sys/module, but its symbols are listed."""
+    """Return a shell condition that holds if a kernel module is loaded or built in, or none can be loaded.
+
+    Built-in code without parameters has no folder in /sys/module, but its symbols are listed.
+    """
     cannot_load = "[ ! -e /proc/modules ]"
     return f"{{ {cannot_load} || [ -d /sys/module/{module} ] || grep -qsw {symbol} /proc/kallsyms; }}"
 

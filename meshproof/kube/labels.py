@@ -1,7 +1,7 @@
 """Labels and names that identify the Kubernetes objects created by a run."""
 
 OWNED = "meshproof/owned"
-"""Has the value "true"."""
+"""The label of every object that meshproof creates. Its value is "true"."""
 
 RUN = "meshproof/run"
 """The id of the run."""

@@ -55,7 +55,7 @@ def require_secrets(
 
 
 def _read_entries(cluster: Cluster, namespace: str, name: str) -> dict[str, str]:
-    """A list by name is permitted both by a rule for that name and by the rule of the tier `secrets`."""
+    """Return a Secret's data, or raise PreconditionError. It is listed by name, which both RBAC rules permit."""
     with suppress_status(HTTPStatus.FORBIDDEN):
         for secret in cluster.items(f"/api/v1/namespaces/{namespace}/secrets", fieldSelector=f"metadata.name={name}"):
             if secret["metadata"]["name"] == name:

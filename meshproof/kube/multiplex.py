@@ -15,11 +15,11 @@ from meshproof.kube.exec import OUTPUT_LIMIT, ExecResult, ExecStream, StdoutHand
 from meshproof.kube.frames import DATA, END, KEEPALIVE, frame, pop_frames
 
 IDLE_TIMEOUT = timedelta(seconds=45)
-"""For reusing a silent stream: load balancers drop idle connections, the earliest after a minute."""
+"""How long a silent stream is reused. Load balancers drop idle connections, the earliest after a minute."""
 
 KEEPALIVE_INTERVAL = timedelta(seconds=15)
 KEEPALIVE_TIMEOUT = timedelta(seconds=1)
-"""For the rest of a frame that has begun to arrive, or to leave."""
+"""How long a keepalive waits for the rest of a frame that has begun to arrive, or to leave."""
 
 
 @dataclass

@@ -13,20 +13,20 @@ from meshproof.kube.errors import suppress_status
 
 RESOURCE = "caliconodestatuses"
 API_VERSIONS = ("crd.projectcalico.org/v1", "projectcalico.org/v3")
-"""In the order of preference: the first needs no aggregated API server, to which admission policies may not apply."""
+"""The APIs of CalicoNodeStatus, by preference. The second is aggregated, so admission policies may not apply."""
 
 NAME_PREFIX = "meshproof-"
 ABANDONED_AFTER = timedelta(minutes=2)
-"""A run keeps one for seconds, so an older one does not belong to a concurrent run."""
+"""The age at which a CalicoNodeStatus belongs to no concurrent run. A run keeps one only for seconds."""
 
 
 def new_name() -> str:
-    """Return a name that no other object has."""
+    """Return a random name for a new CalicoNodeStatus."""
     return NAME_PREFIX + secrets.token_hex(6)
 
 
 def collection(api_version: str) -> str:
-    """Return the API path of the objects."""
+    """Return the API path of the CalicoNodeStatus objects."""
     return f"/apis/{api_version}/{RESOURCE}"
 
 

@@ -102,5 +102,5 @@ def _project(value: Any, fields: Mapping[str, Any] | None) -> Any:
 
 @lru_cache(maxsize=1024)
 def _shared(text: str) -> Any:
-    """Return one object for equal values: the replicas of a workload differ in little but name and address."""
+    """Parse JSON to one shared object per text: the replicas of a workload differ in little but name and address."""
     return json.loads(text)

@@ -17,10 +17,10 @@ from meshproof.logs import ignore_errors
 from meshproof.model.availability import MISSING_SECRET, Problem, State
 
 MAX_MESSAGE = 300
-"""Characters. The output of a failed probe has no limit that suits a report."""
+"""The most characters kept of a Kubernetes message. The output of a failed probe has no suitable limit."""
 
 CLOCK_TOLERANCE = timedelta(minutes=2)
-"""Between the clocks of the runner, the control plane and a kubelet. Probes also fail before a pod becomes unready."""
+"""The allowed skew between runner, control plane and kubelet clocks. Probes also fail before a pod is unready."""
 
 _EPOCH = "1970-01-01T00:00:00Z"
 _PREAMBLE = re.compile(r'^(\(combined from similar events\): )?(Failed to create pod sandbox: .*? sandbox "\w+": )?')

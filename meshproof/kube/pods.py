@@ -17,7 +17,7 @@ NO_SIDECAR_LABELS = {
 NO_SIDECAR_ANNOTATIONS = {"linkerd.io/inject": "disabled", "consul.hashicorp.com/connect-inject": "false"}
 
 PROBE_RESOURCES = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}}
-"""Without `probes.resources`. There is no CPU limit: throttling would be measured as network latency."""
+"""The default of `probes.resources`. It has no CPU limit: throttling would be measured as network latency."""
 
 # Cluster Autoscaler keeps the node of a pod whose kind of controller it does not know.
 SAFE_TO_EVICT = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}

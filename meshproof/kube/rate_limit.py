@@ -5,7 +5,7 @@ import time
 
 REQUESTS_PER_SECOND = 50
 BURST = 300
-"""The limits with which kubectl reads a cluster's API groups."""
+"""With `REQUESTS_PER_SECOND`, the request limits with which kubectl reads a cluster's API groups."""
 
 
 class TokenBucket:

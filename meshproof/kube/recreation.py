@@ -53,7 +53,7 @@ def require_recreation(
 
 
 def require_rest(cluster: Cluster, database: DatabasePlan, pods: Iterable[KubeObject]) -> Established:
-    """Establish that no rollout, scale-down, drain or eviction is about to take a pod that must survive an outage."""
+    """Raise PreconditionError if a rollout, scale-down, drain or eviction may take a pod that must survive."""
     stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{database.namespace(cluster.region)}/statefulsets")
     nodes = cluster.items("/api/v1/nodes")
     for pod in pods:
@@ -100,7 +100,7 @@ def _require_controller(pod: KubeObject) -> tuple[str, str]:
 
 
 def _require_current(subject: str, workload: KubeObject) -> None:
-    """The status of a workload says nothing until its controller has seen the latest spec."""
+    """Raise PreconditionError if a workload is being deleted, or its controller has not seen its latest spec."""
     if workload["metadata"].get("deletionTimestamp"):
         raise PreconditionError(_NOT_RECREATED, observed=f"{subject} has been deleted", remedy="create it again")
     if workload["status"]["observedGeneration"] != workload["metadata"]["generation"]:
@@ -134,7 +134,7 @@ def _require_same_replica(pod: KubeObject, stateful_set: KubeObject, *, scale_do
 
 
 def _require_healthy_node(pod: KubeObject, node: KubeObject) -> None:
-    """A node that is not Ready or is under pressure evicts pods, and takes no new ones."""
+    """Raise PreconditionError if a pod's node is cordoned, not Ready or under pressure, and so takes no new pod."""
     subject = f"node {node['metadata']['name']} of pod {pod['metadata']['name']}"
     if is_cordoned(node):
         observed = f"{subject} is cordoned or is being removed"
@@ -146,7 +146,7 @@ def _require_healthy_node(pod: KubeObject, node: KubeObject) -> None:
 
 
 def _require_schedulable(pod: KubeObject, node: KubeObject) -> str:
-    """Return the node's name. A local volume, anti-affinity or a lack of room can rule out every other node."""
+    """Return the node's name, or raise PreconditionError if the pod cannot return to it. No other node may fit."""
     name = str(node["metadata"]["name"])
     subject = f"node {name} of pod {pod['metadata']['name']}"
     _require_healthy_node(pod, node)

@@ -64,7 +64,7 @@ _HINTS = (
     "session=",
     "headers",
 )
-"""Every match of a pattern contains one of these. Most facts contain none, and they can be megabytes."""
+"""Strings of which every credential pattern contains one. They spare searching megabytes of facts."""
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"')
 _JSON_ARGUMENT = re.compile(rf'((?<!\\)"{_FLAG}",\s*)((?!"--){_JSON_STRING.pattern})(?=\s*[,\]])')
@@ -72,7 +72,7 @@ _JSON_ARGUMENT = re.compile(rf'((?<!\\)"{_FLAG}",\s*)((?!"--){_JSON_STRING.patte
 
 _HEADERS = re.compile(r"""(?m)(?<![\w-])headers\\?["']?: *\{(?:\$\{\w+\}|[^{}])*\}|^( *)headers: *(?:\n\1 +.*)+""")
 _HEADER_VALUE = re.compile(rf"""([{{,\n][ \\"']*[\w-]+\\?["']?: *(?:\\")?)({_QUOTED}|[^\s"'\\$,}}][^\n"'\\,}}]*)""")
-"""Among the `headers` of a log sink in `cockroach start --log`, one of any name can be a credential."""
+"""Matches a value among the `headers` of a sink in `cockroach start --log`. Any of them can be a credential."""
 
 _NAME = rf"""["']?name["']?: ?["']?[\w.-]*(?:{_FIELD}|{_HEADER}|_KEY|_PASS|_PWD|LICENSE)["']?"""
 _LOG_PATTERNS = (
@@ -120,7 +120,7 @@ def redact(text: str) -> str:
 
 
 def redact_log(text: str) -> str:
-    """Like `redact`, but also mask fields and name/value pairs by their names. In facts, those can be labels."""
+    """Mask the credentials in a log, also by the names of fields and pairs. In facts, those can be labels."""
     text = redact(text)
     for pattern in _LOG_PATTERNS:
         text = pattern.sub(_mask, text)

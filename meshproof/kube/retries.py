@@ -17,7 +17,7 @@ from meshproof.polling import log_retry
 T = TypeVar("T")
 
 ATTEMPTS = 4
-"""For a failure that concerns one request, such as a 500 or a broken stream, and may well be permanent."""
+"""The attempts at a request whose own failure, such as a 500 or a broken stream, may well be permanent."""
 
 BACKOFF = wait_exponential(multiplier=0.1, max=4) + wait_random(0, 0.1)
 
@@ -53,7 +53,7 @@ class RequestPolicy:
         self.deadline = -math.inf
 
     def call(self, attempt: Callable[[], T], *, idempotent: bool = True) -> T:
-        """Return the result of `attempt`, or raise its last error. A transient one gets the reason `UNOBSERVED`."""
+        """Call `attempt` with retries; return its result or raise its last error, as `UNOBSERVED` if transient."""
         first_failure, failures, limit = math.inf, 0, self.timeout.total_seconds()
 
         def should_retry(state: RetryCallState) -> bool:

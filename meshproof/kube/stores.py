@@ -61,7 +61,7 @@ def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
 
 
 def _mounts_only_ephemeral_storage(pod: KubeObject, database: DatabasePlan) -> bool:
-    """Wherever a wrapper script puts the stores, they are then lost with the pod."""
+    """Return whether all writable mounts of the database container, and so its stores, are lost with the pod."""
     volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
     mounts = database_container(pod["spec"], database).get("volumeMounts") or ()
     mounted = [volumes.get(mount["name"], {}) for mount in mounts]
@@ -136,7 +136,7 @@ def _require_claim(cluster: Cluster, pod: KubeObject, node: KubeObject, volume: 
 
 
 def _require_lasting_node(node: KubeObject) -> None:
-    """Karpenter deletes a node, with its disks, within seconds of its last pod ("Disruption" in its manual)."""
+    """Raise PreconditionError if Karpenter may delete the node and its disks once empty (its manual, "Disruption")."""
     metadata = node["metadata"]
     if _KARPENTER_POOL in metadata["labels"] and metadata.get("annotations", {}).get(_DO_NOT_DISRUPT) != "true":
         raise PreconditionError(
@@ -158,7 +158,7 @@ def _require_bound(subject: str, item: KubeObject) -> None:
 
 
 def _is_on_one_node(volume_spec: KubeObject, node: KubeObject) -> bool:
-    """The CSI drivers of local disks have topology keys of their own, whose value is the node's name."""
+    """Return whether a volume's affinity names a single node: by host name, or by a CSI driver's topology key."""
     terms = volume_spec.get("nodeAffinity", {}).get("required", {}).get("nodeSelectorTerms", ())
     if len(terms) != 1:
         return False

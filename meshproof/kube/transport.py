@@ -35,14 +35,14 @@ if TYPE_CHECKING:
     from kubernetes.client import ApiClient, Configuration
 
 USER_AGENT = "meshproof"
-"""Appears in audit logs and as the field manager."""
+"""The HTTP User-Agent, which appears in audit logs and as the field manager."""
 
 IDLE_CONNECTIONS = 16
-"""Per server, and so the number of requests to send at once."""
+"""The idle connections kept per server, and so the number of requests to send at once."""
 SUBPROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
 
 _LOADER_LOCK = threading.Lock()
-"""All loaders of a process share one temporary file for equal content."""
+"""Serializes the kubeconfig loaders of a process, which share one temporary file for equal content."""
 
 
 class Transport:
@@ -185,7 +185,7 @@ class Transport:
             return credential, self._clients[credential]
 
     def credential_expiry(self) -> datetime | None:
-        """Return `CredentialSource.expiry`. Raises KubeconfigError."""
+        """Return when the token or client certificate expires, if known. Raises KubeconfigError."""
         with self._lock:
             return self._credentials.expiry()
 

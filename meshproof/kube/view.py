@@ -37,7 +37,7 @@ WATCH_PERIOD = timedelta(seconds=5)
 
 MAX_AGE = 2 * WATCH_PERIOD
 MAX_CHANGES = 10_000
-"""Per kind. Older changes are forgotten."""
+"""The most changes that a view keeps per kind of object. Older ones are forgotten."""
 
 _EQUALITY = re.compile(r"([\w./-]+)=([\w.-]*)")
 
@@ -85,7 +85,7 @@ class ClusterView:
         }
 
     def items(self, path: str, **query: str) -> list[KubeObject] | None:
-        """Answer a list request; None if the server has to. Raises ApiError."""
+        """Answer a list request from memory; None if the API server has to. Raises ApiError."""
         if path in self._informers and not query:
             return self._informers[path].items()
         if path == PODS and query.keys() == {"labelSelector"} and self._informers[PODS].is_current:
@@ -97,7 +97,7 @@ class ClusterView:
         return self._informers[path].peek(f"{namespace}/{name}")
 
     def mark(self, *paths: str) -> float:
-        """Start following these kinds, and return the `since` of later `changes`. Raises ApiError."""
+        """Start watching these kinds, and return the monotonic time (s) to pass to `changes`. Raises ApiError."""
         for path in paths:
             self._informers[path].synchronize()
         return time.monotonic()
@@ -120,7 +120,7 @@ class ClusterView:
             informer.stop()
 
     def _select_pods(self, selector: str) -> list[KubeObject] | None:
-        """Apply an equality-based selector. Whoever selects pods gets them whole."""
+        """Return the pods that match an equality-based selector; None for another, or if one is only summarized."""
         terms = [_EQUALITY.fullmatch(term) for term in selector.split(",")]
         if not all(terms):
             return None
@@ -151,7 +151,7 @@ class Informer:
 
     @property
     def is_current(self) -> bool:
-        """Whether a read needs no request."""
+        """Whether the watch works, so that a read of the objects needs no request."""
         return self._watcher is not None and self._clock() - self._confirmed_at < MAX_AGE.total_seconds()
 
     def items(self) -> list[KubeObject]:
@@ -229,7 +229,7 @@ class Informer:
                     self._watcher = None
 
     def _watch_first_period(self, version: str) -> str:
-        """A server that has just answered the list is not starting, so its 403 means that the permission is missing."""
+        """Watch for one period, and note a 403 as a missing permission: the server has just answered the list."""
         try:
             version = self._watch_one_period(version)
         except ApiError as error:
