@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from enum import Enum
 
 MISSING_SECRET = re.compile(r'volume "(?P<volume>[^"]+)"\s*: secrets? "(?P<secret>[^"]+)" not found')
-"""In the message of the kubelet's event FailedMount."""
+"""Matches a missing Secret in the message of the kubelet's event FailedMount."""
 
 _QUOTES = str.maketrans('`"', "''")
-"""A backtick would mark text as a command in the reports, and a quotation mark would end the quotation."""
+"""Replaces backticks, which mark a command in the reports, and quotation marks, which would end a quotation."""
 
 
 def quoted(text: str) -> str:
@@ -80,7 +80,7 @@ class Problem:
 
     @property
     def quotation(self) -> str:
-        """The message in quotation marks; "" without one. Whoever can create an Event chooses its words."""
+        """The message in quotation marks; "" without one. Whoever can create an Event chooses the words."""
         return quoted(self.message) if self.message and not self.container else self.message
 
     def __str__(self) -> str:

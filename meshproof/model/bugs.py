@@ -41,7 +41,7 @@ def report_bug(component: str, error: BaseException) -> str:
 
 
 def report_remote_bug(component: str, *, exception: str, location: str, traceback: str) -> str:
-    """Like `report_bug`, for an exception that a process on another machine has described."""
+    """Log a bug that a process on another machine has described, and return its summary as `report_bug` does."""
     summary = f"bug in meshproof: {component} raised {exception} at {location}"
     log.error("%s\n%s", summary, traceback, extra={"event": Bug(summary)})
     return summary

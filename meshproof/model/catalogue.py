@@ -232,7 +232,7 @@ class FailureMode:
     controls: tuple[str, ...] = ()
 
     def is_ruled_out(self, outcomes: Mapping[str, Outcome]) -> bool:
-        """Return whether it has controls that apply, and all of those are met."""
+        """Return whether the failure mode has controls that apply, and all of those are met."""
         return bool(met_controls(self.controls, outcomes))
 
 

@@ -59,7 +59,7 @@ class ClusterChange:
     services_only: bool = False
 
     def is_at(self, location: Location) -> bool:
-        """Return whether the object may be at one of the places. Without places, it may."""
+        """Return whether the changed object may be at one of the places. Without places, it may."""
         places = (*location.places, *location.targets)
         if not places:
             return True
@@ -122,7 +122,7 @@ class FinalViolation:
     check: str
     verdict: Verdict
     locations: tuple[Location, ...]
-    """Those of the findings, whose subjects are stored as text."""
+    """The locations of the findings, whose subjects are stored as text."""
 
     @classmethod
     def of(cls, check: str, verdict: Verdict) -> Self:

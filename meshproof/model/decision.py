@@ -69,7 +69,7 @@ def decide(finding: Finding, context: Context, *, is_gap: bool) -> Decision:
 
 
 def _decide_missing_access(gap: Finding, context: Context) -> Decision | None:
-    """Decide a gap that access would close like a check that was not tested, which is how it is reported if alone."""
+    """Decide a gap that more access would close, as for a check that was not tested; None for other gaps."""
     status = Status.ADVISORY_GAP if context.requirement.level is Level.SHOULD else Status.UNDECIDED
     if gap.reason is GapReason.FORBIDDEN:
         return Decision(status, "a permission is missing")

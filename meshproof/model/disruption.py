@@ -66,7 +66,7 @@ def _first_region_with_several_nodes(plan: Plan) -> tuple[str, ...]:
 
 
 _NODES_ARE_READY = "NET-ADDR-013"
-"""The other requirements ignore an absent node, on which a pod can neither stop nor start."""
+"""The requirement that nodes are Ready. Others ignore an absent node, on which a pod can neither stop nor start."""
 
 DATABASE_CAN_REJOIN = (
     *("DB-FORM-007", "DB-FORM-008", "NET-DNS-006"),  # a restarted node finds the others
@@ -78,13 +78,16 @@ DATABASE_CAN_REJOIN = (
 
 CLUSTERS_ARE_PEERED = "NET-ROUTE-006"
 SURVIVORS_ARE_CONNECTED = (CLUSTERS_ARE_PEERED, "NET-ROUTE-007")
-"""Before an outage, traffic does not show whether its routes come from the region that will be lost."""
+"""The requirements that survivors keep their routes. Traffic does not show if those come from the lost region."""
 
 TRANSIT_MODES = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY, OutageMode.POWER, OutageMode.ROUTING})
 """The outages that also withdraw the BGP routes which their region passes on between the others."""
 
 POLICY_ALLOWS_CONNECTIONS = ("NET-POL-005", "NET-POL-009", "NET-POL-012", "NET-FLOW-001")
-"""An outage ends the open connections that hide a denial. These need not be met, which can take root on the nodes."""
+"""The requirements whose denials open connections can hide until an outage. Meeting them can need root on nodes.
+
+They therefore need not be met.
+"""
 
 _DNS_CAN_START = ("NET-DNS-004", _NODES_ARE_READY)
 _CNI_CAN_START = ("MESH-CP-001", _NODES_ARE_READY)

@@ -13,7 +13,7 @@ from meshproof.model.unreachable import UnreachableCluster
 DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
 
 DEFAULT_FULL_MESH_LIMIT = 100_000
-"""Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
+"""The most ordered pod pairs that are all probed. That is 316 pods, or about one minute with two CPUs."""
 
 SCALED_BUDGETS = "budgets"
 """The component in `Fleet.stand_ins` whose text says how a lab scaled its budgets for a slow host."""
@@ -68,13 +68,13 @@ class Capability(str, Enum):
     """Checks may inject outages of the database."""
 
     DNS_DISRUPTION = "dns-disruption"
-    """They may also restart and stop the cluster's DNS, on which other workloads depend."""
+    """Checks may also restart and stop the cluster's DNS, on which other workloads depend."""
 
     CNI_DISRUPTION = "cni-disruption"
-    """They may also restart and stop components of the CNI."""
+    """Checks may also restart and stop components of the CNI."""
 
     NODE_DISRUPTION = "node-disruption"
-    """They may also cordon a node."""
+    """Checks may also cordon a node."""
 
     FEDERATION = "federation"
     """Clusters sync endpoint identities, by Cilium Cluster Mesh or Calico RemoteClusterConfigurations."""
@@ -92,7 +92,7 @@ class Capability(str, Enum):
     """Host-network probe pods may send probes from the network namespaces of the database's pods and its clients."""
 
     WORKLOAD_LISTENERS = "workload-listeners"
-    """They may also open temporary UDP and SCTP listeners in the network namespaces of the database's pods."""
+    """Such pods may also open temporary UDP and SCTP listeners in the network namespaces of the database's pods."""
 
     OUTSIDE = "outside"
     """Probes can run on an external host that no firewall rule authorizes."""

@@ -7,10 +7,10 @@ class NetworkUse(Flag):
     """`BULK` and `QUIET` never run at the same time. `BULK | QUIET` runs beside neither."""
 
     LIGHT = 0
-    """It sends a few packets on each path, and a queue does not change its result. It never waits."""
+    """A few packets on each path, with a result that no queue changes. Such a use never waits."""
 
     BULK = auto()
-    """It can fill a link's queue: with transfers, a port scan, or writes that the database replicates."""
+    """The traffic can fill a link's queue: with transfers, a port scan, or writes that the database replicates."""
 
     QUIET = auto()
-    """It measures delay, loss or throughput, so it needs a path without the run's own bulk traffic."""
+    """A measurement of delay, loss or throughput, which needs a path without the run's own bulk traffic."""

@@ -83,7 +83,7 @@ CLIENT = "client"
 
 SQL_PORT, HTTP_PORT = 26257, 8080
 DNS_HOST = 10
-"""kubeadm and k3s give kube-dns the tenth address of the service CIDR."""
+"""The host number of kube-dns in the service CIDR, as kubeadm and k3s assign it."""
 
 Engine = Literal["cockroachdb", "postgresql"]
 Cloud = Literal["aws", "azure", "gcp", "other"]
@@ -309,7 +309,7 @@ class RegionPlan(Section, kw_only=True):
 
     @property
     def network(self) -> IPv4Network:
-        """The only one of `underlay_cidrs`, likewise."""
+        """The only VPC or node CIDR, for code that creates clusters. Raises ValueError if there are several."""
         (cidr,) = self.underlay_cidrs
         return cidr
 

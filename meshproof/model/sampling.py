@@ -43,7 +43,7 @@ class NodeSample:
     peers: int = PEERS
 
     def pairs(self, sources: Iterable[NodeKey], targets: Iterable[NodeKey]) -> Iterator[NodePair]:
-        """Yield distinct (source, target) pairs. They do not depend on the order of the arguments' items."""
+        """Yield the sample's distinct (source, target) node pairs, whatever the order of the arguments' items."""
         for senders, receivers in product(self._shuffled(sources), self._shuffled(targets)):
             if senders == receivers:
                 ahead = range(1, min(-(-self.peers // 2), len(senders) - 1) + 1)

@@ -31,12 +31,12 @@ class SetupStep(str, Enum):
 
     @property
     def position(self) -> int:
-        """Its index, earliest first."""
+        """The step's index, earliest first."""
         return list(SetupStep).index(self)
 
     @property
     def shares_identities(self) -> bool:
-        """Whether it is a step of Cluster Mesh, without which policy does not know the new pods of other clusters."""
+        """Whether the step is one of Cluster Mesh, without which policy does not know new remote pods."""
         return SetupStep.CLUSTER_IDS.position <= self.position <= SetupStep.MESH_CONNECTIONS.position
 
 

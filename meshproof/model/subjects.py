@@ -77,12 +77,12 @@ class Location:
 
     @property
     def has_both_ends(self) -> bool:
-        """Whether it is a path or a link, and neither end is unknown."""
+        """Whether the location is a path or a link, and neither end is unknown."""
         return self.is_link or bool(self.places and self.targets)
 
 
 class Subject(str):
-    """A text about the given places, and about those of the given subjects. It compares and is stored as its text."""
+    """The subject of a finding: a text that also knows the places it is about. It compares and is stored as text."""
 
     location: Location
 

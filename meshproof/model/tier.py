@@ -18,7 +18,7 @@ class Tier(IntEnum):
 
     @property
     def prerequisite(self) -> str:
-        """Its name in what a check needs."""
+        """The tier's name among the prerequisites of a check."""
         return f"the tier {self}"
 
     @property

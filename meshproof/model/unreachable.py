@@ -37,7 +37,7 @@ class UnreachableCluster:
 
     @property
     def observed(self) -> str:
-        """Its state with the evidence, to follow the name of the region."""
+        """The cluster's state with the evidence, to follow the name of the region."""
         sources = format_list(self.asked_from)
         if self.lost:
             state = "was lost during the run" if self.during_run else "is lost"
@@ -50,7 +50,7 @@ class UnreachableCluster:
 
     @property
     def next_check(self) -> NextCheck:
-        """Where to look for the reason."""
+        """Where to look for the reason why the cluster is unreachable."""
         if self.lost:
             return NextCheck(
                 f"Check the machines of {self.region}, its network and your provider's status. "
@@ -88,7 +88,7 @@ def lost_regions(clusters: Iterable[UnreachableCluster]) -> frozenset[str]:
 
 
 def attribute_findings(verdict: Verdict, clusters: Iterable[UnreachableCluster]) -> Verdict:
-    """Attribute to these clusters the findings that depend on them. A check would suspect something healthy."""
+    """Return the verdict with the findings that depend on unreachable clusters attributed to them."""
     for cluster in clusters:
         if cluster.lost and verdict.violations:
             verdict = _with_attributed_violations(verdict, cluster)

@@ -145,7 +145,7 @@ def _parse_source_cidr(value: Any) -> IPv4Network:
 
 
 def parse_port_range(value: Any) -> tuple[int, int]:
-    """Parse a port or a range of ports to (first, last)."""
+    """Parse a port or a range of ports to (first, last). Raises InvalidValueError."""
     advice = f"a port from 1 to {LAST_PORT}, like 22, or a range of them, like 30000-32767"
     if isinstance(value, tuple | list) and [type(port) for port in value] == [int, int]:
         first, last = value
@@ -234,7 +234,7 @@ def _parse_cluster_id(value: Any) -> str:
 
 
 def parse_selector(value: Any) -> str:
-    """Validate a label of the form key=value."""
+    """Return a label of the form key=value. Raises InvalidValueError for any other value."""
     if not isinstance(value, str) or not re.fullmatch(_LABEL_SELECTOR, value):
         raise InvalidValueError("is not a label", "key=value, like route-reflector=true")
     return value

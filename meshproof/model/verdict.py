@@ -26,7 +26,7 @@ class Outcome(str, Enum):
 
     @property
     def rank(self) -> int:
-        """The position from best (0) to worst."""
+        """The outcome's position from best (0) to worst."""
         return list(Outcome).index(self)
 
 
@@ -60,17 +60,17 @@ class Status(str, Enum):
 
     @property
     def rank(self) -> int:
-        """The position from best (0) to worst."""
+        """The status's position from best (0) to worst."""
         return list(Status).index(self)
 
     @property
     def is_advisory(self) -> bool:
-        """Whether it fails the gate only with `--gate all`."""
+        """Whether a finding with this status fails the gate only with `--gate all`."""
         return self in (Status.ADVISORY, Status.ADVISORY_GAP)
 
     @property
     def is_gap(self) -> bool:
-        """Whether a fact is missing."""
+        """Whether the status is that of a missing fact."""
         return self in (Status.UNDECIDED, Status.ADVISORY_GAP)
 
 
@@ -159,15 +159,15 @@ class Finding:
 
     @property
     def status(self) -> Status:
-        """That of its decision. Nothing excuses a finding that has not been decided."""
+        """The finding's effect on the gate; FAILS until `decide` has run."""
         return self.decision.status if self.decision else Status.FAILS
 
 
 class MissingFact(Protocol):
-    """A `Gap`, whose module imports this one."""
+    """A fact that could not be observed. It stands for `Gap`, whose module imports this one."""
 
     def as_finding(self) -> Finding:
-        """Return it as a finding."""
+        """Return the missing fact as a finding."""
 
 
 VERDICT_USED = ContextVar("verdict_used", default=False)
@@ -227,7 +227,7 @@ class Verdict:
 
     @property
     def decisions(self) -> tuple[Decision, ...]:
-        """The distinct decisions of its findings."""
+        """The distinct decisions of the verdict's findings."""
         return tuple(dict.fromkeys(finding.decision for finding in self.findings if finding.decision))
 
 
@@ -312,7 +312,7 @@ def conclude(
 
 
 def with_findings(verdict: Verdict, violations: Iterable[Finding], gaps: Iterable[Finding] = ()) -> Verdict:
-    """Return a check's verdict for other findings. If they are the same, the check's own summary stays."""
+    """Return a verdict rebuilt from other findings; the same one, with its own summary, if they are unchanged."""
     violations, gaps = tuple(violations), tuple(gaps)
     if violations + gaps == verdict.findings:
         return verdict
@@ -377,7 +377,7 @@ def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
 
 
 def met_controls(controls: Iterable[str], outcomes: Mapping[str, Outcome]) -> list[str]:
-    """Return those of some requirement ids that apply, if all are met. What was not measured rules nothing out."""
+    """Return the applicable ids among `controls` if all are met; otherwise none. An untested one proves nothing."""
     applicable = [control for control in controls if outcomes.get(control) is not Outcome.NOT_APPLICABLE]
     return applicable if all(outcomes.get(control) is Outcome.MET for control in applicable) else []
 

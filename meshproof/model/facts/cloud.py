@@ -23,7 +23,7 @@ def _parse_protocol(value: Any) -> int | None:
 
 
 def _parse_ports(value: Any) -> Any:
-    """Leave [first, last] as a cloud reports it: its ranges may start at 0."""
+    """Parse a port range, but keep a cloud's [first, last] as it is: its ranges may start at 0."""
     return value if isinstance(value, list) else parse_port_range(value)
 
 

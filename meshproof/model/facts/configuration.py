@@ -119,7 +119,7 @@ class MeshConfiguration(FactFamily):
     peerings: tuple[BgpPeering, ...] = ()
     gaps: tuple[Gap, ...] = ()
     filters: tuple[BgpFilter, ...] = ()
-    """They only name the cause of a missing route, so one that could not be read is no gap."""
+    """The BGPFilters. They only name the cause of a missing route, so one that could not be read is no gap."""
 
     def identity(self, region: str) -> MeshIdentity | None:
         """Return the first identity of a region; None if its configuration was not read."""

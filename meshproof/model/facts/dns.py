@@ -215,7 +215,7 @@ class AddressOwner:
     address: IPv4Address
     state: str
     non_member: bool = False
-    """It is no database node and has not ended, and the headless Service selects it. DB-FORM-024 reports it."""
+    """Whether the headless Service selects a pod that is no database node and has not ended (DB-FORM-024)."""
 
 
 @dataclass(frozen=True)
@@ -240,7 +240,7 @@ class Dns(FactFamily):
     samples: tuple[ServiceSample, ...] = ()
     propagation: tuple[ServicePropagation, ...] = ()
     owners: tuple[AddressOwner, ...] = ()
-    """Only those whose address is in a response."""
+    """The pods that are no current database members, but whose address is in a DNS response."""
 
     gaps: tuple[Gap, ...] = ()
     down: tuple[Down, ...] = ()

@@ -29,7 +29,7 @@ def describe_node_path(sources: Collection[NodeKey], targets: Collection[NodeKey
 
 
 def with_coverage(verdict: Verdict, inventory: Inventory) -> Verdict:
-    """Add the nodes that are down or start no probe pod, which it does not cover, to a met verdict."""
+    """Return a met verdict with a note on the nodes that it does not cover: those down or without a probe pod."""
     uncovered = (excluded.node for excluded in inventory.excluded_nodes if excluded.is_down or excluded.problem)
     names = [NodeRef(node.region, node.name) for node in uncovered]
     if verdict.outcome is not Outcome.MET or not names:

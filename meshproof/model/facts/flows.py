@@ -6,7 +6,7 @@ from meshproof.model.facts.gap import FactFamily, Gap
 from meshproof.model.facts.policy import FlowTrial, Participant
 
 LOST_HANDSHAKES = 4
-"""So many unanswered SYNs show that a flow loses packets. Probing it stops there."""
+"""The number of unanswered SYNs that shows that a flow loses packets. Probing it stops there."""
 
 
 @dataclass(frozen=True)

@@ -48,11 +48,11 @@ class Gap:
 
     @classmethod
     def of_node(cls, region: str, node: str, what: str, error: object, parts: tuple[str, ...] = ()) -> Gap:
-        """Like `of`, with the subject "node NODE: WHAT"."""
+        """Return the gap that an error leaves on one node, with the subject "node NODE: WHAT"."""
         return cls.of(region, f"node {node}: {what}", error, parts, node)
 
     def as_finding(self) -> Finding:
-        """Return it as a finding of a verdict, located at its node or in its region."""
+        """Return the gap as a finding of a verdict, located at its node or in its region."""
         subject = self.subject
         if self.node:
             subject = Subject(f"{self.region}: {self.subject}", NodeRef(self.region, self.node))
@@ -85,7 +85,7 @@ class FactFamily:
 
     @classmethod
     def parts(cls) -> frozenset[str]:
-        """Return the names that a gap or a query can use."""
+        """Return the names of the family's parts, its fields and `EXTRA_PARTS`, to which a gap can refer."""
         names = (part.name for part in fields(cast(Any, cls)) if part.name != "gaps")
         return frozenset((*names, *cls.EXTRA_PARTS))
 
@@ -101,7 +101,7 @@ class FactFamily:
         return select_gaps(self.gaps, *parts)
 
     def gaps_naming(self, *parts: str) -> list[Gap]:
-        """Like `gaps_in`, without the gaps of the whole family."""
+        """Return the gaps in one of these parts, without those of the whole family. Raises ValueError."""
         return [gap for gap in self.gaps_in(*parts) if gap.parts]
 
 

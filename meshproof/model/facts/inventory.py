@@ -61,7 +61,7 @@ class ExcludedNode:
 
     @property
     def is_down(self) -> bool:
-        """Whether it is not Ready, was deleted, or has a kubelet that does not respond."""
+        """Whether the node is not Ready, was deleted, or has a kubelet that does not respond."""
         return not self.node.ready or (self.problem is not None and self.problem.state is State.KUBELET_SILENT)
 
     @classmethod
@@ -82,7 +82,7 @@ def _convert_former_flags(stored: Any) -> Any:
 
 
 def describe_node_problem(problem: Problem) -> str:
-    """Complete a sentence about a node, given its own problem or that of its probe pod."""
+    """Return what is wrong with a node or its probe pod, as words that can follow the node's name."""
     return str(problem) if problem.state is State.NODE_NOT_READY else f"starts no probe pod: the pod {problem}"
 
 
@@ -143,10 +143,10 @@ class Inventory(FactFamily):
     services: tuple[Service, ...]
     gaps: tuple[Gap, ...] = ()
     excluded_nodes: tuple[ExcludedNode, ...] = ()
-    """These are not in `nodes`. `pods` has the pods of the planned ones; of one that is down, only the needed pods."""
+    """The nodes that are not verified. `pods` has those of the planned ones; of one that is down, only needed pods."""
     other_pods: tuple[PodAddresses, ...] = ()
     unreachable: tuple[UnreachableCluster, ...] = ()
-    """These clusters have only gaps, in every family."""
+    """The clusters whose API servers do not respond. They have only gaps, in every family."""
     obstacles: tuple[Gap, ...] = ()
     """For each node that works but has no probe pod, the known reason, with a `next_check`."""
 
@@ -156,7 +156,7 @@ class Inventory(FactFamily):
         return {cluster.region for cluster in self.unreachable} - {node.region for node in self.nodes}
 
     def in_listed_regions(self, gaps: Iterable[Gap]) -> list[Gap]:
-        """Return the `reference_gaps` of a check that judges nothing that refers to the `unlisted_regions`."""
+        """Return the gaps outside the unreachable regions, as `reference_gaps` for a check that ignores those."""
         unlisted = self.unlisted_regions
         return [gap for gap in gaps if gap.region not in unlisted]
 
@@ -218,7 +218,7 @@ class AddressPool:
 
     @property
     def allocates_to_pods(self) -> bool:
-        """Whether pods or tunnel devices get addresses from it."""
+        """Whether pods or tunnel devices get addresses from the pool."""
         return not self.disabled and not self.load_balancer
 
 

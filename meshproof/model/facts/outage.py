@@ -162,7 +162,7 @@ class PodSample:
 
     @classmethod
     def of(cls, at: float, region: str, pods: Iterable[DatabasePod]) -> "PodSample":
-        """Sample those of the pods that are in the region. One that is terminating does not count as Ready."""
+        """Sample the database pods that are in the region. One that is terminating does not count as Ready."""
         own = (pod for pod in pods if pod.region == region)
         states = (
             PodState(pod.name, pod.uid, pod.ready and not pod.terminating, pod.restarts, pod.terminating) for pod in own

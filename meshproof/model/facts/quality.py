@@ -143,7 +143,7 @@ class ThroughputSample:
         return ceil(self.size / (10 * self.mss)).bit_length() if self.mss else 0
 
     def rate_with(self, round_trips: int) -> float:
-        """Return the rate if slow start had taken this many round trips."""
+        """Return the rate in bytes per second if slow start had taken this many round trips."""
         return self.rate * self._speedup((self.rounds - round_trips) * self.rtt)
 
     def path_factor(self, rtt: float) -> float:
@@ -223,17 +223,17 @@ class ConntrackTable:
 
     @property
     def name(self) -> str:
-        """Its name on the node."""
+        """The table's name on the node."""
         return f"cilium_{self.bpf_map}" if self.bpf_map else "nf_conntrack"
 
     @property
     def data_plane(self) -> DataPlane:
-        """Its owner."""
+        """The data plane that owns the table."""
         return DataPlane.CILIUM if self.bpf_map else DataPlane.NETFILTER
 
     @property
     def tracks_tcp(self) -> bool:
-        """False for Cilium's maps of the other protocols."""
+        """Whether the table tracks TCP. False for Cilium's maps of the other protocols."""
         return not self.bpf_map.startswith("ct_any")
 
 
@@ -286,9 +286,9 @@ class PayloadExchange:
     port: int
     attempts: tuple[PayloadAttempt, ...]
     dials: tuple[DialAttempt, ...] = ()
-    """Alternately with a ClientHello as large as Go's and a small one."""
+    """The TLS connections, alternately with a ClientHello as large as Go's and a small one."""
     later_rtts_us: tuple[int, ...] = ()
-    """Of further handshakes, in microseconds. They follow a connection whose RTT was over its limit."""
+    """The RTTs of further handshakes, in microseconds. They follow a connection whose RTT was over its limit."""
 
     @property
     def rtt_us(self) -> int:
@@ -333,12 +333,12 @@ class ServiceSample:
 
     @property
     def failures(self) -> int:
-        """The sum over the rounds."""
+        """The failed requests of all rounds."""
         return sum(failures for failures, _ in self.rounds)
 
     @property
     def trials(self) -> int:
-        """The sum over the rounds."""
+        """The requests of all rounds."""
         return sum(trials for _, trials in self.rounds)
 
 

@@ -49,17 +49,17 @@ class IcmpMessage:
 
     @property
     def filtered(self) -> bool:
-        """Whether it is "administratively prohibited"."""
+        """Whether the error is "administratively prohibited"."""
         return (self.type, self.code) in ((3, 9), (3, 10), (3, 13))
 
     @property
     def unreachable(self) -> bool:
-        """Whether it is "network unreachable" or "host unreachable"."""
+        """Whether the error is "network unreachable" or "host unreachable"."""
         return (self.type, self.code) in ((3, 0), (3, 1))
 
     @property
     def unroutable(self) -> bool:
-        """Whether it is "network unreachable" or "time to live exceeded"."""
+        """Whether the error is "network unreachable" or "time to live exceeded"."""
         return (self.type, self.code) in ((3, 0), (11, 0))
 
 

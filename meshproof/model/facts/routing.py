@@ -86,7 +86,7 @@ class RibRoute:
 
     @property
     def from_kernel(self) -> bool:
-        """Whether BIRD found it in the kernel, where something else had put it."""
+        """Whether BIRD found the route in the kernel, where something else had put it."""
         return self.protocol.startswith("kernel") and not self.from_bgp
 
 
@@ -108,7 +108,7 @@ class Routing(FactFamily):
     down: tuple[Down, ...] = ()
 
     def sampled(self, nodes: Iterable[Node]) -> list[Node]:
-        """Return those of the nodes that should have been read."""
+        """Return the nodes that are in the sample, and whose routing state should therefore have been read."""
         return [node for node in nodes if (node.region, node.name) not in self._unsampled_keys]
 
     @cached_property
@@ -117,7 +117,7 @@ class Routing(FactFamily):
 
     @property
     def sample_note(self) -> str:
-        """Completes a noun phrase for what was examined; "" if no node was left out."""
+        """A message suffix such as " (sampled: 3 nodes not read)"; "" if no node was left out."""
         return f" (sampled: {len(self.unsampled)} nodes not read)" if self.unsampled else ""
 
 

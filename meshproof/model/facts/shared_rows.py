@@ -85,7 +85,7 @@ class RowCollector(Generic[Row]):
             entry[1] |= bitmap
 
     def rows(self) -> Rows[Row]:
-        """Return everything that was added."""
+        """Return the rows of all tables that were added, as `SharedRows` if they exceed the limit."""
         if self._room >= 0:
             return tuple(_on_node(row, name) for table, nodes in self._plain for _, name in nodes for row in table)
         groups: defaultdict[tuple[int, int], list[Row]] = defaultdict(list)

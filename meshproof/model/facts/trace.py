@@ -13,7 +13,7 @@ TRACES = "traces"
 """The name of the file in facts/. No check reads it."""
 
 FULL_TTL = 64
-"""Linux's default."""
+"""The TTL of an ordinary packet: Linux's default."""
 
 _TIME_EXCEEDED, _PARAMETER_PROBLEM = 11, 12
 
