@@ -20,7 +20,7 @@ _TO_CHECK = {
     Layer.POLICY: "the packet filters (`nft list ruleset`, `iptables-save`)",
     None: "the routes, packet filters and queues (`ip route get`, `nft list ruleset`, `tc -s qdisc`)",
 }
-"""By the layer that traces show."""
+"""What to check on a node, by the layer that traces show."""
 
 
 @dataclass(frozen=True)
@@ -59,7 +59,7 @@ class Advisor:
         return at_hop or requirement.advice_for(finding)
 
     def _check_node(self, node: Place) -> str:
-        """Tell a machine that is down from a kubelet that hangs, by the database's member on it; "" without one."""
+        """Return what to check on a down node. Its database member tells a dead machine from a hung kubelet."""
         if self.database is None:
             return ""
         state = self.database.state

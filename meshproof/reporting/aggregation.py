@@ -119,28 +119,28 @@ class CheckResult:
         )
 
     def decisions_in(self, requirement: Requirement) -> tuple[Decision, ...]:
-        """Return the decisions of its findings, or else that of its verdict."""
+        """Return the decisions of the check's findings, or else the decision of its verdict."""
         return self.decisions or decide_outcome(self.verdict, requirement)
 
     @property
     def advisory(self) -> bool:
-        """Whether the findings that give it its verdict are all advisories."""
+        """Whether the findings that give the check its verdict are all advisories."""
         binding = Status.FAILS if self.verdict is Outcome.VIOLATED else Status.UNDECIDED
         return bool(self.decisions) and all(decision.status is not binding for decision in self.decisions)
 
     @property
     def rank(self) -> tuple[bool, bool]:
-        """Of the checks with one verdict, the first decides: one that fails the gate, and that says what is down."""
+        """A sort key among checks of one verdict: first those that fail the gate, and that say what is down."""
         return self.advisory, not any(violation.finding.layer is Layer.AVAILABILITY for violation in self.violations)
 
     @property
     def steps_to_enable(self) -> int:
-        """The number of its prerequisites. A reason that lists none stands for one."""
+        """The number of the check's prerequisites. A reason that lists none stands for one."""
         return max(1, len(self.prerequisites))
 
     @property
     def is_omitted(self) -> bool:
-        """Whether it is a supplementary check that was skipped, which leaves the verdict to the others."""
+        """Whether the result is a supplementary check that was skipped, which leaves the verdict to the others."""
         return self.supplementary and self.opt_in
 
 
@@ -165,7 +165,7 @@ class RequirementResult:
 
     @property
     def statuses(self) -> frozenset[Status]:
-        """Those of the findings of its checks, or else that of its verdict."""
+        """The statuses of the checks' findings, or else that of the requirement's verdict."""
         decisions: list[Decision] = []
         for check in self.checks:
             if not check.is_omitted:
@@ -176,7 +176,7 @@ class RequirementResult:
 
     @property
     def advisory(self) -> bool:
-        """Whether it is violated, and no violation fails the default gate."""
+        """Whether the requirement is violated, and no violation fails the default gate."""
         return self.verdict is Outcome.VIOLATED and Status.FAILS not in self.statuses
 
     @property
@@ -195,11 +195,11 @@ class RequirementResult:
 
     @property
     def prerequisites(self) -> tuple[str, ...]:
-        """Those that its `reason` names, in the order in which to grant them."""
+        """The prerequisites that `reason` names, in the order in which to grant them."""
         return next((check.prerequisites for check in self.checks if check.reason == self.reason), ())
 
     def enabling_step(self, file: str) -> str:
-        """Return what would let a run with this environment file test it; "" if it was tested, or that is unknown."""
+        """Return the step that lets a run with this file test the requirement; "" if it was tested, or unknown."""
         if self.verdict is not Outcome.NOT_TESTED:
             return ""
         remedies = (check.remedy for check in self.checks if check.reason == self.reason)
@@ -207,7 +207,7 @@ class RequirementResult:
 
     @property
     def unobserved(self) -> bool:
-        """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
+        """Whether the requirement is inconclusive because an API or exec request failed, and not the network."""
         if self.verdict is not Outcome.INCONCLUSIVE:
             return False
         check = self.deciding_check
@@ -215,41 +215,41 @@ class RequirementResult:
 
     @property
     def withheld(self) -> bool:
-        """Whether it was not tested to spare a degraded database."""
+        """Whether the requirement was not tested to spare a degraded database."""
         reasons = (check.gap_reason for check in self.checks)
         return self.verdict is Outcome.NOT_TESTED and GapReason.WITHHELD in reasons
 
     @property
     def bug(self) -> bool:
-        """Whether it is inconclusive because of a bug."""
+        """Whether the requirement is inconclusive because of a bug."""
         if self.verdict is not Outcome.INCONCLUSIVE:
             return False
         return any(check.gap_reason is GapReason.BUG for check in self.checks)
 
     @property
     def violations(self) -> tuple[LocatedFinding, ...]:
-        """Those of all its checks."""
+        """The violations of all the requirement's checks."""
         return tuple(violation for check in self.checks for violation in check.violations)
 
     @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
-        """The distinct evidence files of its checks."""
+        """The distinct evidence files of the requirement's checks."""
         return tuple(dict.fromkeys(record for check in self.checks for record in check.evidence))
 
     @property
     def objects(self) -> tuple[str, ...]:
-        """The subjects of its findings, as a waiver must name them."""
+        """The subjects of the requirement's findings, as a waiver must name them."""
         return tuple(dict.fromkeys(subject for check in self.checks for subject in check.subjects))
 
     @property
     def outages(self) -> tuple[InOutage, ...]:
-        """The outages that its findings are about."""
+        """The outages that the requirement's findings are about."""
         locations = [location for check in self.checks for location in check.locations]
         return tuple(dict.fromkeys(location.outage for location in locations if location.outage))
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """The distinct warnings of its checks."""
+        """The distinct warnings of the requirement's checks."""
         return tuple(dict.fromkeys(warning for check in self.checks for warning in check.warnings))
 
 
@@ -274,7 +274,7 @@ class RunResults:
 
     @property
     def checks(self) -> tuple[CheckResult, ...]:
-        """Those of all requirements."""
+        """The results of the checks of all requirements."""
         return tuple(check for row in self.rows for check in row.checks)
 
     def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
@@ -376,7 +376,7 @@ def _wholly_requested(catalogue: Catalogue, requested: Sequence[str], deselected
 
 
 def _not_started(check: SelectedCheck, entry: Requirement, fleet: Fleet | None, problem: str | None) -> CheckResult:
-    """A check that the plan or the flags rule out has the same verdict as in a complete run."""
+    """Return the result of a check that did not start: inconclusive, unless the plan or the flags rule it out."""
     reason = problem or "the run ended before this check"
     result = CheckResult(check.nodeid, entry.id, "setup", Outcome.INCONCLUSIVE, reason, 0.0, started=False, ended=False)
     skip = entry.skip_verdict(fleet, check.needs) if fleet else None
@@ -490,7 +490,7 @@ def _with_causes(row: RequirementResult, violated: Sequence[Violation], topology
 
 
 def _possible_causes(row: RequirementResult, violated: Sequence[Violation]) -> Sequence[Violation]:
-    """Only what is down explains a failed request. Nothing explains a bug, or a check that did not start."""
+    """Return the violations that may explain a result: for a failed request only what is down; for a bug, none."""
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return ()
     check = row.deciding_check

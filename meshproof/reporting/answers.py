@@ -121,7 +121,10 @@ def answer_questions(
 
 
 def _is_incident(results: RunResults, database: PresentState, *, after_outages: bool, has_failed: bool) -> bool:
-    """After outages, their results are the answer, unless the run fails and leaves the database degraded."""
+    """Return whether to answer with the database's present state, as something is down or degraded.
+
+    After outages, their results are the answer, unless the run fails and leaves the database degraded.
+    """
     if after_outages:
         return has_failed and database.is_degraded
     failing = {row.requirement.id for row in results.rows if Status.FAILS in row.statuses}
@@ -221,12 +224,12 @@ class _Basis:
 
     @property
     def worst_undecided(self) -> RequirementResult | None:
-        """Of several with the worst verdict, that with the most prerequisites, which tend to include the rest."""
+        """The undecided result with the worst verdict and the most prerequisites, which tend to include the rest."""
         return max(self.undecided, key=lambda row: (row.verdict.rank, _prerequisites(row)), default=None)
 
 
 def _unverified_places(row: RequirementResult, results: RunResults) -> list[Place]:
-    """Return the places to which all its gaps are confined; none unless the rest was examined without a violation."""
+    """Return the places that hold all gaps of a requirement; none unless the rest was examined without violation."""
     if row.verdict is not Outcome.INCONCLUSIVE or row.partial:
         return []
     decided = (Outcome.MET, Outcome.NOT_APPLICABLE)
@@ -255,7 +258,7 @@ def _can_refute(finding: Finding, question: Question) -> bool:
 
 
 def _is_relevant(row: RequirementResult, question: Question) -> bool:
-    """Return whether one of its findings would refute the sentence, if it failed the gate."""
+    """Return whether a finding of the requirement would make the answer "no", if it failed the gate."""
     findings = [located.finding for located in row.violations]
     findings = findings or [finding for check in row.checks for finding in check.findings]
     return not findings or any(_can_refute(finding, question) for finding in findings)
@@ -285,7 +288,7 @@ def _answer(basis: _Basis, run: _Run) -> AnswerEntry:
 
 
 def _answer_in_incident(basis: _Basis, database: PresentState, sentence: str) -> tuple[Answer, str]:
-    """Say whether the database works now. That its replicas are well placed does not show that."""
+    """Return the answer and its text for whether the database works now, which good placement does not show."""
     state = database.state
     clauses = [database.summary, database.next_loss, database.canaries, database.time]
     if basis.refuting and not state.fault and not state.losses:  # the violation says best what a loss would do
@@ -329,13 +332,13 @@ def _gap_sentence(basis: _Basis) -> str:
 
 
 def _absence_sentence(basis: _Basis, plan: Plan) -> str:
-    """`init` writes the section whenever a policy selects the database pods of any region."""
+    """Return the sentence for a file without `policy`; `init` writes one if any policy selects the database."""
     is_absent = basis.question.name == "ports" and plan.database and plan.policy is None
     return "The network policy is absent from the file, so any port may be open" if is_absent else ""
 
 
 def _violation_sentence(row: RequirementResult, basis: _Basis, run: _Run) -> str:
-    """Say what is wrong, and where."""
+    """Return an answer's sentence for a violated requirement: what is wrong, and where."""
     identifier, question = row.requirement.id, basis.question
     findings = [located for located in row.violations if located.finding.status is Status.FAILS] or list(row.violations)
     sentence = f"{identifier} is {row.verdict.value if row in basis.failed else 'violated'}"
@@ -390,7 +393,7 @@ def _describe_other_clusters(count: int) -> str:
 
 
 def _describe_nodes(measured: Measured) -> str:
-    """Say "all" only if no node was excluded, absent or left out of a sample."""
+    """Name the probed nodes in an answer, as "All" only if none was excluded, absent or left out of a sample."""
     if not 0 < measured.probed_nodes <= measured.nodes:
         return "The checked nodes"
     if measured.probed_nodes < measured.nodes:
@@ -410,7 +413,7 @@ def _describe_downtime(outages: Sequence[OutageEntry]) -> str:
 
 
 def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
-    """Yield what qualifies the sentence, or why there is none. An empty note stands for none."""
+    """Yield the notes that qualify an answer's sentence, or say why there is none. Some may be empty."""
     question = basis.question
     if basis.answer in (Answer.YES, Answer.PARTLY):
         yield run.evidence.get(question.name, "")
@@ -425,7 +428,7 @@ def _notes(basis: _Basis, run: _Run) -> Iterator[str]:
 
 
 def _reservations(basis: _Basis, plan: Plan) -> Iterator[str]:
-    """Yield what limits an answer that no violation refutes."""
+    """Yield the caveats of an answer that no violation refutes, such as waivers and advisories."""
     if basis.waived:
         yield "waived"
     yield from (f"{row.requirement.id} is {row.verdict.value}" for row in basis.failed if row is not basis.stated)
@@ -529,7 +532,7 @@ def _next_step(basis: _Basis, run: _Run) -> str:
 
 
 def _lowest_cause(row: RequirementResult, results: RunResults) -> str:
-    """Name its root cause, or else the lowest cause. An advisory is neither."""
+    """Return the id of a requirement's root cause, else of its lowest cause, else its own. Advisories are skipped."""
     roots = filter(None, (results.root_cause, *results.other_causes))
     explaining = [root.requirement for root in roots if row.requirement.id in root.explains]
     causes = (identifier for identifier in (*explaining, *row.follows_from) if not results.row(identifier).advisory)

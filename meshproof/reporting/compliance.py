@@ -473,7 +473,7 @@ def _advice_data(cause: RootCause, requirement: Requirement, report: Report) -> 
 
 
 def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> dict[str, Any]:
-    """Return the script for all of some fixes, and its clusters. One for only some would leave the step half done."""
+    """Return the script for the fixes, and its clusters; {} if it would lack a fix or contain a credential."""
     commands = [command for fix in fixes for command in fix.commands]
     if not all(fix.commands for fix in fixes) or any(map(_has_credential, commands)):
         return {}
@@ -484,5 +484,5 @@ def _script_data(fixes: Sequence[Fix], fleet: Fleet, inventory: Inventory) -> di
 
 
 def _has_credential(command: Command) -> bool:
-    """A report must not print one, and the command would write the mask over it."""
+    """Return whether a command contains a credential. A report would mask it, and the command write the mask."""
     return isinstance(command, Kubectl) and any(MASK in redact(text) for text in (*command.arguments, command.stdin))

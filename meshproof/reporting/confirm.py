@@ -192,7 +192,7 @@ def _lab_name(inventory: Inventory) -> str:
 
 
 def _shell(inventory: Inventory, node: Node) -> list[str]:
-    """Return the words that run a command on a node; none if its address is unknown."""
+    """Return the shell words that run a command on a node; none if its address is unknown."""
     if lab := _lab_name(inventory):
         return ["meshproof", "lab", "exec", lab, f"{node.region}/{node.name}", "--"]
     address = node.external_ip or node.internal_ip
@@ -260,5 +260,5 @@ def _cilium_namespace(inventory: Inventory, region: str) -> str:
 
 
 def _is_agent(pod: Pod, label: str) -> bool:
-    """Any tenant can copy the label, so the pod must also be on the host network."""
+    """Return whether a pod is the CNI's agent. Any tenant can copy the label, so it needs the host network too."""
     return pod.host_network and ("k8s-app", label) in pod.labels

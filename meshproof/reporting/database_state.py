@@ -38,7 +38,7 @@ class PresentState:
 
     @property
     def is_degraded(self) -> bool:
-        """Whether it has a fault, or may have one since it was last read."""
+        """Whether the database has a fault, or may have one since it was last read."""
         return bool(self.failure or self.state.fault)
 
     @property
@@ -97,7 +97,7 @@ class PresentState:
 
     @property
     def _obstacle(self) -> str:
-        """Why the losses that stop no data are not safe either; "" if no such loss is left to mention."""
+        """Why a loss that would keep all quorums is not safe either; "" if there is no such loss to mention."""
         state = self.state
         refusal = "" if _with_liveness(state, Liveness.DEAD) else self.refusal()  # a dead member is reason enough
         critical = {loss.member for loss in state.losses if has_system_range(loss.units)}

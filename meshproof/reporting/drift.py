@@ -69,7 +69,7 @@ def _earlier_runs(run: FinishedRun) -> list[Path]:
 
 
 def _is_baseline(candidate: Compliance, current: Compliance) -> bool:
-    """An aborted or narrower run in between must not hide what changed since the last complete one."""
+    """Return whether an earlier run is complete and broad enough for comparison. Another could hide changes."""
     return (
         candidate.run.start <= current.run.start
         and candidate.run.exit in (EXIT_MET, EXIT_VIOLATED, EXIT_UNDECIDED)

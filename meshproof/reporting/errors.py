@@ -14,7 +14,7 @@ class ReportError(MeshproofError):
 
 @contextmanager
 def write_errors(target: Path) -> Iterator[None]:
-    """Convert an OSError to a ReportError."""
+    """Raise ReportError, with a remedy, for an OSError while the block writes `target`."""
     try:
         yield
     except OSError as error:

@@ -49,7 +49,7 @@ class GateEffect:
 
 
 def _has_evaluated_facts(check: CheckResult) -> bool:
-    """A check that has only advisories or waived findings counts, so that it passes alone as it does in a whole run."""
+    """Return whether a check judged any facts. One with only advisories or waived findings counts too."""
     if check.verdict is Outcome.MET:
         return True
     if check.gap_reason is not None:
@@ -127,7 +127,7 @@ class Gate:
         return not opt_in
 
     def _is_in_requested_area(self, requirement: Requirement, *, opt_in: bool) -> bool:
-        """A requested area includes neither its excluded ids, nor the opt-ins that the scope does not include."""
+        """Return whether a requested area covers a requirement: not if excluded, or an opt-in outside the scope."""
         if requirement.area not in self.requested:
             return False
         if requirement.id in self.scope.exclude:
@@ -142,7 +142,7 @@ class Gate:
         return (requirement.id, *questions, requirement.area, ALL)
 
     def _effect(self, decision: Decision, *, in_scope: bool) -> GateEffect:
-        """Apply the level and the scope. A violation fails the gate outside the scope too."""
+        """Return a decision's effect on the exit code. Unlike a gap, a violation fails outside the scope too."""
         status = decision.status
         if status is Status.WAIVED:
             return GateEffect(EXIT_MET, decision.reason)
@@ -250,7 +250,7 @@ class Gate:
         return tuple(waiver for waiver in self.waivers if waiver.expiry < self.today)
 
     def status_of(self, waiver: Waiver) -> str:
-        """Return "expired", "applied" or "unused"."""
+        """Return a waiver's status in this run: "expired", "applied" or "unused"."""
         if waiver in self.expired:
             return "expired"
         applied = any(waiver in check.waivers for check in self.results.checks)
@@ -319,7 +319,7 @@ class Gate:
         return f"{counts} ({' '.join(self.filters)})" if self.filters else counts
 
     def _is_counted(self, row: RequirementResult) -> bool:
-        """A filtered run counts only the requirements that it selected, or has to verify."""
+        """Return whether a requirement counts in the coverage: if it applies, and is selected or in scope."""
         if self.filters and row.verdict is Outcome.NOT_COVERED:
             return self.in_scope(row)
         return row.verdict is not Outcome.NOT_APPLICABLE

@@ -15,10 +15,10 @@ from meshproof.storage.run_folder import ENVIRONMENT, has_environment_state
 CHECKSUMS = "SHA256SUMS"
 SIGNATURE = "SHA256SUMS.sig"
 NAMESPACE = "meshproof"
-"""Prevents the reuse of a signature that the same key made for another purpose."""
+"""The signature's namespace. It prevents the reuse of a signature that the same key made for another purpose."""
 
 ALLURE_PAGE = "allure/index.html"
-"""`meshproof report` builds this page after the run, so it is not covered."""
+"""The path of the Allure report. `meshproof report` builds it after the run, so no checksum covers it."""
 
 
 def render_checksums(folder: Path, pending: Mapping[Path, bytes]) -> bytes:

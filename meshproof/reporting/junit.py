@@ -18,7 +18,7 @@ from meshproof.reporting.status import (
 _ELEMENTS = {"failed": "failure", "broken": "error", "skipped": "skipped"}
 _TOTALS = {"tests": "testcase", "failures": "failure", "errors": "error", "skipped": "skipped"}
 _ILLEGAL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
-"""XML 1.0, section 2.2. Container logs contain some of these, and ElementTree does not escape them."""
+"""Characters that XML 1.0 (section 2.2) forbids. Container logs have some, and ElementTree does not escape them."""
 
 
 def render_junit(compliance: Compliance) -> str:

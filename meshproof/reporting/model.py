@@ -193,17 +193,17 @@ class RequirementEntry(_Model):
 
     @property
     def mark(self) -> Mark:
-        """That of its worst finding."""
+        """The mark of the requirement's worst finding."""
         return "ok" if self.verdict is Outcome.MET else worst_mark(entry.mark for entry in self.marks)
 
     @property
     def label(self) -> str:
-        """Its verdict as the gate counts it."""
+        """The requirement's verdict as the gate counts it."""
         return label_verdict(self.verdict, self.marks)
 
     @property
     def unfinished(self) -> bool:
-        """Whether it is inconclusive because the run ended before its checks did."""
+        """Whether the requirement is inconclusive because the run ended before its checks did."""
         return self.verdict is Outcome.INCONCLUSIVE and not self.ended
 
 
@@ -217,7 +217,7 @@ class Answer(str, Enum):
 
     @property
     def label(self) -> str:
-        """The words that reports show."""
+        """The words that reports show for the answer."""
         return self.value.replace("-", " ")
 
 
@@ -269,7 +269,7 @@ class RootCauseEntry(_Model):
 
     @property
     def advice_label(self) -> str:
-        """The words that tell a change from something to look at."""
+        """The label of the advice: "fix" or "next check", or "remedy" in a report of version 0.2.0."""
         if "fix" not in self.model_fields_set:  # a report of version 0.2.0 does not say
             return "remedy"
         return "fix" if self.fix else "next check"
@@ -288,7 +288,7 @@ class RootCauseEntry(_Model):
 
     @property
     def step_text(self) -> str:
-        """The step, and those that are done; "" if the cause is no step."""
+        """The missing step of the set-up, and the steps that are done; "" if the cause is no such step."""
         if not self.step:
             return ""
         names = [step.value for step in self.confirmed_steps]
@@ -297,7 +297,7 @@ class RootCauseEntry(_Model):
 
     @property
     def text_label(self) -> str:
-        """The word that tells a known cause from a guess."""
+        """The label of the cause: "cause" if it is known, and "likely" for a guess."""
         return "cause" if self.is_known else "likely"
 
     @property
@@ -496,7 +496,7 @@ class Compliance(_Model):
 
     @property
     def untested_by_prerequisite(self) -> list[tuple[str, list[RequirementEntry]]]:
-        """The same requirements, by the first thing to grant or else by their reason. Those that fail come first."""
+        """The untested requirements, by the first thing to grant or else by reason. Those that fail come first."""
         rows = (self.requirement(identifier) for _, ids in self.untested for identifier in ids)
         groups = grouped((f"needs {row.prerequisites[0]}" if row.prerequisites else row.reason, row) for row in rows)
         return sorted(groups.items(), key=lambda group: (group[1][0].id not in self.gate.blocking, -len(group[1])))

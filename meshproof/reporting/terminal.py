@@ -27,7 +27,7 @@ Markup = Callable[..., str]
 
 _INDENT = 14
 _SENTENCE_COLUMNS = 85
-"""What the longest question and answer leave of `SCREEN_COLUMNS`."""
+"""The columns that the longest question and answer leave of `SCREEN_COLUMNS` for an answer's sentence."""
 
 _COLOURS = {"PASSED": "green", "INCOMPLETE": "yellow", "INTERRUPTED": "yellow", "FAILED": "red"}
 _ANSWER_COLOURS = {Answer.YES: "green", Answer.NO: "red", Answer.PARTLY: "yellow", Answer.NOT_TESTED: "yellow"}
@@ -139,7 +139,7 @@ def _shorten(answer: AnswerEntry, *, passed: bool) -> AnswerEntry:
 
 
 def _cut_to_one_row(answer: AnswerEntry) -> AnswerEntry:
-    """The last resort, if the causes and their remedy would not fit otherwise. The quorum's caveats are never cut."""
+    """Cut an answer's sentence to one row, as the last resort. The quorum's caveats are never cut."""
     if answer.question == SURVIVAL:
         return answer
     figure = textwrap.shorten(answer.figure, _SENTENCE_COLUMNS, placeholder=" ...", break_on_hyphens=False)
@@ -204,7 +204,7 @@ def _render(field: _Field, width: int, markup: Markup) -> Iterator[str]:
 
 
 def _first(items: Iterable[str], limit: int = SHOWN_ITEMS) -> list[str]:
-    """Return the first items, and one that counts the rest."""
+    """Return the first `limit` items, followed by "and N more in the report" if there are more."""
     listed = list(items)
     shown = listed[:limit]
     if hidden := listed[limit:]:
@@ -389,7 +389,7 @@ def _areas(compliance: Compliance, rows: Sequence[RequirementEntry]) -> str:
 
 
 def _inconclusive(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
-    """Yield what prevents observation, and the reasons for the missing verdicts for which that does not account."""
+    """Yield the fields for what prevents observation, and for the other reasons of inconclusive requirements."""
     by_advice = grouped((gap.advice, f"{gap.subject}: {gap.observed}") for gap in compliance.obstacles)
     for advice, items in by_advice.items():
         yield _Field("Not observed", _first(items), None, colour="red")
@@ -422,7 +422,7 @@ def _is_undecided(compliance: Compliance) -> bool:
 
 
 def _untested(compliance: Compliance, priority: _Priority) -> Iterator[_Field]:
-    """Yield what a run that passed did not test, or else what fails the gate for that reason."""
+    """Yield the fields for the untested requirements: all if the run passed, or else those that fail the gate."""
     if compliance.gate.result == "INTERRUPTED":
         return
     groups = compliance.untested
@@ -472,7 +472,7 @@ def _flows(compliance: Compliance) -> Iterator[_Field]:
 
 
 def _waivers(compliance: Compliance) -> _Field:
-    """An expired waiver fails the gate, and then takes the place of the others."""
+    """Return the summary's field for waivers. If any has expired, which fails the gate, only those are shown."""
     expired = [waiver for waiver in compliance.waivers if waiver.status == "expired"]
     items = [WAIVER_LINE.format(**dict(waiver)) for waiver in expired or compliance.waivers]
     if expired:

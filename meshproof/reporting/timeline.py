@@ -25,7 +25,7 @@ from meshproof.model.subjects import PodRef
 
 TEXT, MUTED, ALERT = "#1c2329", "#59636e", "#a63500"
 COLOURS = {"up": "#b5d5ec", "primary": "#3d8fc4", "degraded": "#e69f00", "down": "#8a2b00"}
-"""Blue against orange, at different luminances: distinct with colour blindness and in greyscale."""
+"""The colour of each state. Blue and orange of different luminances suit colour blindness and greyscale."""
 
 LEGEND = {"up": "served, up", "primary": "primary", "degraded": "indeterminate, degraded", "down": "failed, down"}
 SIGNALS = {NetworkSignal.PATHS: "TCP", NetworkSignal.ROUTES: "Routes", NetworkSignal.NAMES: "DNS"}

@@ -28,7 +28,7 @@ def with_unreachable(
 
 
 def _outdated(met: CheckResult, clusters: Sequence[UnreachableCluster]) -> CheckResult:
-    """What was met may have been observed before a cluster went away, so it holds only for the other regions."""
+    """Turn a met result inconclusive for the clusters that went away, since it may predate their loss."""
     error = "its cluster became unreachable during the run"
     gaps = [Gap(cluster.region, "the present state", error, reason=GapReason.UNOBSERVED) for cluster in clusters]
     verdict = conclude(expected=met.expected, examined=met.examined, gaps=gaps, warnings=[*met.warnings, met.reason])

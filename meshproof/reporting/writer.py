@@ -24,7 +24,7 @@ RENDERERS: dict[str, Callable[[FinishedRun], str]] = {
     "summary.md": render_summary,
     "metrics.prom": render_metrics,
 }
-"""By file name. Results and facts are already redacted; redacting escaped markup could corrupt it."""
+"""The function that renders each report, by file name. Its input is redacted; redacting markup could corrupt it."""
 
 
 def write_reports(run: FinishedRun, junit: Path | None = JUNIT, allure: Path | None = ALLURE_RESULTS) -> None:

@@ -27,7 +27,7 @@ from meshproof.storage.cache import cache_directory
 from meshproof.storage.files import write_files
 
 _ANALYTICS = re.compile(r'<script async src="https://www\.googletagmanager\.com/.*?</script>.*?</script>', re.DOTALL)
-"""Allure 3.18 has no working option to leave this out."""
+"""Matches the analytics scripts in Allure's page. Allure 3.18 has no working option to leave them out."""
 
 _POLICY = """<meta http-equiv="Content-Security-Policy" content="default-src data: blob: 'unsafe-inline'">"""
 

@@ -41,10 +41,10 @@ from meshproof.reporting.status import (
 )
 
 PREFIX = "meshproof-"
-"""Distinguishes our results and attachments from others in a shared --alluredir."""
+"""The prefix that tells our results and attachments from others in a shared --alluredir."""
 
 MAX_TEXT_BYTES, MAX_FIGURE_OR_CAPTURE_BYTES = 100_000, 2_000_000
-"""The page embeds its attachments. Larger files are only named."""
+"""The largest attachments that the page embeds, in bytes. Larger files are only named."""
 
 CATEGORIES = [
     {"name": name.replace("-", " ").capitalize(), "messageRegex": rf"^{name}: [\s\S]*"}

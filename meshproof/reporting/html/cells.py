@@ -42,7 +42,7 @@ class Decisions:
 
     @classmethod
     def of(cls, compliance: Compliance, ids: Collection[str]) -> Self:
-        """Select requirements by id. One that was not tested says nothing about what another has measured."""
+        """Return the results of those of the requirements that were tested. The others say nothing."""
         return cls(tuple(row for row in compliance.requirements if row.id in ids and row.verdict in _TESTED))
 
     def without(self, identifier: str) -> Self:
@@ -56,7 +56,7 @@ class Decisions:
 
     @property
     def worst(self) -> RequirementEntry | None:
-        """The first requirement with that mark."""
+        """The first requirement with the worst mark."""
         return next((row for row in self.rows if row.mark == self.mark), None)
 
     def marks_at(self, regions: Collection[str] = (), outage: str = "") -> list[MarkEntry]:
@@ -71,7 +71,7 @@ class Decisions:
         return any(set(entry.regions) == set(regions) for entry in self.marks_at(regions))
 
     def cell(self, observed: Observation, regions: Collection[str] = (), outage: str = "") -> Cell:
-        """Mark an observation. A deviation whose finding is waived, or that has none, is neutral."""
+        """Return an observation as a cell with its mark. A deviation that is waived, or has no finding, is neutral."""
         marks = {entry.mark for entry in self.marks_at(regions, outage)}
         return Cell(self._mark_of(observed, marks), observed.text, observed.detail)
 

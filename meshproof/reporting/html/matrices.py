@@ -22,10 +22,10 @@ from meshproof.reporting.html.cells import Cell, Decisions, Observation
 from meshproof.reporting.model import Mark, worst_mark
 
 MAX_ROWS = 24
-"""Of a node matrix, unless that leaves fewer than two per region."""
+"""The most rows of a node matrix, unless that leaves fewer than two per region."""
 
 WITHIN_CLUSTERS = "NET-POD-006"
-"""Its findings say nothing about the paths between two regions."""
+"""The requirement for pod traffic within a cluster. Its findings say nothing about paths between regions."""
 
 T = TypeVar("T")
 
@@ -145,7 +145,7 @@ def _reachability(probes: list[Probe], healthy: set[int]) -> Observation:
 
 
 def _latency_matrix(performance: PathPerformance, decisions: Decisions) -> Matrix:
-    """A median does not show whether a link is too slow, so only a finding about that link marks it."""
+    """Return the RTTs between regions (ms). Only a finding marks a link: a median does not show it too slow."""
     cells = {}
     for pair in performance.pairs:
         ends = pair.source_region, pair.target_region

@@ -19,7 +19,7 @@ FAILOVER = ("DB-SURV-001", "DB-SURV-002", "DB-SURV-007", "DB-SURV-008", "DB-SURV
 DOWNTIME = (*FAILOVER, "OPS-WATCH-003")
 
 MAX_EMBEDDED_BYTES = 700_000
-"""For all timelines together. Further ones are only linked."""
+"""The bytes of all timelines that the page embeds together. Further ones are only linked."""
 
 TITLES = {
     OutageMode.PODS: "Database pods in {} killed and kept down",
@@ -114,7 +114,7 @@ def _rto(compliance: Compliance, outage: OutageEntry) -> Cell | None:
 
 
 def _rpo(compliance: Compliance, outage: OutageEntry) -> Cell:
-    """Claim RPO 0 only if the durability requirement is met and this outage is among its evidence."""
+    """Return an outage's RPO cell: 0 only if the durability requirement is met with this outage as evidence."""
     decisions = Decisions.of(compliance, [DURABILITY])
     for row in decisions.rows:
         if InOutage(outage.name, AnomalyKind.LOST_WRITE.value) in row.outages:

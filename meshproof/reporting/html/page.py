@@ -47,7 +47,7 @@ from meshproof.reporting.status import header_fields
 TEMPLATES = Path(__file__).parents[1] / "templates/html"
 
 MAX_TEXT = 700
-"""Characters of one value from a cluster. compliance.json has the complete text."""
+"""The most characters shown of one value from a cluster. compliance.json has the complete text."""
 
 EVALUATED_BY = {
     "rto": FAILOVER,
@@ -178,14 +178,14 @@ def key_figures(
 
 
 def _figure(row: RequirementEntry, text: str, detail: str) -> Cell:
-    """Mark a value as its requirement is marked, and say why unless that is met."""
+    """Return a key figure's cell with the mark of its requirement, and with the reason unless that is met."""
     if row.verdict is not Outcome.MET:
         return Cell(row.mark, text or "not measured", f"{row.label.replace('-', ' ')}: {row.reason}")
     return Cell(row.mark, text, detail) if text else Cell("neutral", "not measured")
 
 
 def _longest_rto(outages: Sequence[OutageRow]) -> Cell:
-    """A shorter RTO is the worst only if it fails the gate. One that was not measured could be any length."""
+    """Return the cell of the longest or an unmeasured RTO. A shorter one is chosen only if it fails the gate."""
     longest_first = sorted(outages, key=lambda outage: (bool(outage.entry.service), -longest_rto_s(outage.entry)))
     cells = [outage.rto for outage in longest_first if outage.rto]
     mark = worst_mark(cell.mark for cell in cells)

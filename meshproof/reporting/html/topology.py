@@ -32,7 +32,7 @@ class Link:
 
     @property
     def mark(self) -> Mark:
-        """That of its worst cell. It is "ok" only if it carried pod traffic in both directions."""
+        """The mark of the link's worst cell. It is "ok" only if pod traffic passed in both directions."""
         cells = [cell for cells in self.layers.values() for cell in cells if cell and cell.mark != "neutral"]
         pods: list[Mark] = [cell.mark if cell else "neutral" for cell in self.layers.get("Pods", (None,))]
         return worst_mark([*pods, *(cell.mark for cell in cells)])
@@ -69,7 +69,7 @@ def build_links(
 
 
 def _bgp_sessions(plan: Plan, routing: Routing) -> Iterable[tuple[RegionPair, bool]]:
-    """CalicoNodeStatus has no AS numbers, and clusters can share one. The peer's address then shows its region."""
+    """Yield (region pair, whether established) per BGP session, by the peer's ASN or, if that is ambiguous, address."""
     by_asn = {region.as_number: region.name for region in plan.regions if region.as_number}
     for session in routing.sessions:
         if session.peer_as and session.peer_as != session.local_as:
@@ -95,7 +95,7 @@ def _datastore_sessions(plan: Plan, federation: Federation) -> Iterable[tuple[Re
 def _session_cells(
     plan: Plan, sessions: Iterable[tuple[RegionPair, bool]], decisions: Decisions
 ) -> dict[RegionPair, Cell]:
-    """A count shows neither a missing peering nor a rejected route, so a finding about the link marks it too."""
+    """Return cells with the sessions up per region pair. A finding marks one too: counts hide rejected routes."""
     states = grouped(sessions)
     cells = {}
     for a, b in combinations((region.name for region in plan.regions), 2):
@@ -118,7 +118,7 @@ def down_by_region(fleet: Fleet, inventory: Inventory | None, decisions: Decisio
 
 
 def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict[str, Observation]:
-    """A node that was deleted shows only in the finding about its region."""
+    """Return the node count of each region that has a finding, which is all that shows a deleted node."""
     counts = Counter(node.region for node in inventory.registered_nodes)
     return {
         region.name: Observation(pluralize(counts[region.name], "node"), f"see {NODES}", deviates=True)
@@ -128,7 +128,7 @@ def _node_counts(plan: Plan, inventory: Inventory, decisions: Decisions) -> dict
 
 
 def _faulty_nodes(inventory: Inventory) -> dict[str, Observation]:
-    """A node that is Ready but starts no pod is "unusable"."""
+    """Describe each region's faulty nodes: as "down", or as "unusable" if one is Ready but starts no pod."""
     is_down = {node: True for node in inventory.nodes if not node.ready}
     is_down |= {excluded.node: excluded.is_down for excluded in inventory.excluded_nodes if excluded.problem}
     observed = {}
