@@ -103,7 +103,7 @@ class Disruptor:
             pass
 
     def _require_safe(self, disruption: Disruption, regions: Sequence[str]) -> list[DatabasePod]:
-        """Return the database pods that the disruption will stop."""
+        """Return the database pods that a disruption will stop. Raises PreconditionError if it is not safe."""
         plan = self.guard.fleet.plan
         capabilities = self.guard.fleet.effective_capabilities
         if Capability.DATABASE_WORKLOAD not in capabilities:

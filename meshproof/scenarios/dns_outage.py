@@ -65,7 +65,7 @@ class DnsOutage:
         ).pods
 
     def _require_ready_servers(self) -> None:
-        """Look at all clusters: if a replacement does not start in one, it may not in the next. Their DNS is alike."""
+        """Wait for the DNS pods of all clusters, which may fail alike, to be Ready. Raises PreconditionError."""
 
         def unready() -> list[str]:
             return [

@@ -72,7 +72,7 @@ class GlobalServiceScenario:
         return condition
 
     def _require_other_backends(self, cluster: Cluster, observer: ProbePod, pod: ProbePod) -> None:
-        """The Service also selects a probe pod that is Ready although the run could not start its listeners."""
+        """Raise ProbeError unless the other backends answer directly. A Ready probe pod may lack its listeners."""
         addresses = sorted(address for address in self._service.backends(cluster, observer) if address != pod.address)
         if not addresses:
             return

@@ -350,7 +350,7 @@ class PodChurn:
         return not failure
 
     def _located(self, subject: str) -> str:
-        """A subject without a place can be in any region. Its findings must not concern only the observers."""
+        """Return the subject, placed in all regions if it has no place, so that it concerns more than observers."""
         return subject if locate(subject).places else Subject(subject, *map(RegionRef, self._clusters.regions))
 
     def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition, *, if_unknown: bool = False) -> bool:
@@ -449,7 +449,7 @@ def format_timeline(lines: Sequence[TimelineEntry]) -> str:
 
 
 def _still_listens(pod: ProbePod, item: KubeObject) -> bool:
-    """The listeners end with the container."""
+    """Return whether a probe pod has its address and was neither restarted nor deleted, which ends its listeners."""
     ended = item["metadata"].get("deletionTimestamp") or deploy.restart_count(item)
     return not ended and deploy.pod_state(item).address == pod.address
 

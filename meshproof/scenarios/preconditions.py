@@ -33,7 +33,7 @@ LAST_CHECK = timedelta(seconds=10)
 
 FAILOVER = "DB-SURV-001"
 PLACEMENT = frozenset({"DB-FORM-003", "DB-FORM-014", "DB-SURV-012"})
-"""These concern the loss of any region. `require_survival` decides for the one that an outage hits."""
+"""The requirements on the loss of any region. `require_survival` decides for the one that an outage hits."""
 
 
 class QuorumLossError(MeshproofError):
@@ -102,7 +102,7 @@ def require_healthy(
 def require_writable(
     plan: Plan, database: DatabaseAdapter, list_pods: Callable[[], Sequence[DatabasePod]], within: timedelta
 ) -> None:
-    """Wait until it is healthy and the canaries succeed, before a workload's first write. Raises PreconditionError."""
+    """Wait until the database is healthy and the canaries succeed, before a first write. Raises PreconditionError."""
     try:
         require_healthy(plan, database, list_pods, within, partial(failing_canary, plan, database))
     except PreconditionError as error:

@@ -38,7 +38,7 @@ class Prerequisites:
 
     @classmethod
     def of_outage(cls, catalogue: Catalogue) -> Self:
-        """Return those of a regional outage."""
+        """Return the prerequisites of a regional outage."""
         return cls._of_database(catalogue, frozenset(DATABASE_CAN_REJOIN), SURVIVORS_ARE_CONNECTED)
 
     def for_mode(self, plan: Plan, mode: OutageMode) -> Self:
@@ -49,7 +49,7 @@ class Prerequisites:
 
     @classmethod
     def of(cls, catalogue: Catalogue, disruption: Disruption | None) -> Self:
-        """Return those of the disruption that a check declares, if it declares one."""
+        """Return the prerequisites of the disruption that a check declares, if it declares one."""
         if disruption is None:
             return cls(catalogue)
         required = frozenset(disruption.requires)
@@ -63,7 +63,7 @@ class Prerequisites:
         return cls(catalogue, required.union(survival_requirements(catalogue), evaluated), required, evaluated)
 
     def in_fleet(self, fleet: Fleet, exempt: Collection[str] = ()) -> Self:
-        """Require neither `exempt`, nor that the idle pods of a lab without a database can rejoin one."""
+        """Return the prerequisites without `exempt`, and without rejoining if the lab has no database."""
         idle = DATABASE_CAN_REJOIN if fleet.has_idle_database_pods else ()
         return replace(
             self, required=self.required.difference(exempt, idle), evaluated=self.evaluated.difference(exempt)

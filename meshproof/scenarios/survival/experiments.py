@@ -25,7 +25,7 @@ from meshproof.provision.outages import PARTITION_MODES
 from meshproof.scenarios.restarts import catch_up_time
 
 DEFAULT_HOLDS = {COCKROACHDB: timedelta(seconds=60)}
-"""Leases and liveness expire within 9 s, but a range's circuit breaker trips only after 60 s.
+"""The shortest outage by engine. Leases and liveness expire within 9 s, but a circuit breaker trips after 60 s.
 
 Patroni needs no minimum: service resumes only after it has noticed the outage.
 """
@@ -289,7 +289,7 @@ def takes_majority(plan: Plan, experiment: Experiment) -> bool:
 
 
 def trial_regions(plan: Plan, mode: OutageMode, targets: Iterable[str]) -> list[str]:
-    """Return the targets in which one pod is restarted first. Restarting a region's only pod would spare none."""
+    """Return the target regions in which one pod is restarted first as a trial: those with more than one pod."""
     if mode not in (OutageMode.PODS, OutageMode.POD_EACH, OutageMode.POWER):
         return []
     return [region for region in targets if database_of(plan).replicas_in(region) > 1]

@@ -48,17 +48,17 @@ READINESS_INTERVAL = timedelta(seconds=1)
 ROUTES_INTERVAL = timedelta(seconds=2)
 PODS_INTERVAL = timedelta(seconds=3)
 RANGES_INTERVAL = timedelta(seconds=10)
-"""Nodes refresh the metric every 10 s, and the page that has it is megabytes long."""
+"""The time between two reads of the range gauges. Nodes refresh them every 10 s, on a page of megabytes."""
 
 MIN_DELAY = timedelta(milliseconds=250)
 """A sample that is held up for less is not marked as delayed."""
 
 RETRY_DELAY = timedelta(seconds=1)
 LOG_LINES = 10_000
-"""Large, because rejected connections flood the database log."""
+"""The lines saved of a pod's log. They are many, because rejected connections flood the database log."""
 
 WATCH_TIMEOUT = timedelta(minutes=20)
-"""Stops an orphaned agent."""
+"""The time after which an orphaned monitoring agent stops."""
 
 
 @dataclass(frozen=True)

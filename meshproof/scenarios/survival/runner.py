@@ -76,7 +76,7 @@ _BASELINE_ATTEMPTS = 3
 _WATCHDOG_INTERVAL_S = 0.5
 
 _ROLLBACK_INTERVAL_S = 5.0
-"""An injection that is still running may make a further change after a rollback."""
+"""The seconds between repeated rollbacks. An injection that is still running may make a further change."""
 
 _HOLD_STEPS = 4
 """The number of times that clients open new sessions while an outage is held."""
@@ -107,7 +107,7 @@ class ExperimentTiming:
 
 
 _TRIAL_TIMING = ExperimentTiming(steady=timedelta(0), min_acks=0)
-"""A trial restart begins as soon as every client has been served."""
+"""The timing of a trial restart, which begins as soon as every client has been served."""
 
 
 @dataclass(frozen=True)
@@ -496,7 +496,7 @@ class _ExperimentRun:
         return lost_survivor(self._survivors, recent, must_be_ready=self._survivors_must_be_ready())
 
     def _survivors_must_be_ready(self) -> bool:
-        """A node is unready without the system ranges, and can be so during a failover, for which the RTO allows."""
+        """Return whether an unready surviving pod counts as lost: not during a failover, or without a quorum."""
         if self._takes_majority or SYSTEM in self._impact.databases:
             return False
         last = self._events[-1]
@@ -529,7 +529,7 @@ class _ExperimentRun:
     def _degradation(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], limit: timedelta
     ) -> str:
-        """Describe a crash or a symptom beyond the limit since the first action, or return "". Doubt is no excuse."""
+        """Describe a crash or a symptom beyond `limit` since the first action, or return "". Doubtful time counts."""
         since = self._first_action
         if since is None:
             return ""

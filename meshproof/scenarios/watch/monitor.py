@@ -21,13 +21,13 @@ from meshproof.scenarios.survival.monitor import MonitorSamples, ProbeMonitor
 
 CHECK_INTERVAL_S = 2.0
 REDEPLOY_INTERVAL_S = 30.0
-"""For nodes without probe pods, as long as their region has others."""
+"""The seconds between attempts to deploy to nodes without probe pods, as long as their region has others."""
 
 RESTART_INTERVAL_S = 60.0
-"""An exec stream keeps all its output, and one that a partition has cut can block for minutes."""
+"""The seconds between restarts of the monitor. An exec stream keeps all its output, and a cut one can block."""
 
 SWITCH_S = 2.0
-"""Probes that were sent to a lost pod have timed out after this long."""
+"""The seconds after which the probes that were sent to a lost pod have timed out."""
 
 
 class SupervisedMonitor:
@@ -84,7 +84,7 @@ class SupervisedMonitor:
         previous.stop(timeout=0)
 
     def _supervise(self, region: str) -> None:
-        """Use clients for this region alone, so that it does not wait for one that is down."""
+        """Replace a region's lost probe pods until stopped, with its own clients, so that no down region delays it."""
         fleet = replace(self._clusters.fleet, clusters=(self._clusters.fleet.cluster(region),))
         own = replace(self._probe_set, pods=tuple(pod for pod in self._probe_set.pods if pod.region == region))
         checked = deployed = time.monotonic()

@@ -36,7 +36,7 @@ WINDOW_S = 300.0
 
 MAX_WINDOW_S = 3600.0
 RECENT_S = 30.0
-"""The samples that the live state is derived from. They are also the baseline of the next window."""
+"""The seconds of samples that give the live state. They are also the baseline of the next window."""
 
 MAX_RECORDS = 3
 
@@ -142,7 +142,7 @@ class Watcher:
             self._update_states()
 
     def settle(self, cancelled: Callable[[], bool]) -> None:
-        """Go on until service has lasted, or for long enough to show that a budget is exceeded."""
+        """Keep watching until service is stable again, or for long enough to show that a budget is exceeded."""
         budgets = self._plan.budgets
         stable = timedelta(seconds=STABLE_S)
         self.observe(cancelled, within=stable)

@@ -25,13 +25,13 @@ from meshproof.scenarios.survival.history import HistoryRecorder
 from meshproof.scenarios.survival.workload import SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
 
 ROTATION_S = 60.0
-"""Longer than any operation, so that none is in flight on the keys before the previous ones."""
+"""The seconds between changes of keys. No operation takes so long, so none is in flight on older keys."""
 
 MAX_UNCHECKED = 60
 """The histories that can wait for an unavailable database. An older one is checked without final reads."""
 
 MAX_ANOMALIES = 20
-"""Of each kind."""
+"""The most anomalies that are reported of each kind."""
 
 RATE = WorkloadRate(interval=timedelta(milliseconds=400))
 
