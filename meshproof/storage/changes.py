@@ -42,7 +42,7 @@ class ChangeLog:
         return from_json(History, self._history.read_bytes()) if self._history.exists() else History()
 
     def set_changes(self, changes: tuple[ClusterChange, ...]) -> None:
-        """Replace the changes."""
+        """Replace the recorded changes of the clusters."""
         with lock_file(self._lock):
             write_text(self._history, to_json(replace(self.read(), changes=changes)))
 
@@ -105,7 +105,7 @@ class ChangeLog:
         write_files({copy: facts.read_bytes()})
 
     def locate(self, record: EvidenceRecord) -> EvidenceRecord:
-        """Return the record with the path of the copy, if its file has been superseded."""
+        """Return an evidence record that points to the saved copy, if its file has been superseded."""
         copy = self._superseded(record)
         return replace(record, path=str(copy.relative_to(self._run.folder))) if copy.exists() else record
 

@@ -24,7 +24,7 @@ RECORDED = ("*.json", "*.json.gz", "*.failed")
 """The files that belong in a recording. NAME.failed holds the reason why NAME could not be gathered."""
 
 _COMPRESSED = ("reachability", "enforcement", OUTAGE_PREFIX)
-"""These have one row per probe or database operation. The others are small, and stay readable in a browser."""
+"""The prefixes of the fact files that are compressed: those with a row per probe or operation. Others are small."""
 
 _parsed: dict[tuple[str, object], tuple[bytes, object]] = {}
 """By file name and type, the digest and the result of the last content. A time stamp can miss a quick replacement."""
@@ -47,7 +47,7 @@ def lock_path(folder: Path, family: str) -> Path:
 
 
 def write_facts(path: Path, facts: object) -> None:
-    """Write a family or an outage."""
+    """Write a fact family or an outage record as JSON; compact and compressed if the path ends in .gz."""
     write_text(path, to_json(facts, compact=path.suffix == ".gz"))
 
 

@@ -48,7 +48,7 @@ def is_disk_full(error: BaseException | None) -> TypeGuard[OSError]:
 
 
 def describe_write_error(error: OSError, target: Path) -> str:
-    """Return a message with a remedy. It names `target` unless the error names a file."""
+    """Return the message, with a remedy, for a failed write. It names `target` unless the error names a file."""
     remedy = "free some disk space" if is_disk_full(error) else "check the path and its permissions"
     return f"cannot write {error.filename or target}: {error.strerror or error}; {remedy}"
 

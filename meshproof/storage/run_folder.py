@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 MIN_FREE_BYTES = 5_000_000
-"""About the size of the smallest complete run."""
+"""The free disk space that a run needs: about the size of the smallest complete run."""
 
 ENVIRONMENT = "environment"
 """The provider's directory in a run folder. Only logs remain in it after teardown."""

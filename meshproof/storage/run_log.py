@@ -25,7 +25,7 @@ MAX_TEXT = 8000
 """Characters of one message, or of one output that could not be parsed."""
 
 MAX_OUTPUTS = 3
-"""Per program and process. What one node prints, a thousand others usually print too."""
+"""The most unparsed outputs logged per program and process. Other nodes usually print the same."""
 
 
 class LogFormatter(logging.Formatter):

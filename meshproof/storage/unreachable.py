@@ -22,6 +22,6 @@ def read_unreachable(run: Run) -> tuple[UnreachableCluster, ...]:
 
 
 def add_unreachable(run: Run, cluster: UnreachableCluster) -> None:
-    """Add a cluster for the rest of the run. Raises OSError."""
+    """Record a cluster as unreachable for the rest of the run. Raises OSError."""
     with lock_file(lock_path(run.facts, _NAME)):
         write_facts(facts_file(run.facts, _NAME), _Record((*read_unreachable(run), cluster)))
